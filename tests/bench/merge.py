@@ -10,9 +10,10 @@ import time
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from aquifer_admin.cluster.lookup import find_topic, partitions_of, read_segments
-from aquifer_admin.recovery.expiration import resume
+from aquifer_admin.cluster.lookup import find_topic, partitions_of
+from aquifer_admin.commands.pauses import resume
 from aquifer_admin.services.connection import ConnectionOptions, Session
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_standalone.backends import Store
 from aquifer_standalone.stack import STATELESS
 from bench.far.relay import FAR, NEAR
@@ -27,7 +28,7 @@ from fixtures.polling import eventually
 _ROLLS, _ROLL_MS = 1008, 600_000
 _KEYS = 1_000_000
 _DEADLINE_S = 1800
-_FINISHED = 2
+_FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
 @asynccontextmanager
@@ -48,7 +49,7 @@ async def _paused_topic(config):
             async def segments():
                 return [
                     each
-                    for each in await read_segments(session.metadata, where)
+                    for each in await session.metadata.segments(where)
                     if each.state == _FINISHED
                 ]
 
@@ -97,7 +98,7 @@ async def replay():
         "unmerged_replay_s": unmerged_s,
         "replay_s": merged_s,
         "replay_over_unmerged": unmerged_s / merged_s,
-        "most_merges_of_a_byte": max(each.rewrite.merges for each in merged),
+        "most_merges_of_a_byte": max(each.rewrite.merges if each.rewrite else 0 for each in merged),
     }
 
 

@@ -3,14 +3,13 @@
 import time
 
 import builders
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ReportedLog
-from aquifer_admin.apache.view import Apache, ApacheCluster, ApacheLog, ApacheTopic
+from aquifer_admin.apache.model import Apache, ApacheCluster, ApacheLog, ApacheTopic
 from aquifer_admin.cluster.retention import Retention
 from aquifer_admin.health.early_deletions import early_deletion_findings
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_client import GrpcRemoteLogMetadataManager
-from aquifer_rpc.convert import tip_to_pb
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from contract.remote_log_metadata.steps import DELETED, DELETING, STARTED, brought_to, move
 
 HOUR_MS = 3_600_000
@@ -36,10 +35,13 @@ async def test_only_young_finished_segments_below_the_log_start_are_named(metada
         offsets = ReportedLog(log_start_offset=log_start_offset)
         topic = ApacheTopic(
             cluster_id="c",
-            known=Topic(
-                name="t", topic_id=str(where.topic_id), configs={"remote.storage.enable": "true"}
+            info=TopicInfo(
+                name="t",
+                topic_id=where.topic_id,
+                partitions=(),
+                configs={"remote.storage.enable": "true"},
             ),
-            logs=[ApacheLog(where=tip_to_pb(where), offsets=offsets)],
+            logs=[ApacheLog(where=where, offsets=offsets)],
             settings=Retention({"retention.ms": retention_ms, "retention.bytes": retention_bytes}),
         )
         view = Apache(clusters=[ApacheCluster(cluster_id="c", topics=[topic])])

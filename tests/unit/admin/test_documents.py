@@ -2,31 +2,36 @@
 
 from typing import Any
 
-from aquifer.common.v1 import partition_pb2, segment_pb2
+from aquifer.common.v1 import segment_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
-from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_admin.output import documents
 from aquifer_admin.segments.explanations import explanation
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_rpc import convert
+from aquifer_rpc.convert import segment_metadata_to_pb, tip_to_pb
+from aquifer_rpc.convert.cluster import topic_from_pb
 
-_PARTITION = partition_pb2.TopicIdPartition(topic_id="A" * 22, topic="orders", partition=3)
-_SEGMENT = segment_pb2.RemoteLogSegmentMetadata(
-    segment_id=segment_pb2.RemoteLogSegmentId(topic_id_partition=_PARTITION, id="B" * 22),
+_PARTITION = TopicIdPartition(KafkaUuid.parse("A" * 22), "orders", 3)
+_SEGMENT = RemoteLogSegmentMetadata(
+    segment_id=RemoteLogSegmentId(_PARTITION, KafkaUuid.parse("Q" * 22)),
     start_offset=10,
     end_offset=19,
     broker_id=1,
     max_timestamp_ms=-1,
     event_timestamp_ms=1000,
     segment_size_bytes=4096,
-    state=segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED,
+    state=RemoteLogSegmentState.COPY_SEGMENT_FINISHED,
     segment_leader_epochs={5: 15, 2: 10},
 )
 
 
 def test_a_segment_has_its_epochs_in_order_and_null_for_an_unknown_timestamp() -> None:
     assert documents.segment(_SEGMENT) == {
-        "segment_id": "B" * 22,
+        "segment_id": "Q" * 22,
         "topic": "orders",
         "topic_id": "A" * 22,
         "partition": 3,
@@ -44,8 +49,7 @@ def test_a_segment_has_its_epochs_in_order_and_null_for_an_unknown_timestamp() -
     }
 
 
-def test_unknown_state_is_shown_as_its_number() -> None:
-    assert documents.segment_state(77) == "77"
+def test_an_unknown_task_is_shown_as_its_number() -> None:
     assert documents.task_name(99) == "99"
 
 
@@ -56,17 +60,9 @@ def test_an_explanation_of_a_newer_manager_is_shown_with_the_number_of_its_reaso
     assert (row.question, row.reason, row.text) == ("999", "999", "because")
 
 
-def test_only_finished_segments_count_as_remote() -> None:
-    started = segment_pb2.RemoteLogSegmentMetadata()
-    started.CopyFrom(_SEGMENT)
-    started.state = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
-    assert documents.remote_totals([_SEGMENT, started, _SEGMENT]) == (2, 8192)
-    assert documents.remote_totals([]) == (0, 0)
-
-
 def test_a_partition_has_the_five_offsets_the_lag_and_the_first_failure() -> None:
     state = manager_pb2.PartitionState(
-        topic_id_partition=_PARTITION,
+        topic_id_partition=tip_to_pb(_PARTITION),
         leader_broker_id=2,
         leader_epoch=7,
         leader=True,
@@ -139,7 +135,7 @@ def test_a_topic_counts_partitions_without_leader() -> None:
         ],
         configs={"retention.ms": "5", "remote.storage.enable": "TRUE"},
     )
-    assert documents.topic(topic) == {
+    assert documents.topic(topic_from_pb(topic)) == {
         "topic": "orders",
         "topic_id": "A" * 22,
         "partition_count": 2,
@@ -150,19 +146,21 @@ def test_a_topic_counts_partitions_without_leader() -> None:
         "remote_segments": None,
         "remote_bytes": None,
     }
-    assert documents.topic_partition(topic.partitions[1])["leader"] is None
+    assert documents.topic_partition(topic_from_pb(topic).partitions[1])["leader"] is None
 
 
-def test_optional_fields_of_findings_and_events_are_null() -> None:
-    finding = documents.finding(storage_pb2.VerifyFinding(part="log", chunk=0, message="bad"))
-    assert finding == {"part": "log", "chunk": 0, "position": None, "message": "bad"}
-    event = documents.segment_event(metadata_pb2.SegmentEvent(leader_epoch=0))
+def test_optional_fields_of_events_are_null() -> None:
+    started = convert.segment_state_to_pb(RemoteLogSegmentState.COPY_SEGMENT_STARTED)
+    message = metadata_pb2.SegmentEvent(leader_epoch=0, to_state=started)
+    event = documents.segment_event(convert.segment_event_from_pb(message, _SEGMENT.segment_id))
     assert event["from_state"] is None
     assert event["leader_epoch"] == 0
     assert event["trace_id"] is None
 
 
 def test_a_segment_that_is_not_encrypted_has_no_key_id() -> None:
-    stored = segment_pb2.StoredSegment(object_keys=["b", "a"], sha256={"log": "x"})
+    metadata = segment_metadata_to_pb(_SEGMENT)
+    message = segment_pb2.StoredSegment(metadata=metadata, object_keys=["b", "a"])
+    stored = convert.stored_segment_from_pb(message)
     assert documents.stored_segment(stored)["key_id"] is None
     assert documents.stored_segment(stored)["object_keys"] == ["b", "a"]

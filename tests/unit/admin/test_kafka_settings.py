@@ -1,12 +1,13 @@
 """What `aquifer kafka check` says about the settings of brokers and topics."""
 
 import pytest
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ListKafkaBrokersResponse
-from aquifer_admin.apache.view import ApacheCluster, ApacheTopic
+from aquifer_admin.apache.model import ApacheCluster, ApacheTopic
 from aquifer_admin.cluster.retention import retention_of
 from aquifer_admin.health.kafka_settings import broker_findings, topic_findings
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.formats.log_dir.properties import parse_properties
+from aquifer_core.ids import KafkaUuid
 from fixtures.deployment.members import ROOT
 
 GOOD = parse_properties((ROOT / "deploy/kafka/server.properties").read_bytes(), "server.properties")
@@ -14,8 +15,8 @@ TIERED = {"remote.storage.enable": "true", "local.retention.ms": "1000"}
 
 
 def topic(configs):
-    known = Topic(name="orders", configs=configs)
-    return ApacheTopic(cluster_id="a", known=known, logs=(), settings=retention_of(configs, {}))
+    info = TopicInfo(topic_id=KafkaUuid.random(), name="orders", partitions=(), configs=configs)
+    return ApacheTopic(cluster_id="a", info=info, logs=(), settings=retention_of(configs, {}))
 
 
 def findings(changes, topics=(), reporting=(1, 2)):

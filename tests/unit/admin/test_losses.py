@@ -1,23 +1,27 @@
 """Counts the records that a change of retention deletes at once."""
 
+import builders
 import pytest
 from aquifer.broker.v1 import broker_log_service_pb2 as broker_pb2
-from aquifer.common.v1 import segment_pb2
 from aquifer_admin.cluster.retention import Limit
 from aquifer_admin.trash.losses import Loss, outline
+from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.convert.broker_log import log_description_from_pb
 
 NOW_MS = 1000
 DAY_MS = 86_400_000
+WHERE = builders.topic_id_partition()
 
 
 def remote(start, end, timestamp_ms):
-    return segment_pb2.RemoteLogSegmentMetadata(
-        start_offset=start, end_offset=end, segment_size_bytes=100, max_timestamp_ms=timestamp_ms
+    return builders.remote_segment(
+        WHERE, start, end, segment_size_bytes=100, max_timestamp_ms=timestamp_ms
     )
 
 
 def leader(start, end, *, rolled=(), active_bytes=0):
-    return broker_pb2.LogDescription(
+    message = broker_pb2.LogDescription(
+        topic_id_partition=tip_to_pb(WHERE),
         log_start_offset=start,
         log_end_offset=end,
         segments=[
@@ -27,6 +31,7 @@ def leader(start, end, *, rolled=(), active_bytes=0):
         local_only_bytes=100 * len(rolled) + active_bytes,
         active_segment={"max_timestamp_ms": 900} if active_bytes else None,
     )
+    return log_description_from_pb(message)
 
 
 LOG = outline(

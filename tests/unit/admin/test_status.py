@@ -2,8 +2,8 @@
 
 import asyncio
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_admin.health.processes import connect_error, kafka_address
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
 from aquifer_standalone.ports import hold_port
 
 
@@ -19,7 +19,11 @@ async def test_connect_timeout_is_reported_with_its_duration() -> None:
 
 async def test_a_stopped_broker_is_named_by_its_first_listener() -> None:
     with hold_port() as clients, hold_port() as brokers:
-        endpoints = [pb.Endpoint(host="127.0.0.1", port=each.number) for each in (clients, brokers)]
-        address, error = await kafka_address(pb.Broker(endpoints=endpoints), timeout_s=60)
+        endpoints = [
+            Endpoint(listener="", host="127.0.0.1", port=each.number) for each in (clients, brokers)
+        ]
+        address, error = await kafka_address(
+            BrokerInfo(broker_id=1, incarnation="", endpoints=endpoints), timeout_s=60
+        )
     assert address == f"127.0.0.1:{clients.number}"
     assert error.startswith(address)

@@ -21,7 +21,7 @@ COMMANDS: Final = {
     "wal": "Show the WAL files of diskless topics, their ages and what pins them.",
     "topics": "List, describe, create, change and delete topics.",
     "trash": "List, restore and erase deleted topics and segments.",
-    "segments": "List, describe, verify, rewrap and warm remote segments.",
+    "segments": "List, describe, verify and warm remote segments.",
     "partitions": "Tiering of partitions: offsets, lag, tasks.",
     "groups": "List and describe groups, and reset or copy their offsets.",
     "transactions": "End the hanging transactions that `aquifer status` reports.",

@@ -24,7 +24,7 @@ from aquifer_admin.web.settings import (
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "console", asks_kafka=True, on_replica=True)(console)
+    command(app, "console", asks_kafka=True, on_read_replica=True)(console)
 
 
 async def console(

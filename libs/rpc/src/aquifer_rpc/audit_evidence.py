@@ -7,14 +7,14 @@ from operator import attrgetter
 
 from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets
 from aquifer.metadata.v1.audit_service_pb2 import StoredOffsets
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
-from aquifer_core.cluster_metadata.defaults import relies_on
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot, Topic
+from aquifer_core.cluster_metadata.defaults import ClusterDefault, relies_on
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.health.audit import OffsetEvidence
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 
-from aquifer_rpc.convert.cluster import default_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
 
 
@@ -59,9 +59,10 @@ def gaps_by_partition(snapshot: ClusterSnapshot) -> Mapping[tuple[str, int], Seq
     return found
 
 
-def default_findings(snapshot: ClusterSnapshot) -> Iterator[Finding]:
+def default_findings(
+    defaults: Sequence[ClusterDefault], topics: Sequence[Topic | TopicInfo]
+) -> Iterator[Finding]:
     """Yields a finding for each default on which the brokers do not agree."""
-    defaults = list(map(default_from_pb, snapshot.defaults))
     for default in filter(attrgetter("dispute"), defaults):
         cause = f"the default of {default.key} is {default.dispute}"
         if default.is_changing:
@@ -69,11 +70,7 @@ def default_findings(snapshot: ClusterSnapshot) -> Iterator[Finding]:
                 default.key, cause, "it changes for the cluster within 30 s"
             )
             continue
-        names = [
-            topic.name
-            for topic in snapshot.topics
-            if relies_on(default.key, topic.configs, defaults)
-        ]
+        names = [topic.name for topic in topics if relies_on(default.key, topic.configs, defaults)]
         finding = FindingCode.DEFAULTS_DISPUTED.found(
             default.key,
             f"{cause}, so topics that rely on it delete nothing"

@@ -2,15 +2,18 @@
 
 import pytest
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
 from aquifer_admin.costs.extents import Extent, combine
 from aquifer_admin.costs.model import DEFAULT_WAL_LIMITS, MONTH_S, Assumptions, estimate_costs
 from aquifer_admin.costs.rates import NoEstimate
 from aquifer_admin.costs.sources import BrokerUsage
+from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.views.lookup import Clusters
 from aquifer_admin.web.templating import load_templates
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
+from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.ids import KafkaUuid
 
 MIB, GIB = 2**20, 2**30
 NOW_MS = 1_800_000_000_000
@@ -42,9 +45,13 @@ def log(local_gib=100, tiered_gib=0, **more):
     return LogUsage(**values | more)
 
 
+def id_of(topic):
+    return KafkaUuid(topic.encode().ljust(16)[:16])
+
+
 def segments(topic, count):
     return RemoteUsage(
-        partition={"topic_id": topic, "topic": topic},
+        partition={"topic_id": str(id_of(topic)), "topic": topic},
         segments=count,
         size_bytes=count * GIB,
         end_offset=count * RECORDS_PER_GIB,
@@ -56,28 +63,28 @@ def segments(topic, count):
 
 def extents(topics, remote=(), racks="abc", down=()):
     """`topics`: the configs of each, and the log that its three replicas report. By default, retention is just full."""
-    snapshot = ClusterSnapshot(
+    partitions = (PartitionInfo(partition=0, replicas=(0, 1, 2), isr=(), leader=0),)
+    snapshot = Snapshot(
+        version=0,
         brokers=[
-            {"broker_id": n, "rack": rack.strip(), "alive": True} for n, rack in enumerate(racks)
+            BrokerInfo(broker_id=n, incarnation="", rack=rack.strip())
+            for n, rack in enumerate(racks)
         ],
         topics=[
-            {
-                "name": name,
-                "topic_id": name,
-                "configs": configs,
-                "partitions": [{"replicas": [0, 1, 2]}],
-            }
+            TopicInfo(name=name, topic_id=id_of(name), configs=configs, partitions=partitions)
             for name, (configs, _) in topics.items()
         ],
     )
-    logs = {(name, 0): each for name, (_, each) in topics.items()}
+    logs = {(str(id_of(name)), 0): each for name, (_, each) in topics.items()}
     brokers = [
         BrokerUsage(broker_id=n, problem="it is down")
         if n in down
         else BrokerUsage(broker_id=n, logs=logs)
         for n in range(len(racks))
     ]
-    return combine(snapshot, snapshot.topics, remote, brokers, {"retention.ms": AGE_S * 1000})
+    return combine(
+        Clusters(None, snapshot), snapshot.topics, remote, brokers, {"retention.ms": AGE_S * 1000}
+    )
 
 
 def priced(found, **assumed):

@@ -4,21 +4,26 @@ from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
-from aquifer.broker.v1.broker_log_service_pb2 import DescribeLogsResponse
-from aquifer.common.v1.partition_pb2 import TopicIdPartition
+from aquifer.broker.v1.broker_log_service_pb2 import LogDescription
 from aquifer.manager.v1.remote_log_manager_service_pb2 import TaskAction
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot, Topic
 from aquifer_admin.recovery import scrub
 from aquifer_admin.recovery.replica_logs import read_lineages
 from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
+from aquifer_admin.services.metadata import Snapshot
+from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.errors import PreconditionError, UnavailableError
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.convert.broker_log import log_description_from_pb
 
-WHERE = TopicIdPartition(topic="t", topic_id="id")
-TOPIC = Topic(name="t", topic_id="id", partitions=[{"leader": 1, "replicas": [1, 2]}])
-SNAPSHOT = ClusterSnapshot(
+PARTITION = PartitionInfo(partition=0, leader=1, replicas=(1, 2), isr=(1, 2))
+TOPIC = TopicInfo(name="t", topic_id=KafkaUuid.random(), partitions=(PARTITION,))
+WHERE = TOPIC.id_of(0)
+SNAPSHOT = Snapshot(
+    version=0,
     topics=[TOPIC],
-    brokers=[{"broker_id": n, "alive": True, "broker_log_address": str(n)} for n in (1, 2)],
+    brokers=[BrokerInfo(broker_id=n, incarnation="", broker_log_address=str(n)) for n in (1, 2)],
 )
 
 
@@ -29,17 +34,17 @@ def session_with(*local_starts):
         return SNAPSHOT
 
     def broker(address):
-        async def describe_logs(logs):
+        async def describe_logs(logs, retry):
             if (start := local_starts[int(address) - 1]) is None:
                 raise UnavailableError("it is down")
             log = {
-                "topic_id_partition": logs[0].topic_id_partition,
+                "topic_id_partition": tip_to_pb(logs[0].topic_id_partition),
                 "leader": address == "1",
                 "local_log_start_offset": start,
                 "high_watermark": 50,
                 "leader_epochs": [{"epoch": int(address), "start_offset": 0}],
             }
-            return DescribeLogsResponse(logs=[log])
+            return [log_description_from_pb(LogDescription(**log))]
 
         return SimpleNamespace(describe_logs=describe_logs)
 
@@ -68,5 +73,7 @@ async def test_the_refusal_names_the_follower_and_its_offsets(
 
 
 async def test_a_lineage_comes_from_the_leader():
-    assert await read_lineages(session_with(0, 0), [WHERE]) == {("id", 0): [LeaderEpochEntry(1, 0)]}
+    assert await read_lineages(session_with(0, 0), [WHERE]) == {
+        (str(TOPIC.topic_id), 0): (LeaderEpochEntry(1, 0),)
+    }
     assert not await read_lineages(session_with(None, 0), [WHERE])

@@ -3,10 +3,13 @@
 import asyncio
 
 import pytest
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
 from aquifer_admin.costs.extents import combine
 from aquifer_admin.costs.prices import DEFAULT_PRICES
+from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.views.lookup import Clusters
 from aquifer_admin.web import queries as module
+from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
+from aquifer_core.ids import KafkaUuid
 from fixtures.virtual_loop import run_virtually
 
 
@@ -22,11 +25,14 @@ async def at_once(function, *arguments):
 def test_a_large_cluster_shortens_the_wait_for_its_own_and_a_topics_queries(
     monkeypatch, partitions, wait_s
 ):
-    topic = {"name": "wide", "partitions": [{"partition": n} for n in range(partitions)]}
-    snapshot = ClusterSnapshot(topics=[topic])
+    leaderless = (
+        PartitionInfo(partition=n, replicas=(), isr=(), leader=-1) for n in range(partitions)
+    )
+    topic = TopicInfo(topic_id=KafkaUuid.random(), name="wide", partitions=tuple(leaderless))
+    clusters = Clusters(None, Snapshot(version=0, topics=(topic,)))
 
     async def read_extents(_, name=None):
-        return await hang() if name else combine(snapshot, snapshot.topics, [], [])
+        return await hang() if name else combine(clusters, [topic], [], [], {})
 
     monkeypatch.setattr(module, "read_extents", read_extents)
     monkeypatch.setattr(module, "read_health", hang)

@@ -18,7 +18,6 @@ from aquifer_core.errors import AquiferError
 
 from aquifer_admin.access.failures import STANDARD_AUTHORIZER
 from aquifer_admin.access.selection import CLUSTER, Resource, java_host, word
-from aquifer_admin.apache.asking import ask_broker_configs
 from aquifer_admin.kafka.cluster import KafkaCluster
 
 _SUPER_USERS: Final = "super.users"
@@ -87,7 +86,7 @@ class Explanation:
 
 async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
     """The settings on which all brokers that answer agree."""
-    answers = (await ask_broker_configs(cluster, cluster.brokers)).values()
+    answers = (await cluster.broker_configs(cluster.brokers)).values()
     configs = [answer for answer in answers if not isinstance(answer, AquiferError)]
     if not configs:
         return Authorizer(
@@ -98,7 +97,7 @@ async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
     differing = {
         name: None
         for name in ("super_users", "allows_everyone")
-        if any(getattr(response, name) != getattr(first, name) for response in each_broker)
+        if any(getattr(other, name) != getattr(first, name) for other in each_broker)
     }
     return replace(first, **differing, why_unknown="brokers differ in it") if differing else first
 
@@ -117,8 +116,8 @@ def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> 
     unknown += [_SUPER_USERS] if not found.allowed and authorizer.super_users is None else []
     notices = [
         *(
-            f"{broker} could change this. It is unknown, because {authorizer.why_unknown}."
-            for broker in unknown
+            f"{setting} could change this. It is unknown, because {authorizer.why_unknown}."
+            for setting in unknown
         ),
         *_reservations(question, found, authorizer),
         *_other_ways(question, found, index),

@@ -2,30 +2,38 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 from uuid import UUID
 
 from aquifer.broker.v1.broker_log_service_pb2 import LogGrowth
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ReportedLog
+from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from confluent_kafka import KafkaError
 
-from aquifer_admin.apache.view import Asked
+from aquifer_admin.apache.model import Asked
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, PartitionKey, connect
+from aquifer_admin.kafka.cluster import (
+    EARLIEST,
+    EARLIEST_LOCAL,
+    LATEST,
+    TOPIC_RESOURCE,
+    KafkaCluster,
+    PartitionKey,
+    connect,
+)
 from aquifer_admin.kafka.failures import refusal
+from aquifer_admin.kafka.groups import SHARE, read_all_groups
+from aquifer_admin.kafka.positions import GroupOffset
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 
-_EARLIEST_LOCAL: Final = -4
 _LATEST_TIERED: Final = -5
-_TOPIC: Final = 2
-_BROKER: Final = 4
 _SET_ON_TOPIC: Final = 1
 _TOPICS_AT_ONCE: Final = 200
 _TIERING_KEYS: Final = (
@@ -40,9 +48,9 @@ _TIERING_KEYS: Final = (
 
 @asynccontextmanager
 async def connect_to_apache(
-    session: Session, nodes: pb.ClusterSnapshot
+    session: Session, nodes: Snapshot
 ) -> AsyncIterator[KafkaCluster | None]:
-    """The cluster at `--bootstrap`; None if there is no such option, or it names the broker nodes."""
+    """Connects to the cluster at `--bootstrap`. Yields None if there is no such option, or it names the broker nodes."""
     given = session.options.kafka
     settings = ClientSettings.read(given.bootstrap, given.command_config, given.properties)
     ours = {(endpoint.host, endpoint.port) for node in nodes.brokers for endpoint in node.endpoints}
@@ -56,26 +64,24 @@ async def connect_to_apache(
 
 
 async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -> Asked:
-    """All topics, or the one with a name. Without `logs` there are no offsets and sizes; with them, all topics get only the configs of tiering."""
+    """Asks about all topics, or the one with a name.
+
+    Without `logs` there are no offsets and sizes. With them, a request for all topics reads only the configs of tiering.
+    """
     response = await cluster.describe(None if topic is None else [topic])
     for described in response.topics:
         if described.error_code == KafkaError.TOPIC_AUTHORIZATION_FAILED:
             raise refusal(f"topic {described.name!r}", described.error_code)
-    topics = [_topic(topic) for topic in response.topics if topic.topic_id and topic.partitions]
-    brokers = [
-        pb.Broker(
-            broker_id=broker.node_id,
-            alive=True,
-            rack=broker.rack,
-            endpoints=[pb.Endpoint(host=broker.host, port=broker.port)],
-        )
-        for broker in response.brokers
-    ]
-    asked = Asked(snapshot=pb.ClusterSnapshot(cluster_id=cluster.cluster_id or "", brokers=brokers))
-    chunks = (topics[at : at + _TOPICS_AT_ONCE] for at in range(0, len(topics), _TOPICS_AT_ONCE))
-    keys = _TIERING_KEYS if logs and topic is None else None
-    await in_parallel(_ask_settings(cluster, chunk, keys, asked) for chunk in chunks)
-    asked.snapshot.topics.extend(topics)
+    existing = [topic for topic in response.topics if topic.topic_id and topic.partitions]
+    names = [topic.name for topic in existing]
+    configs = await _ask_configs(cluster, names, _TIERING_KEYS if logs and topic is None else None)
+    topics = tuple(_topic(topic, configs.get(topic.name, ())) for topic in existing)
+    brokers = tuple(map(_broker, response.brokers))
+    asked = Asked(
+        snapshot=Snapshot(version=0, brokers=brokers, topics=topics),
+        cluster_id=cluster.cluster_id or "",
+        settings={name: {row.name: row.value for row in rows} for name, rows in configs.items()},
+    )
     if logs:
         asked.sizes, _ = await asyncio.gather(
             _ask_sizes(cluster, topics if topic else None), _ask_offsets(cluster, asked)
@@ -84,32 +90,22 @@ async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -
     return asked
 
 
-async def ask_broker_configs(
-    cluster: KafkaCluster, broker_ids: Collection[int]
-) -> dict[int, dict[str, str] | AquiferError]:
-    """The effective configs of live brokers. The value of a key that Kafka does not know is empty."""
-
-    async def ask(broker_id: int) -> dict[str, str] | AquiferError:
-        resource = {"resource_type": _BROKER, "resource_name": str(broker_id)}
-        try:
-            response = await cluster.ask(
-                cluster.brokers[broker_id],
-                "describe_configs",
-                resources=[resource | {"configuration_keys": None}],
-            )
-        except AquiferError as error:
-            return error
-        [result] = response.results
-        if result.error_code:
-            return refusal(f"the configs of broker {broker_id}", result.error_code)
-        return {
-            config.name: config.value or ""
-            for config in result.configs
-            if config.value or config.is_sensitive
-        }
-
-    live = sorted(cluster.brokers.keys() & set(broker_ids))
-    return dict(zip(live, await in_parallel(map(ask, live)), strict=True))
+async def ask_group_offsets(session: Session, topic: str) -> list[GroupOffset]:
+    """Lists a topic's offsets of the groups that the cluster at `--bootstrap` lets its user describe."""
+    async with connect_to_apache(session, await session.metadata.snapshot()) as cluster:
+        groups, _ = await read_all_groups(cluster) if cluster else ([], [])
+    return [
+        GroupOffset(
+            group=group.group_id,
+            topic=name,
+            partition=number,
+            offset=offset,
+            is_share=group.kind == SHARE,
+        )
+        for group in groups
+        for (name, number), offset in sorted(group.offsets.items())
+        if name == topic
+    ]
 
 
 async def is_unknown_to_all(cluster: KafkaCluster, topic_id: str) -> bool:
@@ -132,64 +128,70 @@ async def is_unknown_to_all(cluster: KafkaCluster, topic_id: str) -> bool:
     )
 
 
-def _topic(described: Any) -> pb.Topic:
-    partitions = [
-        pb.Partition(
-            partition=partition.partition_index,
-            leader=partition.leader_id,
-            leader_epoch=partition.leader_epoch,
-            replicas=partition.replica_nodes,
-            isr=partition.isr_nodes,
-        )
-        for partition in sorted(
-            described.partitions, key=lambda partition: partition.partition_index
-        )
-    ]
-    topic_id = str(KafkaUuid(described.topic_id.bytes))
-    return pb.Topic(topic_id=topic_id, name=described.name, partitions=partitions)
+def _broker(described: Any) -> BrokerInfo:
+    endpoints = (Endpoint(listener="", host=described.host, port=described.port),)
+    rack = described.rack or ""
+    return BrokerInfo(broker_id=described.node_id, incarnation="", rack=rack, endpoints=endpoints)
 
 
-async def _ask_settings(
-    cluster: KafkaCluster, topics: Sequence[pb.Topic], keys: Sequence[str] | None, asked: Asked
-) -> None:
-    by_name = {topic.name: topic for topic in topics}
-    resources = [
-        {"resource_type": _TOPIC, "resource_name": name, "configuration_keys": keys}
-        for name in by_name
-    ]
-    for result in (await cluster.ask_any("describe_configs", resources=resources)).results:
-        if not result.error_code:
-            configs = [config for config in result.configs if config.value is not None]
-            asked.settings[result.resource_name] = {config.name: config.value for config in configs}
-            by_name[result.resource_name].configs.update(
-                {
-                    config.name: config.value
-                    for config in configs
-                    if config.config_source == _SET_ON_TOPIC
-                    or (config.name, config.value) == (REMOTE_STORAGE_ENABLE, "true")
-                }
-            )
+def _topic(described: Any, configs: Sequence[Any]) -> TopicInfo:
+    partitions = tuple(
+        PartitionInfo(
+            partition=row.partition_index,
+            leader=row.leader_id,
+            leader_epoch=row.leader_epoch,
+            replicas=tuple(row.replica_nodes),
+            isr=tuple(row.isr_nodes),
+        )
+        for row in sorted(described.partitions, key=lambda row: row.partition_index)
+    )
+    explicit = {
+        config.name: config.value
+        for config in configs
+        if config.config_source == _SET_ON_TOPIC
+        or (config.name, config.value) == (REMOTE_STORAGE_ENABLE, "true")
+    }
+    topic_id = KafkaUuid(described.topic_id.bytes)
+    return TopicInfo(
+        topic_id=topic_id, name=described.name, partitions=partitions, configs=explicit
+    )
+
+
+async def _ask_configs(
+    cluster: KafkaCluster, names: Sequence[str], keys: Sequence[str] | None
+) -> dict[str, list[Any]]:
+    """Returns the configs that have a value, for each topic that the user may describe."""
+    wanted = {"resource_type": TOPIC_RESOURCE, "configuration_keys": keys}
+    resources = [wanted | {"resource_name": name} for name in names]
+    responses = await in_parallel(
+        cluster.ask_any("describe_configs", resources=resources[start : start + _TOPICS_AT_ONCE])
+        for start in range(0, len(resources), _TOPICS_AT_ONCE)
+    )
+    return {
+        result.resource_name: [config for config in result.configs if config.value is not None]
+        for response in responses
+        for result in response.results
+        if not result.error_code
+    }
 
 
 async def _ask_offsets(cluster: KafkaCluster, asked: Asked) -> None:
     led = {
-        (topic.name, partition.partition): (
-            partition,
-            is_true(topic.configs, REMOTE_STORAGE_ENABLE),
-        )
+        (topic.name, partition.partition): partition
         for topic in asked.snapshot.topics
         for partition in topic.partitions
         if partition.leader >= 0
     }
-    tiered = [key for key, (_, is_tiered) in led.items() if is_tiered]
+    configs = {topic.name: topic.configs for topic in asked.snapshot.topics}
+    tiered = [(name, n) for name, n in led if is_true(configs[name], REMOTE_STORAGE_ENABLE)]
     answers = await asyncio.gather(
         cluster.offsets(led, EARLIEST),
-        cluster.offsets(tiered, _EARLIEST_LOCAL),
+        cluster.offsets(tiered, EARLIEST_LOCAL),
         cluster.offsets(tiered, _LATEST_TIERED),
         cluster.offsets(tiered, LATEST, committed=True),
         cluster.offsets(led, LATEST),
     )
-    for key, (partition, _) in led.items():
+    for key, partition in led.items():
         start, local, highest, stable, end = (offsets.get(key) for offsets in answers)
         if isinstance(start, int) and isinstance(end, int) and not isinstance(local, AquiferError):
             log = ReportedLog(
@@ -203,13 +205,10 @@ async def _ask_offsets(cluster: KafkaCluster, asked: Asked) -> None:
 
 
 async def _ask_sizes(
-    cluster: KafkaCluster, topics: Sequence[pb.Topic] | None
+    cluster: KafkaCluster, topics: Sequence[TopicInfo] | None
 ) -> dict[PartitionKey, dict[int, int]]:
     wanted = [
-        {
-            "topic": topic.name,
-            "partitions": tuple(partition.partition for partition in topic.partitions),
-        }
+        {"topic": topic.name, "partitions": tuple(info.partition for info in topic.partitions)}
         for topic in topics or ()
     ]
     sizes: defaultdict[PartitionKey, dict[int, int]] = defaultdict(dict)
@@ -222,18 +221,16 @@ async def _ask_sizes(
                 topics=None if topics is None else wanted,
             )
             for topic in (topic for result in response.results for topic in result.topics):
-                for partition in topic.partitions:
-                    if not partition.is_future_key:
-                        sizes[topic.name, partition.partition_index][broker_id] = (
-                            partition.partition_size
-                        )
+                for log in topic.partitions:
+                    if not log.is_future_key:
+                        sizes[topic.name, log.partition_index][broker_id] = log.partition_size
 
     await in_parallel(map(ask, list(cluster.brokers)))
     return dict(sizes)
 
 
 async def _ask_growth(cluster: KafkaCluster, asked: Asked) -> None:
-    """The first timestamp of logs without remote segments; for the others it would be a cold read."""
+    """Reads the first timestamp of each log without remote segments. For the others that would be a cold read."""
     local = [
         key
         for key, (log, end) in asked.offsets.items()

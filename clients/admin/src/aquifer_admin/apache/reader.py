@@ -4,11 +4,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from aquifer.common.v1.partition_pb2 import TopicIdPartition
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import KafkaTopic, ReportedLog
+from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.errors import AquiferError
+from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.kafka_reports import (
     Replica,
     ReportedBroker,
@@ -18,53 +18,47 @@ from aquifer_rpc.kafka_reports import (
     replicas_of,
 )
 
-from aquifer_admin.apache.view import Apache, ApacheCluster, ApacheLog, ApacheTopic, Asked
-from aquifer_admin.cluster.lookup import read_remote_partitions
-from aquifer_admin.cluster.reports import read_kafka_topics, read_reports
+from aquifer_admin.apache.model import Apache, ApacheCluster, ApacheLog, ApacheTopic, Asked
 from aquifer_admin.cluster.retention import retention_of
 from aquifer_admin.services.connection import KafkaOptions, Session
+from aquifer_admin.services.metadata import Snapshot
 
 
 async def read_apache(
-    session: Session, nodes: pb.ClusterSnapshot, topic: str | None = None, *, logs: bool = True
+    session: Session, nodes: Snapshot, topic: str | None = None, *, logs: bool = True
 ) -> Apache:
-    """All clusters, with all topics or those with a name. Without `logs`, offsets and sizes are only the reported ones.
+    """Reads all Apache Kafka clusters, with all topics or those with a name. Without `logs`, offsets and sizes are only the reported ones.
 
     Raises:
-        AquiferError: the metadata service failed. A failure of Kafka is the view's `problem`.
+        AquiferError: the metadata service failed. A failure of Kafka is returned as `problem`.
     """
-    stored = await read_kafka_topics(session.metadata, topic or "")
+    stored = await session.metadata.kafka_topics(topic or "")
     reports = defaultdict(list)
-    for broker in await read_reports(session.metadata):
+    for broker in await session.metadata.kafka_reports():
         reports[broker.report.cluster_id].append(broker)
     asked, problem = None, None
     try:
         asked = await _ask(session, nodes, topic, reports, logs=logs)
     except AquiferError as error:
         problem = error
-    answers = {asked.snapshot.cluster_id: asked} if asked else {}
+    answers = {asked.cluster_id: asked} if asked else {}
     clusters = {
-        cluster_id: _cluster(
-            cluster_id, reports.get(cluster_id, ()), answers.get(cluster_id), topic
-        )
-        for cluster_id in {*reports, *answers}
+        key: _cluster(key, reports.get(key, ()), answers.get(key), topic)
+        for key in {*reports, *answers}
     }
-    tiered = {
-        topic.topic_id for one in clusters.values() for topic in one.topics if topic.is_tiered
-    }
+    topics = (topic for cluster in clusters.values() for topic in cluster.topics)
+    tiered = {topic.topic_id for topic in topics if topic.is_tiered}
     if rest := [topic for topic in stored if topic.topic_id not in tiered]:
         numbers = defaultdict(list)
-        for listed in await read_remote_partitions(session.metadata, topic or ""):
-            numbers[listed.partition.topic_id].append(listed.partition.partition)
+        for where in await session.metadata.remote_partitions(topic or ""):
+            numbers[str(where.topic_id)].append(where.partition)
         _add_stored(clusters, rest, numbers)
-    return Apache(
-        clusters=[clusters[cluster_id] for cluster_id in sorted(clusters)], problem=problem
-    )
+    return Apache(clusters=[clusters[key] for key in sorted(clusters)], problem=problem)
 
 
 async def _ask(
     session: Session,
-    nodes: pb.ClusterSnapshot,
+    nodes: Snapshot,
     topic: str | None,
     reports: Mapping[str, Sequence[ReportedBroker]],
     *,
@@ -79,9 +73,9 @@ async def _ask(
         if cluster is None:
             return None
         asked = await asking.ask_cluster(cluster, topic, logs=logs)
-        reporting = filter(is_reporting, reports.get(asked.snapshot.cluster_id, ()))
+        reporting = filter(is_reporting, reports.get(asked.cluster_id, ()))
         silent = cluster.brokers.keys() - {broker.report.broker_id for broker in reporting}
-        for broker_id, configs in (await asking.ask_broker_configs(cluster, silent)).items():
+        for broker_id, configs in (await cluster.broker_configs(silent)).items():
             if not isinstance(configs, AquiferError):
                 asked.broker_configs[broker_id] = configs
         return asked
@@ -97,21 +91,21 @@ def _cluster(
     for replica in (replica for broker in trusted for replica in replicas_of(broker)):
         if name in (None, replica.topic.name):
             held[replica.topic.topic_id][replica.state.partition].append(replica)
-    described = {topic.topic_id: topic for topic in asked.snapshot.topics} if asked else {}
+    described = {str(info.topic_id): info for info in asked.snapshot.topics} if asked else {}
     topics = []
     for topic_id in held.keys() | described.keys():
         answers = asked if topic_id in described else None
-        known = described.get(topic_id) or _reported_topic(held[topic_id], leaders)
-        configs = answers.settings.get(known.name) if answers else None
+        info = described.get(topic_id) or _reported_topic(held[topic_id], leaders)
+        configs = answers.settings.get(info.name) if answers else None
         if configs is None and topic_id in held:
-            known.configs[REMOTE_STORAGE_ENABLE] = "true"
+            info = replace(info, configs={**info.configs, REMOTE_STORAGE_ENABLE: "true"})
         replicas: Mapping[int, Sequence[Replica]] = held.get(topic_id, {})
         logs = [
-            _log(known, partition, replicas.get(partition.partition, ()), leaders, answers)
-            for partition in known.partitions
+            _log(info, partition, replicas.get(partition.partition, ()), leaders, answers)
+            for partition in info.partitions
         ]
         settings = None if configs is None else retention_of(configs, {})
-        topics.append(ApacheTopic(cluster_id=cluster_id, known=known, logs=logs, settings=settings))
+        topics.append(ApacheTopic(cluster_id=cluster_id, info=info, logs=logs, settings=settings))
     return ApacheCluster(
         cluster_id=cluster_id,
         is_asked=asked is not None,
@@ -122,45 +116,49 @@ def _cluster(
     )
 
 
-def _brokers(reports: Sequence[ReportedBroker], asked: Asked | None) -> Iterator[pb.Broker]:
-    if asked is None:
-        for broker in (*filter(is_reporting, reports), *missed_brokers(reports)):
-            yield pb.Broker(broker_id=broker.report.broker_id, alive=is_reporting(broker))
-        return
-    yield from asked.snapshot.brokers
-    partitions = (partition for topic in asked.snapshot.topics for partition in topic.partitions)
-    holders = {broker_id for partition in partitions for broker_id in partition.replicas}
+def _brokers(reports: Sequence[ReportedBroker], asked: Asked | None) -> Iterator[BrokerInfo]:
     # The metadata service misses a silent broker until it is forgotten.
-    holders |= {broker.report.broker_id for broker in missed_brokers(reports)}
-    for broker_id in holders - {broker.broker_id for broker in asked.snapshot.brokers}:
-        yield pb.Broker(broker_id=broker_id)
+    down = {broker.report.broker_id for broker in missed_brokers(reports)}
+    if asked is None:
+        for broker in filter(is_reporting, reports):
+            yield BrokerInfo(broker_id=broker.report.broker_id, incarnation="")
+    else:
+        yield from asked.snapshot.brokers
+        partitions = (info for topic in asked.snapshot.topics for info in topic.partitions)
+        down |= {broker_id for partition in partitions for broker_id in partition.replicas}
+        down -= {broker.broker_id for broker in asked.snapshot.brokers}
+    for broker_id in down:
+        yield BrokerInfo(broker_id=broker_id, incarnation="", alive=False)
 
 
 def _reported_topic(
     held: Mapping[int, Sequence[Replica]], leaders: Mapping[tuple[str, int], Replica]
-) -> pb.Topic:
+) -> TopicInfo:
     named = next(iter(held.values()))[0].topic
-    topic = pb.Topic(topic_id=named.topic_id, name=named.name)
+    partitions = []
     for number, replicas in sorted(held.items()):
         leader = leaders.get((named.topic_id, number))
-        topic.partitions.add(
+        info = PartitionInfo(
             partition=number,
-            replicas=[log.broker.report.broker_id for log in replicas],
+            replicas=tuple(replica.broker.report.broker_id for replica in replicas),
+            isr=(),
             leader=leader.broker.report.broker_id if leader else -1,
             leader_epoch=leader.state.led.leader_epoch if leader else 0,
         )
-    return topic
+        partitions.append(info)
+    topic_id = KafkaUuid.parse(named.topic_id)
+    return TopicInfo(topic_id=topic_id, name=named.name, partitions=tuple(partitions))
 
 
 def _log(
-    topic: pb.Topic,
-    partition: pb.Partition,
+    topic: TopicInfo,
+    partition: PartitionInfo,
     replicas: Iterable[Replica],
     leaders: Mapping[tuple[str, int], Replica],
     asked: Asked | None,
 ) -> ApacheLog:
     key = topic.name, partition.partition
-    reported = leaders.get((topic.topic_id, partition.partition))
+    reported = leaders.get((str(topic.topic_id), partition.partition))
     if reported and reported.broker.report.broker_id != partition.leader:
         reported = None
     offsets, end_offset = (
@@ -171,7 +169,7 @@ def _log(
         offsets = _with_offsets(offsets, newer)
     sizes = {log.broker.report.broker_id: log.state.disk_bytes for log in replicas}
     return ApacheLog(
-        where=TopicIdPartition(topic_id=topic.topic_id, topic=topic.name, partition=key[1]),
+        where=topic.id_of(partition.partition),
         leader=partition.leader,
         offsets=offsets,
         end_offset=end_offset,
@@ -199,35 +197,29 @@ def _add_stored(
     numbers: Mapping[str, Sequence[int]],
 ) -> None:
     """Adds topics that have segments, and that no cluster says it tiers."""
-    topics = {key: {topic.topic_id: topic for topic in one.topics} for key, one in clusters.items()}
-    for known in stored:
-        owner = known.cluster_id or next(
-            (key for key in topics if known.topic_id in topics[key]), ""
-        )
+    topics = {key: {own.topic_id: own for own in clusters[key].topics} for key in clusters}
+    for row in stored:
+        owner = row.cluster_id or next((key for key in topics if row.topic_id in topics[key]), "")
         cluster = clusters.setdefault(owner, ApacheCluster(cluster_id=owner))
         own = topics.setdefault(owner, {})
-        topic = own.get(known.topic_id) or _stored_topic(known, numbers.get(known.topic_id, ()))
-        running = [one.report for one in cluster.reports if is_reporting(one)]
-        is_left = (cluster.is_asked or bool(running)) and not any(
-            one.pending_deletions for one in running
-        )
-        own[known.topic_id] = replace(topic, is_left=is_left, is_restored=known.is_restored)
+        topic = own.get(row.topic_id) or _stored_topic(row, sorted(numbers.get(row.topic_id, ())))
+        running = [broker.report for broker in cluster.reports if is_reporting(broker)]
+        is_deleting = any(report.pending_deletions for report in running)
+        is_left = (cluster.is_asked or bool(running)) and not is_deleting
+        own[row.topic_id] = replace(topic, is_left=is_left, is_restored=row.is_restored)
     for key, own in topics.items():
         ordered = sorted(own.values(), key=lambda topic: (topic.name, topic.topic_id))
         clusters[key] = replace(clusters[key], topics=ordered)
 
 
 def _stored_topic(stored: KafkaTopic, numbers: Sequence[int]) -> ApacheTopic:
-    known = pb.Topic(
-        topic_id=stored.topic_id,
+    info = TopicInfo(
+        topic_id=KafkaUuid.parse(stored.topic_id),
         name=stored.name,
-        partitions=[pb.Partition(partition=number, leader=-1) for number in numbers],
+        partitions=tuple(
+            PartitionInfo(partition=n, replicas=(), isr=(), leader=-1) for n in numbers
+        ),
         configs={REMOTE_STORAGE_ENABLE: "true"},
     )
-    logs = [
-        ApacheLog(
-            where=TopicIdPartition(topic_id=known.topic_id, topic=known.name, partition=number)
-        )
-        for number in numbers
-    ]
-    return ApacheTopic(cluster_id=stored.cluster_id, known=known, logs=logs)
+    logs = [ApacheLog(where=info.id_of(number)) for number in numbers]
+    return ApacheTopic(cluster_id=stored.cluster_id, info=info, logs=logs)

@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_rpc.convert import tip_to_pb
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.services.connection import Session
@@ -13,10 +14,18 @@ from aquifer_admin.services.manager import Manager
 
 
 class ManagedPartition(NamedTuple):
-    """A partition's state, and the address of the manager that reported it."""
+    """The tiering state of a partition.
+
+    Attributes:
+        manager: the address of the manager that reported it; empty for Apache Kafka, which tiers by itself.
+        unknown: the fields of the partition's JSON output that Kafka and its plugin have not reported.
+        is_copy_delayed: Kafka waits before it copies a rolled segment.
+    """
 
     state: manager_pb2.PartitionState
     manager: str
+    unknown: Sequence[str] = ()
+    is_copy_delayed: bool = False
 
     @property
     def name(self) -> tuple[str, int]:
@@ -31,7 +40,7 @@ class ManagedPartition(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """`total` also counts the partitions that have no row."""
+    """The managers' partitions. `total` also counts those that have no row."""
 
     rows: list[ManagedPartition]
     total: int
@@ -46,13 +55,13 @@ class _Listed(NamedTuple):
 async def read_partitions(
     session: Session, topic: str, managers: Sequence[Manager] | None = None
 ) -> list[ManagedPartition]:
-    """State of all partitions of all managers, or of some, each partition once."""
+    """Reads the state of each partition once, from all managers or from some."""
     peers = session.managers if managers is None else managers
     return (await _read_all(peers, topic, brief=False)).rows
 
 
 async def read_briefly(session: Session) -> Listing:
-    """Only partitions with a pause, copy lag or a failing task are sure to have a row."""
+    """Reads the partitions that need attention. Only those with a pause, copy lag or a failing task are sure to have a row."""
     return await _read_all(session.managers, "", brief=True)
 
 
@@ -84,13 +93,13 @@ async def _read_one(peer: Manager, topic: str, *, brief: bool) -> list[_Listed]:
 
 
 async def managers_of(
-    session: Session, where: partition_pb2.TopicIdPartition
+    session: Session, where: TopicIdPartition
 ) -> list[tuple[Manager, manager_pb2.PartitionState]]:
     """The managers that know a partition, the leader's manager first."""
     known: list[tuple[Manager, manager_pb2.PartitionState]] = []
     for peer in session.managers:
         try:
-            answer = await peer.describe_partition(topic_id_partition=where)
+            answer = await peer.describe_partition(topic_id_partition=tip_to_pb(where))
         except RemoteResourceNotFoundError:
             continue
         known.append((peer, answer.partition))
@@ -98,7 +107,7 @@ async def managers_of(
 
 
 async def find_manager(
-    session: Session, where: partition_pb2.TopicIdPartition
+    session: Session, where: TopicIdPartition
 ) -> tuple[Manager, manager_pb2.PartitionState]:
     """The manager of the partition's leader, or else any that knows the partition."""
     known = await managers_of(session, where)
@@ -107,6 +116,16 @@ async def find_manager(
             f"{where.topic}-{where.partition} is not registered with any manager; check that the"
             " topic is tiered and its leader is alive (`aquifer status`)",
             reason=ErrorReason.PARTITION_NOT_FOUND,
-            metadata={"topicIdPartition": f"{where.topic_id}:{where.topic}-{where.partition}"},
+            metadata={"topicIdPartition": str(where)},
         )
     return known[0]
+
+
+async def run_manager_task(
+    session: Session, where: TopicIdPartition, task: str, timeout_s: float, *, dry_run: bool
+) -> Sequence[manager_pb2.TaskAction]:
+    """Runs a task, such as `COPY`, on the partition's manager, and returns what it did."""
+    manager, _ = await find_manager(session, where)
+    task_type = manager_pb2.TaskType.Value(f"TASK_TYPE_{task}")
+    run = manager.run_task.within(timeout_s)
+    return (await run(topic_id_partition=tip_to_pb(where), type=task_type, dry_run=dry_run)).actions

@@ -6,7 +6,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
@@ -19,7 +18,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.amounts import as_bytes, as_duration
 from aquifer_core.text.escaping import shell_arguments, shell_word
 
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 
 ADVISED_LOCAL_MS: Final = 3_600_000
 _ADVISED_TEXT: Final = "1h"
@@ -152,20 +151,15 @@ def retention_of(configs: Mapping[str, str], defaults: Mapping[str, Any]) -> Ret
     return Retention({**defaults, **_parsed(configs)})
 
 
-async def read_topic_defaults(metadata: Metadata, snapshot: pb.ClusterSnapshot) -> dict[str, Any]:
+async def read_topic_defaults(metadata: Metadata, snapshot: Snapshot) -> dict[str, Any]:
     """The parsed defaults of topic configs: those that the cluster has agreed on, and otherwise one broker's."""
     properties: dict[str, str] = {}
     scopes = [""]
     if broker := max(snapshot.brokers, key=lambda broker: broker.alive, default=None):
         scopes.append(str(broker.broker_id))
-        answer = await metadata.describe_configs(
-            resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
-            resource_name=str(broker.broker_id),
-            accepts_omissions=True,
-        )
-        properties.update(answer.topic_defaults.configs)
-    for dynamic in filter(None, map(snapshot.broker_configs.get, scopes)):
-        properties.update(dynamic.configs)
+        properties.update(await metadata.topic_defaults(str(broker.broker_id)) or {})
+    for scope in scopes:
+        properties.update(snapshot.broker_configs.get(scope, {}))
     valid = {}
     for name, text in properties.items():
         # Brokers ignore an invalid dynamic value too.

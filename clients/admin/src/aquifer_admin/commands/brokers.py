@@ -7,10 +7,9 @@ from typing import Annotated
 import typer
 from aquifer_core.text.amounts import as_bytes
 
-from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.moves.load import BrokerLoad, apache_broker_loads, read_broker_loads
+from aquifer_admin.moves.load import BrokerLoad
 from aquifer_admin.moves.retirement import drain_brokers, keep_brokers, remove_broker
-from aquifer_admin.output.documents import kafka_fields
+from aquifer_admin.output.documents import Document, kafka_fields
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
@@ -18,6 +17,7 @@ from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.move_options import Apply, NoWait, Throttle
 from aquifer_admin.terminal.move_reports import cancellation_report, moves_report, progress_of_moves
 from aquifer_admin.terminal.render import Column, Report, stacked, table, with_notices
+from aquifer_admin.views.lookup import read_clusters
 
 app = typer.Typer(help="List brokers with their load, and retire them.", no_args_is_help=True)
 
@@ -35,21 +35,19 @@ _BROKER = (
 _OF_KAFKA = tuple(column for column in _BROKER if column.key not in ("stateless", "homes"))
 
 
-@command(app, "list", asks_kafka=True, on_replica=True)
+@command(app, "list", asks_kafka=True, on_read_replica=True)
 async def list_brokers(session: Session) -> Report:
     """List the brokers by rack, with their replicas, leaders, coordinated partitions and bytes."""
-    snapshot = await session.metadata.snapshot()
-    rows = list(map(asdict, await read_broker_loads(session, snapshot)))
-    apache = await read_apache(session, snapshot)
-    parts = [table("Brokers", _BROKER, rows)] if rows or not apache.clusters else []
-    for cluster in (cluster for cluster in apache.clusters if cluster.brokers):
-        own = [
-            asdict(load) | kafka_fields(cluster.cluster_id) for load in apache_broker_loads(cluster)
-        ]
-        parts.append(table(f"Brokers of Apache Kafka cluster {cluster.cluster_id}", _OF_KAFKA, own))
-        rows = [*rows, *own]
+    clusters = await read_clusters(session)
+    rows, parts = list[Document](), []
+    for view in clusters.views:
+        kafka_id = view.kafka_cluster_id
+        own = [asdict(load) | kafka_fields(kafka_id) for load in await view.broker_loads()]
+        title = "Brokers" if kafka_id is None else f"Brokers of Apache Kafka cluster {kafka_id}"
+        parts += [table(title, _BROKER if kafka_id is None else _OF_KAFKA, own)] if own else []
+        rows += own
     body = stacked(*parts or ["Brokers: none"])
-    return with_notices(Report(document={"brokers": rows}, body=body), apache.notices)
+    return with_notices(Report(document={"brokers": rows}, body=body), clusters.notices)
 
 
 @command(app, "drain", kafka_tool="kafka-reassign-partitions.sh")

@@ -24,8 +24,8 @@ from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, sentences, stacked, table
 
-_MOST_ASSUMED: Final = 10_000
-_MOST_ADVISED: Final = 3
+_MAX_ASSUMED: Final = 10_000
+_MAX_ADVISED: Final = 3
 
 _TOPIC: Final = Column(key="topic", header="TOPIC")
 _MEASURED: Final = (
@@ -108,12 +108,12 @@ async def cost(
         bool, typer.Option("--print-prices", help="Only print the prices, as a file to edit.")
     ] = False,
     consumers: Annotated[
-        int, typer.Option(min=0, max=_MOST_ASSUMED, help="How many times each record is read.")
+        int, typer.Option(min=0, max=_MAX_ASSUMED, help="How many times each record is read.")
     ] = 1,
     zones: Annotated[
         int | None,
         typer.Option(
-            min=1, max=_MOST_ASSUMED, help="Price as if in this many zones; default: broker.rack."
+            min=1, max=_MAX_ASSUMED, help="Price as if in this many zones; default: broker.rack."
         ),
     ] = None,
 ) -> Report:
@@ -126,7 +126,7 @@ async def cost(
         return Report(document=asdict(prices), body=Text(prices.as_toml()))
     extents = await read_extents(session)
     for name in sorted(set(topics or ()) - {topic.name for topic in extents.topics}):
-        topic_in(extents.snapshot, name)
+        topic_in(extents.clusters.nodes.snapshot, name)
     assumptions = Assumptions(consumers=consumers, zones=zones)
     costs = estimate_costs(extents, prices, assumptions, only=topics or None)
     trash = await read_trash_costs(session, prices, only=topics or None)
@@ -183,7 +183,7 @@ def _advice(costs: Costs) -> list[str]:
         saves = priced and priced.tiered and priced.tiered.total_cost < priced.current.total_cost
         if saves or topic.kind is Kind.TIERED:
             texts.append(topic.advice)
-    return list(filter(None, texts))[:_MOST_ADVISED]
+    return list(filter(None, texts))[:_MAX_ADVISED]
 
 
 def _document(priced: TopicCost) -> Document:
@@ -193,7 +193,7 @@ def _document(priced: TopicCost) -> Document:
         "topic_id": topic.topic_id,
         "kind": topic.kind.value,
         "apache_kafka": topic.is_apache_kafka,
-        **({"cluster_id": topic.of_kafka.cluster_id} if topic.of_kafka else {}),
+        **({} if topic.kafka_cluster_id is None else {"cluster_id": topic.kafka_cluster_id}),
         "measured": _measured(priced),
         "pending": topic.pending and topic.pending._asdict(),
         "estimated": priced.estimate and _estimated(priced.estimate),
@@ -241,8 +241,8 @@ def _rounded(amount: float | None) -> float | None:
 
 def _name(priced: TopicCost) -> str:
     topic = priced.extents
-    if topic.of_kafka is not None:
-        return f"{topic.name} (Apache Kafka {topic.of_kafka.cluster_id[:6]})"
+    if topic.kafka_cluster_id is not None:
+        return f"{topic.name} (Apache Kafka {topic.kafka_cluster_id[:6]})"
     return topic.name + " (Apache Kafka)" * topic.is_apache_kafka
 
 

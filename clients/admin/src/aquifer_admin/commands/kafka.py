@@ -5,8 +5,8 @@ from typing import Annotated
 import typer
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 
-from aquifer_admin.cluster.reports import read_kafka_topics
 from aquifer_admin.health.kafka_settings import check_kafka
+from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_count, counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
@@ -67,31 +67,21 @@ async def segments(
     topic: Annotated[str | None, typer.Argument(metavar="[TOPIC]", help="Default: all.")] = None,
 ) -> Report:
     """Count the remote segments by the storage plugin that wrote them. A plugin is needed until its count is 0."""
-    stored = await read_kafka_topics(session.metadata, topic or "", with_counts=True)
-    counts = [
+    stored = await session.metadata.kafka_topics(topic or "", counts=True)
+    rows: list[Document] = [
         {
-            "aquifer_segments": topic.segments
-            - topic.other_plugin_segments
-            - topic.unchecked_segments,
-            "other_plugin_segments": topic.other_plugin_segments,
-            "unchecked_segments": topic.unchecked_segments,
+            "topic": row.name,
+            "topic_id": row.topic_id,
+            "cluster_id": row.cluster_id or None,
+            "aquifer_segments": row.segments - row.other_plugin_segments - row.unchecked_segments,
+            "other_plugin_segments": row.other_plugin_segments,
+            "unchecked_segments": row.unchecked_segments,
         }
-        for topic in stored
+        for row in sorted(stored, key=lambda row: row.name)
     ]
-    rows = [
-        {
-            "topic": topic.name,
-            "topic_id": topic.topic_id,
-            "cluster_id": topic.cluster_id or None,
-            **own,
-        }
-        for topic, own in sorted(zip(stored, counts, strict=True), key=lambda pair: pair[0].name)
-    ]
-    totals = {key: sum(count[key] for count in counts) for key in _COUNTS}
+    totals = {key: sum(row[key] for row in rows) for key in _COUNTS}
     is_certain = not totals["unchecked_segments"]
-    columns = [
-        column for column in _TOPIC if not (is_certain and column.key == "unchecked_segments")
-    ]
+    columns = [column for column in _TOPIC if column.key != "unchecked_segments" or not is_certain]
     summary = (
         f"Aquifer has {counted(totals['aquifer_segments'], 'segment')},"
         f" and other plugins have {totals['other_plugin_segments']:,}."
@@ -116,11 +106,7 @@ async def forget(
     The topics of a forgotten cluster go to the next cluster that reports their ids.
     """
     answer = await session.metadata.forget_kafka_brokers(cluster_id=cluster_id, broker_id=broker_id)
-    subject = (
-        f"cluster {cluster_id}"
-        if broker_id is None
-        else f"broker {broker_id} of cluster {cluster_id}"
-    )
+    subject = ("" if broker_id is None else f"broker {broker_id} of ") + f"cluster {cluster_id}"
     if not answer.broker_ids and not answer.released_topics:
         raise RemoteResourceNotFoundError(
             f"{subject} is not known; see `aquifer brokers list`",

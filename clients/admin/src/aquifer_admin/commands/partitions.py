@@ -5,24 +5,21 @@ from enum import StrEnum
 from typing import Annotated
 
 import typer
-from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer_core.errors import AquiferError
 from aquifer_core.text.amounts import as_bytes, as_duration
 
-from aquifer_admin.apache.lookup import find_apache_topic, logs_of
-from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.apache.states import state_of, tiered_logs
-from aquifer_admin.apache.view import ApacheLog, ApacheTopic
-from aquifer_admin.cluster.lookup import find_partition, has_broker_nodes, in_parallel
-from aquifer_admin.cluster.managed import find_manager, read_partitions
+from aquifer_admin.cluster.lookup import find_topic, partitions_of
+from aquifer_admin.cluster.managed import ManagedPartition, read_partitions, run_manager_task
 from aquifer_admin.commands import pauses
-from aquifer_admin.health.processes import probe_service
 from aquifer_admin.output import documents
+from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import TopicIdOption, command
+from aquifer_admin.terminal.kafka_options import TopicArgument
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table, with_notices
 from aquifer_admin.terminal.units import seconds
+from aquifer_admin.views.lookup import find_view, read_clusters
 
 app = typer.Typer(help="Tiering of partitions: offsets, lag, tasks.", no_args_is_help=True)
 
@@ -66,6 +63,7 @@ _DESCRIBED = (
     Column(key="deleted_segments", header="DELETED SEGMENTS"),
 )
 _CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
+_OF_KAFKA = (*(column for column in _DESCRIBED if column.key != "leader"), _CLUSTER)
 _TASK = (
     Column(key="task", header="TASK"),
     Column(key="running", header="RUNNING"),
@@ -99,7 +97,6 @@ class TaskChoice(StrEnum):
     REWRITE = "rewrite"
 
 
-TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
 PartitionArgument = Annotated[int, typer.Argument(metavar="PARTITION", min=0, max=MAX_INT32)]
 
 
@@ -110,53 +107,32 @@ async def list_partitions(
 ) -> Report:
     """List the tiered partitions with their offsets and lag."""
     try:
-        snapshot = await session.metadata.snapshot()
-        apache = await read_apache(session, snapshot, topic or None)
+        clusters = await read_clusters(session, topic or None)
     except AquiferError as error:
         # The managers answer during an outage of the metadata service.
         with suppress(AquiferError):
-            return _listing(await _managed_rows(session, topic))
+            return _listing([_row(state) for state in await read_partitions(session, topic or "")])
         raise error from None
-    rows = (
-        await _managed_rows(session, topic)
-        if has_broker_nodes(snapshot) or await _has_manager(session)
-        else []
-    )
-    rows += [_kafka_row(*partition) for partition in tiered_logs(apache)]
-    return with_notices(_listing(rows), apache.failure_notices)
-
-
-async def _has_manager(session: Session) -> bool:
-    return any(
-        manager.is_serving for manager in await in_parallel(map(probe_service, session.managers))
-    )
-
-
-async def _managed_rows(session: Session, topic: str | None) -> list[documents.Document]:
-    return [
-        documents.partition_state(*partition)
-        for partition in await read_partitions(session, topic or "")
+    rows = [
+        _row(state, view.kafka_cluster_id)
+        for view in clusters.views
+        for state in await view.tiering_states(topic or "")
     ]
+    return with_notices(_listing(rows), clusters.apache.failure_notices)
 
 
-def _listing(rows: list[documents.Document]) -> Report:
+def _listing(rows: list[Document]) -> Report:
     clusters = {row.get("cluster_id") for row in rows}
     columns = (*_LISTED, _CLUSTER) if len(clusters) > 1 else _LISTED
     shown = [{"cluster_id": None} | row for row in rows]
     return Report(document={"partitions": rows}, body=table("Partitions", columns, shown))
 
 
-def _kafka_row(topic: ApacheTopic, log: ApacheLog) -> documents.Document:
-    """What neither Kafka nor its plugin has told is None."""
-    row = documents.partition_state(*state_of(topic, log)) | documents.kafka_fields(
-        topic.cluster_id
-    )
-    unknown = ["manager", "next_run_in_ms", "copied_segments", "copied_bytes", "deleted_segments"]
-    unknown += [column.key for column in _LAG if log.reported is None]
-    unknown += [column.key for column in _OFFSETS if log.offsets is None]
-    unknown += ["leader_broker_id"] * (log.leader < 0) + ["paused"] * (topic.settings is None)
-    tasks = [task | dict.fromkeys(("running", "next_run_in_ms", "runs")) for task in row["tasks"]]
-    return row | dict.fromkeys(unknown) | {"tasks": tasks}
+def _row(partition: ManagedPartition, kafka_cluster_id: str | None = None) -> Document:
+    row = documents.partition_state(partition.state, partition.manager)
+    for task in () if partition.manager else row["tasks"]:
+        task.update(running=None, next_run_in_ms=None, runs=None)  # Kafka does not report these
+    return row | documents.kafka_fields(kafka_cluster_id) | dict.fromkeys(partition.unknown)
 
 
 @command(app, "describe", asks_kafka=True)
@@ -167,29 +143,22 @@ async def describe(
     topic_id: TopicIdOption = None,
 ) -> Report:
     """Show one partition with its tasks."""
-    of_kafka, view = await find_apache_topic(
-        session, await session.metadata.snapshot(), topic, topic_id
-    )
-    if of_kafka is not None:
-        row = _kafka_row(of_kafka, logs_of(of_kafka, partition)[0])
-        shown = [
-            column
-            for column in (*_DESCRIBED, _CLUSTER)
-            if row[column.key] is not None and column.key != "leader"
-        ]
-        body = stacked(
-            details("Partition", shown, row), table("Failing tasks", _TASK, row["tasks"])
+    found, view, clusters = await find_view(session, topic, topic_id)
+    [where] = partitions_of(found, partition)
+    row = _row(await view.tiering_state(where), view.kafka_cluster_id)
+    columns, title = list(_DESCRIBED), "Tasks"
+    if view.kafka_cluster_id is not None:
+        columns, title = (
+            [column for column in _OF_KAFKA if row[column.key] is not None],
+            "Failing tasks",
         )
-        return with_notices(Report(document={"partition": row}, body=body), view.failure_notices)
-    where = await find_partition(session, topic, partition, topic_id)
-    peer, state = await find_manager(session, where)
-    row = documents.partition_state(state, peer.address)
     body = stacked(
-        details("Partition", _DESCRIBED, row),
+        details("Partition", columns, row),
         *([table("Paused", pauses.PAUSE_COLUMNS, row["pauses"])] if row["pauses"] else []),
-        table("Tasks", _TASK, row["tasks"]),
+        table(title, _TASK, row["tasks"]),
     )
-    return Report(document={"partition": row}, body=body)
+    report = Report(document={"partition": row}, body=body)
+    return with_notices(report, clusters.apache.failure_notices)
 
 
 @command(
@@ -215,14 +184,9 @@ async def run_task(
     ] = _RUN_TIMEOUT_S,
 ) -> Report:
     """Run a task of a partition now and wait for it."""
-    where = await find_partition(session, topic, partition, topic_id)
-    manager, _ = await find_manager(session, where)
-    answer = await manager.run_task.within(run_timeout)(
-        topic_id_partition=where,
-        type=manager_pb2.TaskType.Value(f"TASK_TYPE_{task.name}"),
-        dry_run=dry_run,
-    )
-    rows = [documents.task_action(action) for action in answer.actions]
+    [where] = partitions_of(await find_topic(session.metadata, topic, topic_id), partition)
+    actions = await run_manager_task(session, where, task.name, run_timeout, dry_run=dry_run)
+    rows = list(map(documents.task_action, actions))
     document = {
         "topic": topic,
         "partition": partition,

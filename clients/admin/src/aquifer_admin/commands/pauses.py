@@ -9,10 +9,11 @@ import typer
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_time
-from aquifer_admin.segments.pauses import Switched, pause_tasks, read_pauses, resume_tasks
+from aquifer_admin.segments.pauses import Switched, pause_tasks, resume_tasks
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.command import TopicIdOption, command
+from aquifer_admin.terminal.kafka_options import TopicArgument
 from aquifer_admin.terminal.render import Column, Report, stacked, table
 
 _SWITCHED = (
@@ -40,7 +41,6 @@ _IN_MEMORY = (
 )
 _WHOLE_TOPICS = "a pause without a partition covers the whole topic, even if it is recreated"
 
-TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
 OptionalPartition = Annotated[
     int | None,
     typer.Argument(metavar="[PARTITION]", min=0, max=MAX_INT32, help="Default: the whole topic."),
@@ -81,7 +81,7 @@ async def resume(
 
 async def list_pauses(session: Session) -> Report:
     """List pauses with their start time, author and reason."""
-    rows = [documents.task_pause(pause) for pause in await read_pauses(session)]
+    rows = [documents.task_pause(pause) for pause in await session.metadata.pauses()]
     return Report(
         document={"pauses": rows},
         body=table("Paused", PAUSE_COLUMNS, rows, caption=_WHOLE_TOPICS),
@@ -100,7 +100,7 @@ def _report(topic: str, partition: int | None, switched: Switched) -> Report:
     ]
     untold = [
         {"manager": address, "error_reason": error.reason.value, "error": error.message}
-        for address, error in switched.untold
+        for address, error in switched.unreached
     ]
     document: Document = {
         "topic": topic,

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 from aquifer_core.text.amounts import as_bytes
 
-from aquifer_admin.cluster.lookup import read_segments_of_all
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.cluster.topic_lookup import locate_partitions
 from aquifer_admin.output import documents
 from aquifer_admin.output.values import as_time
@@ -39,9 +39,7 @@ from aquifer_admin.terminal.render import (
 from aquifer_admin.terminal.segment_reports import rewrapped_report, verified_report, warmed_report
 from aquifer_admin.terminal.units import size_up_to
 
-app = typer.Typer(
-    help="List, describe, verify, rewrap and warm remote segments.", no_args_is_help=True
-)
+app = typer.Typer(help="List, describe, verify and warm remote segments.", no_args_is_help=True)
 
 _EPOCHS = Column(
     key="leader_epochs",
@@ -116,9 +114,9 @@ async def list_segments(
 ) -> Report:
     """List a topic's remote segments in any state, now or at a past time (--at)."""
     found = await locate_partitions(session, topic, partition, topic_id)
-    listings = await read_segments_of_all(session.metadata, found, at_ms)
+    listings = await in_parallel(session.metadata.segments(where, at_ms) for where in found)
     rows = [documents.segment(segment) for listing in listings for segment in listing]
-    ids = sorted({row["topic_id"] for row in rows} or {where.topic_id for where in found})
+    ids = sorted({row["topic_id"] for row in rows} or {str(where.topic_id) for where in found})
     only_id = ids[0] if len(ids) == 1 else None
     document = {"topic": topic, "topic_id": only_id, "topic_ids": ids, "segments": rows}
     columns = _SEGMENT if only_id else (Column(key="topic_id", header="TOPIC ID"), *_SEGMENT)
@@ -202,14 +200,14 @@ async def verify(
     return verified_report(outcomes)
 
 
-@command(app, "rewrap")
+@command(app, "rewrap", hidden=True)
 async def rewrap(
     session: Session,
     topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
     partition: PartitionOption = None,
     topic_id: TopicIdOption = None,
 ) -> Report:
-    """Rewrap a topic's data keys with the active key, without rewriting data. Run it before retiring a key."""
+    """Rewrap the data keys of a topic's finished segments with the active key. That is not enough to retire a key; use `aquifer keys rewrap KEY` for that."""
     chosen = await finished_segments(session, topic, partition, topic_id)
     with progress_by_count() as bars:
         outcomes = await rewrap_segments(session, chosen, as_bars(bars))

@@ -8,11 +8,9 @@ from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes, as_duration
 from rich.console import RenderableType
 
-from aquifer_admin.apache.view import ApacheCluster
 from aquifer_admin.health.processes import ServiceState, State
 from aquifer_admin.health.read_replica import ReplicaState
 from aquifer_admin.health.reader import Health, read_health
-from aquifer_admin.moves.load import apache_broker_loads
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_time
 from aquifer_admin.services.connection import Session
@@ -20,6 +18,7 @@ from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
 from aquifer_admin.terminal.move_tables import as_throttle, moving_tables
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table
+from aquifer_admin.views.apache_kafka import ApacheView
 
 _STATE = Column(
     key="state", header="STATE", bad=lambda state: state not in (State.SERVING, State.NOT_NEEDED)
@@ -111,7 +110,7 @@ _PARTITIONS = (
 
 def add_to(app: typer.Typer) -> None:
     """Registers the command."""
-    command(app, "status", asks_kafka=True, on_replica=True)(status)
+    command(app, "status", asks_kafka=True, on_read_replica=True)(status)
 
 
 async def status(session: Session) -> Report:
@@ -129,9 +128,7 @@ async def status(session: Session) -> Report:
         "audit": {"partitions": health.audit.partitions, "age_ms": health.audit.age_ms},
         "services": list(map(_service_document, health.services)),
         "brokers": None if health.brokers is None else list(map(asdict, health.brokers)),
-        "kafka_clusters": [
-            _cluster_document(cluster) for cluster in health.apache.clusters if cluster.brokers
-        ],
+        "kafka_clusters": [await _cluster_document(view) for view in health.kafka_clusters],
         "coordinators": list(map(asdict, health.journal.coordinators)),
         "shards": list(map(asdict, health.journal.shards)),
         "partitions": health.partitions and asdict(health.partitions) | asdict(health.tiering),
@@ -145,20 +142,17 @@ async def status(session: Session) -> Report:
         if document["ok"]
         else f"Down: {', '.join(document['down']) or 'see the errors'}."
     )
-    unasked = health.apache.notices[len(health.apache.failure_notices) :]
-    if health.trash and health.trash.notice:
-        unasked.append(health.trash.notice)
-    body = stacked(*_tables(health, document), *unasked, *finding_lines(health.findings), verdict)
+    notices = filter(None, [*health.notices, health.trash.notice if health.trash else None])
+    body = stacked(*_tables(health, document), *notices, *finding_lines(health.findings), verdict)
     return Report(document=document, body=body, exit_code=int(not document["ok"]))
 
 
-def _cluster_document(cluster: ApacheCluster) -> Document:
-    ages = {broker.report.broker_id: broker.age_ms for broker in cluster.reports}
+async def _cluster_document(view: ApacheView) -> Document:
     brokers = [
-        asdict(load) | {"reported_ago_ms": ages.get(load.broker_id)}
-        for load in apache_broker_loads(cluster)
+        asdict(load) | {"reported_ago_ms": view.report_ages_ms.get(load.broker_id)}
+        for load in await view.broker_loads()
     ]
-    return {"cluster_id": cluster.cluster_id, "asked": cluster.is_asked, "brokers": brokers}
+    return {"cluster_id": view.kafka_cluster_id, "asked": view.is_asked, "brokers": brokers}
 
 
 def _replica_document(replica: ReplicaState) -> Document:

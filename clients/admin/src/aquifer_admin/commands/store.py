@@ -3,7 +3,6 @@
 from typing import Annotated
 
 import typer
-from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
 
@@ -105,13 +104,9 @@ async def check(session: Session) -> Report:
             async for result in answers:
                 results.append(result)
                 progress.update(bar, completed=result.number, total=result.total)
-    failed = [
-        result.name for result in results if result.outcome == storage_pb2.CHECK_OUTCOME_FAILED
-    ]
-    degraded = [
-        result.name for result in results if result.outcome == storage_pb2.CHECK_OUTCOME_DEGRADED
-    ]
     rows = list(map(documents.store_check, results))
+    failed = [row["check"] for row in rows if row["outcome"] == "failed"]
+    degraded = [row["check"] for row in rows if row["outcome"] == "degraded"]
     return Report(
         document={"ok": not failed, "failed": failed, "degraded": degraded, "checks": rows},
         body=table("Store", _CHECK, rows, caption=_verdict(failed, degraded)),

@@ -1,25 +1,34 @@
 """`aquifer topics`: list, describe, create, alter and delete topics."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Annotated
 
 import typer
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer_core.cluster_metadata.topology import (
+    ConfigChange,
+    ConfigOperation,
+    NewTopic,
+    TopicInfo,
+    TopicResult,
+)
 from aquifer_core.config.declared import implied_of
-from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE, may_have_placeholders
+from aquifer_core.config.topic import (
+    DISKLESS_ENABLE,
+    DISKLESS_MODE,
+    REMOTE_STORAGE_ENABLE,
+    may_have_placeholders,
+)
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import shell_arguments
 
-from aquifer_admin.apache.lookup import find_apache_topic
-from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.apache.view import Apache, ApacheTopic
-from aquifer_admin.cluster.lookup import find_topic, has_broker_nodes
+from aquifer_admin.cluster.lookup import has_broker_nodes
 from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents, read_extents
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output import documents
-from aquifer_admin.output.documents import REMOTE_STORAGE_ENABLE, Document
+from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_configs
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
@@ -41,6 +50,8 @@ from aquifer_admin.terminal.units import topic_config_value
 from aquifer_admin.topics.changes import alter_topic, delete_topics
 from aquifer_admin.topics.creation import create_topic
 from aquifer_admin.trash.losses import change_text, deletion_texts
+from aquifer_admin.views.cluster_view import ClusterView
+from aquifer_admin.views.lookup import Clusters, find_view, read_clusters
 
 app = typer.Typer(help="List, describe, create, change and delete topics.", no_args_is_help=True)
 
@@ -69,18 +80,13 @@ _CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
 _SHAPE = (*(column for column in _TOPIC[2:] if column.key != "leaderless_partitions"), _DISKLESS)
-_OPERATIONS = {
-    "set": cluster_pb2.CONFIG_OPERATION_SET,
-    "append": cluster_pb2.CONFIG_OPERATION_APPEND,
-    "subtract": cluster_pb2.CONFIG_OPERATION_SUBTRACT,
-}
 
 CheckOnly = Annotated[
     bool, typer.Option("--validate-only", help="Validate the request without changing anything.")
 ]
 
 
-@command(app, "list", asks_kafka=True, on_replica=True)
+@command(app, "list", asks_kafka=True, on_read_replica=True)
 async def list_topics(
     session: Session,
     sizes: Annotated[
@@ -88,33 +94,24 @@ async def list_topics(
     ] = False,
 ) -> Report:
     """List all topics."""
-    snapshot = await session.metadata.snapshot()
-    apache = await read_apache(session, snapshot, logs=False)
-    found: list[tuple[cluster_pb2.Topic, ApacheTopic | None]] = [
-        (topic, None) for topic in snapshot.topics
-    ]
+    clusters = await read_clusters(session, logs=False)
     # Beside broker nodes, segments without an owner may be their own rebuilt ones.
-    found += [
-        (topic.known, topic)
-        for topic in apache.topics
-        if not topic.is_gone and (topic.cluster_id or not has_broker_nodes(snapshot))
-    ]
+    has_nodes = has_broker_nodes(clusters.nodes.snapshot)
+    views = (view for view in clusters.views if view.kafka_cluster_id != "" or not has_nodes)
+    found = [(topic, view) for view in views for topic in view.snapshot.topics]
     found.sort(key=lambda pair: pair[0].name)
-    rows = [_row(*pair) for pair in found]
-    shown = [
-        *_TOPIC,
-        *(column for column in (_DISKLESS, _CLUSTER) if any(column.key in row for row in rows)),
-    ]
-    notices: Sequence[str] = apache.notices
+    rows = [_row(topic, view) for topic, view in found]
+    shown = [*_TOPIC, *_used((_DISKLESS, _CLUSTER), rows)]
+    notices: Sequence[str] = clusters.notices
     if sizes:
-        extents = await _read_sizes(session, snapshot, None, apache)
+        extents = await _read_sizes(session, clusters, None)
         by_id = {topic.topic_id: topic for topic in extents.topics}
         for (topic, _), row in zip(found, rows, strict=True):
-            if measured := by_id.get(topic.topic_id):
+            if measured := by_id.get(row["topic_id"]):
                 row.update(_topic_sizes(topic, measured))
         # The id makes way, so that a row stays on one line.
         shown = [column for column in shown if column.key != "topic_id"]
-        shown += [column for column in _SIZES if any(column.key in row for row in rows)]
+        shown += _used(_SIZES, rows)
         notices = extents.notices
     blank = dict.fromkeys(column.key for column in shown)
     body = table("Topics", shown, [blank | row for row in rows], caption=" ".join(notices) or None)
@@ -126,33 +123,24 @@ async def describe(
     session: Session, topic: TopicArgument, topic_id: TopicIdOption = None
 ) -> Report:
     """Show a topic's settings, leaders, remote data and records in WAL files."""
-    snapshot = await session.metadata.snapshot()
-    of_kafka, apache = await find_apache_topic(session, snapshot, topic, topic_id)
-    found = (
-        of_kafka.known
-        if of_kafka
-        else await find_topic(session.metadata, topic, topic_id, snapshot=snapshot)
-    )
-    extents = await _read_sizes(session, snapshot, topic, apache)
-    measured = next((topic for topic in extents.topics if topic.topic_id == found.topic_id), None)
+    found, view, clusters = await find_view(session, topic, topic_id)
+    row, extents = _row(found, view), await _read_sizes(session, clusters, topic)
+    measured = next((own for own in extents.topics if own.topic_id == row["topic_id"]), None)
     if measured is None:
         raise RemoteResourceNotFoundError(
             f"topic {topic!r} has only unfinished segments; see `aquifer segments list {shell_arguments(topic)}`",
             reason=ErrorReason.TOPIC_NOT_FOUND,
         )
-    row = _row(found, of_kafka) | _topic_sizes(found, measured)
-    columns = [
-        column for column in (*_TOPIC, _DISKLESS, _CLUSTER, *_SIZES, _CONFIGS) if column.key in row
-    ]
-    if of_kafka is None and (implied := implied_of(found.configs)):
+    row |= _topic_sizes(found, measured)
+    columns = _used((*_TOPIC, _DISKLESS, _CLUSTER, *_SIZES, _CONFIGS), [row])
+    if view.kafka_cluster_id is None and (implied := implied_of(found.configs)):
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
-    ordered = sorted(found.partitions, key=lambda partition: partition.partition)
-    sizes = [column for column in _SIZES if column.key in row]
-    unknown = {"isr": None} if of_kafka and of_kafka.settings is None else {}
+    sizes = _used(_SIZES, [row])
+    unknown = {} if view.knows_settings(found) else {"isr": None}
     partitions = [
         documents.topic_partition(partition) | _partition_sizes(part, sizes) | unknown
-        for partition, part in zip(ordered, measured.partitions, strict=True)
+        for partition, part in zip(found.partitions, measured.partitions, strict=True)
     ]
     caption = " ".join(extents.notices) or None
     body = stacked(
@@ -214,19 +202,14 @@ async def create(
     if diskless_mode is not None:
         _imply(configs, "--diskless-mode", DISKLESS_ENABLE, "true")
         _imply(configs, "--diskless-mode", DISKLESS_MODE, diskless_mode)
-    new = cluster_pb2.NewTopic(
+    new = NewTopic(
         name=topic,
         num_partitions=partitions,
         replication_factor=replication_factor,
         configs=configs,
-        topic_id=topic_id,
     )
-    made = await create_topic(
-        session,
-        new,
-        validate_only=validate_only,
-        login=lambda: ClientSettings.read(file=command_config),
-    )
+    login = partial(ClientSettings.read, file=command_config)
+    made = await create_topic(session, new, topic_id, validate_only=validate_only, login=login)
     report = _outcomes("Would be created" if validate_only else "Created", [made.result])
     report = with_notices(report, made.notices)
     if topic_id is None or validate_only or report.exit_code:
@@ -283,11 +266,11 @@ async def alter(
 ) -> Report:
     """Change settings of a topic, or add partitions. If that deletes records now, it asks first; without a terminal it warns."""
     changes = [
-        *_changes("set", assign),
-        *_changes("append", append),
-        *_changes("subtract", subtract),
+        *_changes(ConfigOperation.SET, assign),
+        *_changes(ConfigOperation.APPEND, append),
+        *_changes(ConfigOperation.SUBTRACT, subtract),
         *(
-            cluster_pb2.ConfigChange(key=key, operation=cluster_pb2.CONFIG_OPERATION_DELETE)
+            ConfigChange(key=key, value=None, operation=ConfigOperation.DELETE)
             for key in unset or ()
         ),
     ]
@@ -307,13 +290,9 @@ async def alter(
     )
     title = "Would be extended" if validate_only else "Extended"
     parts = [] if done.extended is None else [_outcomes(title, [done.extended])]
-    if done.settings is not None:
-        parts.append(
-            with_notices(
-                _settings(topic, done.settings),
-                [*done.notices, *([loss] if loss and validate_only else ())],
-            )
-        )
+    if done.configs is not None:
+        notices = [*done.notices, *([loss] if loss and validate_only else ())]
+        parts.append(with_notices(_settings(topic, done.configs, done.omitted_configs), notices))
     return replace(
         parts[0],
         document=parts[-1].document | parts[0].document,
@@ -321,30 +300,32 @@ async def alter(
     )
 
 
-def _settings(topic: str, answer: cluster_pb2.AlterConfigsResponse) -> Report:
-    row: Document = {"topic": topic, "configs": dict(sorted(answer.configs.items()))}
+def _settings(topic: str, configs: Mapping[str, str], omitted: int) -> Report:
+    row: Document = {"topic": topic, "configs": dict(sorted(configs.items()))}
     columns = [Column(key="topic", header="TOPIC"), _CONFIGS]
-    if answer.omitted_configs:
-        row["omitted_configs"] = answer.omitted_configs
+    if omitted:
+        row["omitted_configs"] = omitted
         columns.append(Column(key="omitted_configs", header="SETTINGS NOT SHOWN"))
     return Report(document=row, body=details("Settings", columns, row))
 
 
-def _row(known: cluster_pb2.Topic, of_kafka: ApacheTopic | None) -> Document:
-    if of_kafka is None:
-        return documents.topic(known)
-    row = documents.topic(known) | documents.kafka_fields(of_kafka.cluster_id)
-    # Only its segments are known.
-    unknown = () if row["replication_factor"] else ("replication_factor", "leaderless_partitions")
-    return row | dict.fromkeys(unknown)
+def _used(columns: Sequence[Column], rows: Sequence[Document]) -> list[Column]:
+    return [column for column in columns if any(column.key in row for row in rows)]
 
 
-def _shape(result: cluster_pb2.TopicResult) -> Document:
-    known = documents.topic(result.topic) if result.HasField("topic") else {}
+def _row(topic: TopicInfo, view: ClusterView) -> Document:
+    row = documents.topic(topic) | documents.kafka_fields(view.kafka_cluster_id)
+    if view.kafka_cluster_id is not None and not row["replication_factor"]:
+        row.update(replication_factor=None, leaderless_partitions=None)  # only segments are known
+    return row
+
+
+def _shape(result: TopicResult) -> Document:
+    known = documents.topic(result.topic) if result.topic else {}
     return {column.key: known[column.key] for column in _SHAPE if column.key in known}
 
 
-def _outcomes(title: str, results: Iterable[cluster_pb2.TopicResult]) -> Report:
+def _outcomes(title: str, results: Iterable[TopicResult]) -> Report:
     rows = [documents.topic_outcome(result) | _shape(result) for result in results]
     done = [row for row in rows if not row["error_reason"]]
     columns = [*_OUTCOME, *(column for column in _SHAPE if all(column.key in row for row in done))]
@@ -361,18 +342,14 @@ def _outcomes(title: str, results: Iterable[cluster_pb2.TopicResult]) -> Report:
     )
 
 
-async def _read_sizes(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: str | None, apache: Apache
-) -> Extents:
-    """Only diskless topics need the brokers, which an operator's machine may be unable to reach."""
-    chosen = (listed for listed in snapshot.topics if topic in (None, listed.name))
+async def _read_sizes(session: Session, clusters: Clusters, name: str | None) -> Extents:
+    """Asks the brokers only about diskless topics, because an operator's machine may be unable to reach them."""
+    chosen = (topic for topic in clusters.nodes.snapshot.topics if name in (None, topic.name))
     ask_brokers = any(may_have_placeholders(topic.configs) for topic in chosen)
-    return await read_extents(
-        session, topic, snapshot=snapshot, ask_brokers=ask_brokers, apache=apache
-    )
+    return await read_extents(session, name, clusters=clusters, ask_brokers=ask_brokers)
 
 
-def _topic_sizes(topic: cluster_pb2.Topic, measured: TopicExtents) -> Document:
+def _topic_sizes(topic: TopicInfo, measured: TopicExtents) -> Document:
     """Only a topic that is or was diskless has `wal_bytes`."""
     sizes = {"remote_segments": measured.remote_segments, "remote_bytes": measured.remote_bytes}
     return sizes | (
@@ -393,12 +370,9 @@ def _notices(notices: Sequence[str]) -> Document:
     return {"notices": list(notices)} if notices else {}
 
 
-def _changes(operation: str, texts: Sequence[str] | None) -> list[cluster_pb2.ConfigChange]:
-    pairs = [_pair(f"--{operation}", text) for text in texts or ()]
-    return [
-        cluster_pb2.ConfigChange(key=key, value=value, operation=_OPERATIONS[operation])
-        for key, value in pairs
-    ]
+def _changes(operation: ConfigOperation, texts: Sequence[str] | None) -> list[ConfigChange]:
+    pairs = (_pair(f"--{operation.name.lower()}", text) for text in texts or ())
+    return [ConfigChange(key=key, value=value, operation=operation) for key, value in pairs]
 
 
 def _imply(configs: dict[str, str], option: str, key: str, value: str) -> None:

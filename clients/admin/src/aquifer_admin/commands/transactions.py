@@ -3,7 +3,6 @@
 from typing import Annotated
 
 import typer
-from aquifer.broker.v1.broker_log_service_pb2 import EndHangingTransactionsRequest
 
 from aquifer_admin.recovery.transactions import end_hanging
 from aquifer_admin.services.connection import Session
@@ -38,10 +37,7 @@ async def abort(
     partition: OnlyPartition = None,
 ) -> Report:
     """Hide the records of a producer's hanging transaction, in every partition where it hangs. It cannot be undone."""
-    return await _end(
-        session,
-        EndHangingTransactionsRequest(producer_id=producer_id, topic=topic, partition=partition),
-    )
+    return await _end(session, producer_id, topic, partition, commit=False)
 
 
 @command(app, "commit", kafka_tool="kafka-transactions.sh")
@@ -52,33 +48,22 @@ async def commit(
     partition: OnlyPartition = None,
 ) -> Report:
     """Reveal the records of a producer's hanging transaction, if its other partitions show it as committed. It cannot be undone."""
-    return await _end(
-        session,
-        EndHangingTransactionsRequest(
-            producer_id=producer_id, topic=topic, partition=partition, commit=True
-        ),
-    )
+    return await _end(session, producer_id, topic, partition, commit=True)
 
 
-async def _end(session: Session, request: EndHangingTransactionsRequest) -> Report:
-    if request.HasField("partition") and not request.topic:
+async def _end(
+    session: Session, producer_id: int, topic: str, partition: int | None, *, commit: bool
+) -> Report:
+    if partition is not None and not topic:
         raise typer.BadParameter("--partition needs --topic")
-    ended = await end_hanging(session, request)
-    rows = [{"topic": topic, "partition": number} for topic, number in ended.partitions]
+    ended = await end_hanging(session, producer_id, topic, partition, commit=commit)
+    rows = [{"topic": name, "partition": number} for name, number in ended.partitions]
     errors = [f"{error.message}; repeat the command" for error in ended.errors]
     if not (rows or errors):
-        errors.append(
-            f"no such transaction of producer {request.producer_id} hangs; see `aquifer status`"
-        )
+        errors.append(f"no such transaction of producer {producer_id} hangs; see `aquifer status`")
     return Report(
-        document={
-            "producer_id": request.producer_id,
-            "committed": request.commit,
-            "partitions": rows,
-        },
-        body=table("Committed" if request.commit else "Aborted", _ENDED, rows)
-        if rows
-        else stacked(),
+        document={"producer_id": producer_id, "committed": commit, "partitions": rows},
+        body=table("Committed" if commit else "Aborted", _ENDED, rows) if rows else stacked(),
         exit_code=int(bool(errors)),
         errors=errors,
     )

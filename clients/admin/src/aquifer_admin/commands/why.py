@@ -1,19 +1,15 @@
 """`aquifer why`: explain why a segment is still local, not yet deleted, or unreadable."""
 
-from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Annotated
 
 import typer
 from aquifer_core.config.topic import is_coordinated
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.text.amounts import as_duration
 
-from aquifer_admin.apache.lookup import find_apache_topic, logs_of
-from aquifer_admin.cluster.lookup import find_topic, partitions_of
-from aquifer_admin.cluster.retention import read_topic_defaults, retention_of
+from aquifer_admin.cluster.lookup import in_parallel, partitions_of
 from aquifer_admin.output.documents import Document
-from aquifer_admin.segments.apache_explanations import explain_apache
-from aquifer_admin.segments.explanations import Explanation, read_explanations
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
 from aquifer_admin.terminal.command import TopicIdOption, command
@@ -27,6 +23,7 @@ from aquifer_admin.terminal.render import (
     with_notices,
 )
 from aquifer_admin.topics.conversion import read_conversion
+from aquifer_admin.views.lookup import find_view
 from aquifer_admin.wal.pins import coordinated_pins
 
 _EXPLANATION = (
@@ -83,33 +80,30 @@ async def why(
         raise typer.BadParameter("--offset and --segment require PARTITION")
     if offset is not None and segment is not None:
         raise typer.BadParameter("pass --offset or --segment, not both")
-    snapshot = await session.metadata.snapshot()
-    of_kafka, view = await find_apache_topic(session, snapshot, topic, topic_id)
-    if of_kafka is not None:
-        logs = logs_of(of_kafka, partition)
-        report = _report(
-            topic, await explain_apache(session, of_kafka, logs, offset=offset, segment=segment)
-        )
-        advice = (
-            of_kafka.settings.advice(topic, is_apache_kafka=True) if of_kafka.settings else None
-        )
-        return with_notices(report, [*filter(None, [advice]), *view.failure_notices])
-    found = await find_topic(session.metadata, topic, topic_id, snapshot=snapshot)
+    found, view, clusters = await find_view(session, topic, topic_id)
     partitions = partitions_of(found, partition)
     with progress_by_count() as bars:
-        explanations = await read_explanations(
-            session, partitions, offset=offset, segment=segment, progress=as_bars(bars)
-        )
-    report = _report(topic, explanations)
-    document, body = report.document, report.body
-    defaults = await read_topic_defaults(session.metadata, snapshot)
-    if advice := retention_of(found.configs, defaults).advice(topic):
-        body = stacked(body, advice)
+        advance = as_bars(bars)("explaining", len(partitions))
+
+        async def explain(where: TopicIdPartition) -> list[Document]:
+            explanations = await view.explain(where, offset, segment)
+            advance(1)
+            return list(map(asdict, explanations))
+
+        rows = [row for rows in await in_parallel(map(explain, partitions)) for row in rows]
+    document: Document = {"topic": topic, "explanations": rows}
+    body = table(f"Explanations for {topic}", _EXPLANATION, rows)
+    advice = list(filter(None, [await view.advice(found)]))
+    if view.kafka_cluster_id is not None:
+        notices = [*advice, *clusters.apache.failure_notices]
+        return with_notices(Report(document=document, body=body), notices)
+    body = stacked(body, *advice)
     if conversion := await read_conversion(session.metadata, found):
+        steps = conversion.pending
         pending = [
-            asdict(pending)
-            for pending in conversion.pending
-            if None in (partition, pending.partition) or partition == pending.partition
+            asdict(step)
+            for step in steps
+            if partition is None or step.partition in (None, partition)
         ]
         document["conversion"] = asdict(conversion) | {"pending": pending}
         title = (
@@ -119,14 +113,8 @@ async def why(
     if is_coordinated(found.configs):
         document["wal_pins"] = [
             {key: value for key, value in asdict(pin).items() if key != "files"}
-            for pin in await coordinated_pins(session, found.topic_id)
+            for pin in await coordinated_pins(session, str(found.topic_id))
             if partition in (None, pin.partition)
         ]
         body = stacked(body, table("Still in the WAL", _PIN, document["wal_pins"]))
     return Report(document=document, body=body)
-
-
-def _report(topic: str, explanations: Sequence[Explanation]) -> Report:
-    rows = [asdict(explanation) for explanation in explanations]
-    document: Document = {"topic": topic, "explanations": rows}
-    return Report(document=document, body=table(f"Explanations for {topic}", _EXPLANATION, rows))

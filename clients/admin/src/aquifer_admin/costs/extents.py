@@ -8,8 +8,8 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, WalLimits
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.topic import (
     REMOTE_STORAGE_ENABLE,
     diskless_mode,
@@ -17,9 +17,7 @@ from aquifer_core.config.topic import (
     may_have_placeholders,
 )
 
-from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.apache.view import Apache, ApacheLog, ApacheTopic
-from aquifer_admin.cluster.lookup import topic_in
+from aquifer_admin.cluster.lookup import partitions_of, topic_in
 from aquifer_admin.cluster.retention import Retention, read_topic_defaults, retention_of
 from aquifer_admin.costs.sources import (
     BrokerUsage,
@@ -28,6 +26,8 @@ from aquifer_admin.costs.sources import (
     uses_metadata_topic,
 )
 from aquifer_admin.services.connection import Session
+from aquifer_admin.views.cluster_view import ClusterView
+from aquifer_admin.views.lookup import Clusters, read_clusters
 
 METADATA_TOPIC_NOTICE: Final = "Remote sizes need segment metadata in PostgreSQL."
 
@@ -106,8 +106,7 @@ class TopicExtents:
     """One topic. A total counts the partitions where it is known, and is None if there are none.
 
     Attributes:
-        known: None for a topic of Apache Kafka.
-        of_kafka: None for one of the broker nodes, and for one of which only the segments are visible.
+        cluster, layout: its cluster, and its leaders and replicas. None for a topic of Apache Kafka of which only the segments are visible.
         partitions: by number.
         retention: Kafka's defaults for a topic of Apache Kafka whose settings are unknown.
     """
@@ -115,20 +114,20 @@ class TopicExtents:
     name: str
     topic_id: str
     kind: Kind
-    known: cluster_pb2.Topic | None
     partitions: Sequence[PartitionExtents]
     retention: Retention
-    of_kafka: ApacheTopic | None = None
+    cluster: ClusterView | None = field(default=None, compare=False)
+    layout: TopicInfo | None = None
 
     @property
-    def layout(self) -> cluster_pb2.Topic | None:
-        """Its leaders and replicas, if they are known."""
-        return self.of_kafka.known if self.of_kafka else self.known
+    def kafka_cluster_id(self) -> str | None:
+        """The id of the Apache Kafka cluster that is known to have the topic."""
+        return self.cluster.kafka_cluster_id if self.cluster else None
 
     @property
     def has_settings(self) -> bool:
-        """Whether `retention` is its own."""
-        return self.known is not None or bool(self.of_kafka and self.of_kafka.settings)
+        """Whether `retention` comes from the topic's own settings."""
+        return bool(self.cluster and self.layout and self.cluster.knows_settings(self.layout))
 
     @property
     def advice(self) -> str | None:
@@ -140,7 +139,7 @@ class TopicExtents:
     @property
     def is_apache_kafka(self) -> bool:
         """Whether it is not a topic of the broker nodes."""
-        return self.known is None
+        return self.cluster is None or self.kafka_cluster_id is not None
 
     @property
     def disk_bytes(self) -> int | None:
@@ -155,9 +154,7 @@ class TopicExtents:
     @property
     def remote_bytes(self) -> int | None:
         """In finished segments."""
-        return _total(
-            partition.bucket.size_bytes for partition in self.partitions if partition.bucket
-        )
+        return _total(part.bucket.size_bytes for part in self.partitions if part.bucket)
 
     @property
     def remote_segments(self) -> int | None:
@@ -169,9 +166,7 @@ class TopicExtents:
         """None unless it is diskless."""
         if self.kind not in (Kind.DISKLESS, Kind.COORDINATED):
             return None
-        total = Pending(
-            *map(sum, zip(*(partition.pending for partition in self.partitions), strict=True))
-        )
+        total = Pending(*map(sum, zip(*(part.pending for part in self.partitions), strict=True)))
         if self.retention.is_compacted:
             return total._replace(unmerged_segments=0)
         return total._replace(uncompacted_bytes=0)
@@ -188,19 +183,17 @@ class Extents:
     """
 
     topics: Sequence[TopicExtents]
-    snapshot: cluster_pb2.ClusterSnapshot
+    clusters: Clusters
     wal_limits: Sequence[WalLimits] = ()
     notices: Sequence[str] = ()
-    apache: Apache = field(default_factory=Apache)
 
 
 async def read_extents(
     session: Session,
     topic: str | None = None,
     *,
-    snapshot: cluster_pb2.ClusterSnapshot | None = None,
+    clusters: Clusters | None = None,
     ask_brokers: bool = True,
-    apache: Apache | None = None,
 ) -> Extents:
     """All topics, or those with a name, of the broker nodes and of Apache Kafka clusters.
 
@@ -208,171 +201,113 @@ async def read_extents(
     A broker that does not answer becomes a notice.
 
     Args:
-        snapshot, apache: recent ones, to save reading them.
+        clusters: a recent answer of `read_clusters`, to save reading it again.
         ask_brokers: False leaves disks and WAL files unknown.
 
     Raises:
         RemoteResourceNotFoundError: no topic has the name.
         AquiferError: the metadata service failed.
     """
-    if snapshot is None:
-        snapshot = await session.metadata.snapshot()
-    topics = [listed for listed in snapshot.topics if topic in (None, listed.name)]
-    holders = {
-        broker_id for known in topics for part in known.partitions for broker_id in part.replicas
-    }
-    # Any live broker may have a copy of a coordinated partition.
+    snapshot = clusters.nodes.snapshot if clusters else await session.metadata.snapshot()
+    topics = [info for info in snapshot.topics if topic in (None, info.name)]
+    holders = {replica for info in topics for part in info.partitions for replica in part.replicas}
+    # Any live broker may cache a coordinated partition.
     asked = [broker for broker in snapshot.brokers if broker.alive or broker.broker_id in holders]
-    reports = asyncio.gather(
-        *(
-            read_broker_usage(session, broker, topic or "")
-            for broker in asked
-            if topics and ask_brokers
-        )
-    )
+    asked = asked if topics and ask_brokers else []
+    reports = asyncio.gather(*(read_broker_usage(session, broker, topic or "") for broker in asked))
     try:
         remote = await read_remote_usage(session, snapshot, topic or "")
         defaults = await read_topic_defaults(session.metadata, snapshot)
-        apache = apache or await read_apache(session, snapshot, topic)
+        clusters = clusters or await read_clusters(session, topic, snapshot)
         brokers = await reports
     finally:
         reports.cancel()
         await asyncio.gather(reports, return_exceptions=True)
-    found = combine(snapshot, topics, remote, brokers, defaults, apache=apache)
-    if topic is not None and not found.topics:
+    extents = combine(clusters, topics, remote, brokers, defaults)
+    if topic is not None and not extents.topics:
         topic_in(snapshot, topic)
-    return found
+    return extents
 
 
 def combine(
-    snapshot: cluster_pb2.ClusterSnapshot,
-    topics: Sequence[cluster_pb2.Topic],
+    clusters: Clusters,
+    topics: Sequence[TopicInfo],
     remote: Iterable[RemoteUsage],
     brokers: Sequence[BrokerUsage],
-    defaults: Mapping[str, Any] | None = None,
-    *,
-    apache: Apache | None = None,
+    defaults: Mapping[str, Any],
 ) -> Extents:
-    """Joins the answers for some topics of a snapshot. Other topics with segments are Apache Kafka's."""
-    by_topic: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
+    """Joins the answers for some topics of the broker nodes, and for all of Apache Kafka. Any other topic with segments counts as Kafka's."""
+    segments: defaultdict[str, dict[int, RemoteUsage]] = defaultdict(dict)
     for row in remote:
         where = row.partition
-        by_topic[where.topic_id][where.partition] = row
+        segments[where.topic_id][where.partition] = row
     logs: defaultdict[tuple[str, int], dict[int, LogUsage]] = defaultdict(dict)
     for broker in brokers:
         for key, log in broker.logs.items():
             logs[key][broker.broker_id] = log
-    knows_segments = not uses_metadata_topic(snapshot)
-    found = [
-        _topic(
-            topic,
-            by_topic.pop(topic.topic_id, {}) if knows_segments else None,
-            logs,
-            defaults or {},
-        )
-        for topic in topics
-    ]
-    ours, apache = {topic.topic_id for topic in snapshot.topics}, apache or Apache()
-    described = [
-        topic for topic in apache.topics if any(part.replicas for part in topic.known.partitions)
-    ]
-    found += [_described_topic(info, by_topic.get(info.topic_id, {})) for info in described]
-    ours |= {info.topic_id for info in described}
+    nodes, found = clusters.nodes, []
+    knows_segments = not uses_metadata_topic(nodes.snapshot)
+    for topic in topics:
+        topic_id, retention = str(topic.topic_id), retention_of(topic.configs, defaults)
+        tiered = segments.pop(topic_id, {}) if knows_segments else None
+        usage = [logs.get((topic_id, info.partition), {}) for info in topic.partitions]
+        found.append(_topic(nodes, topic, retention, tiered, usage))
+    for view in clusters.of_kafka:
+        for own in view.topics.values():
+            if any(info.replicas for info in own.info.partitions):
+                retention = own.settings or Retention({REMOTE_STORAGE_ENABLE: own.is_tiered})
+                usage = list(map(view.log_usage, partitions_of(own.info)))
+                found.append(_topic(view, own.info, retention, segments[own.topic_id], usage))
+    described = {str(topic.topic_id) for topic in nodes.snapshot.topics}
+    described |= {topic.topic_id for topic in found}
     found += [
-        _kafka_topic(usages)
-        for topic_id, usages in by_topic.items()
-        if topic_id not in ours and any(usage.segments for usage in usages.values())
+        _only_segments(rows)
+        for topic_id, rows in segments.items()
+        if topic_id not in described and any(row.segments for row in rows.values())
     ]
     notices = [
         f"Broker {broker.broker_id} is not counted: {broker.problem}."
         for broker in brokers
         if broker.problem
-    ] + apache.notices
+    ] + clusters.notices
     return Extents(
         topics=sorted(found, key=lambda topic: (topic.name, topic.topic_id)),
-        snapshot=snapshot,
-        apache=apache,
+        clusters=clusters,
         wal_limits=[broker.wal_limits for broker in brokers if broker.wal_limits is not None],
         notices=notices if knows_segments or not topics else [*notices, METADATA_TOPIC_NOTICE],
     )
 
 
-def kind_of(configs: Mapping[str, str]) -> Kind:
-    """The kind of a topic of the broker nodes."""
+def _kind_of(configs: Mapping[str, str]) -> Kind:
     if mode := diskless_mode(configs):
         return Kind.DISKLESS if mode == "leader" else Kind.COORDINATED
     return Kind.TIERED if is_true(configs, REMOTE_STORAGE_ENABLE) else Kind.UNTIERED
 
 
 def _topic(
-    known: cluster_pb2.Topic,
+    cluster: ClusterView,
+    topic: TopicInfo,
+    retention: Retention,
     remote: Mapping[int, RemoteUsage] | None,
-    logs: Mapping[tuple[str, int], Mapping[int, LogUsage]],
-    defaults: Mapping[str, Any],
+    logs: Sequence[Mapping[int, LogUsage]],
 ) -> TopicExtents:
-    topic_id, configs = known.topic_id, dict(known.configs)
-    has_wal = may_have_placeholders(configs)
-    partitions = [
-        _partition(
-            partition.partition,
-            partition.leader,
-            None if remote is None else remote.get(partition.partition, _NO_SEGMENTS),
-            logs.get((topic_id, partition.partition), {}),
-            has_wal=has_wal,
-        )
-        for partition in sorted(known.partitions, key=lambda partition: partition.partition)
-    ]
-    kind = kind_of(configs)
-    return TopicExtents(
-        name=known.name,
-        topic_id=topic_id,
-        kind=kind,
-        known=known,
-        partitions=partitions,
-        retention=retention_of(configs, defaults),
-    )
-
-
-def _described_topic(topic: ApacheTopic, remote: Mapping[int, RemoteUsage]) -> TopicExtents:
-    partitions = [
-        _partition(
-            log.where.partition,
-            log.leader,
-            remote.get(log.where.partition, _NO_SEGMENTS),
-            _usages(log),
-            has_wal=False,
-        )
-        for log in topic.logs
-    ]
+    """`logs` has the usage of each partition by broker. `remote` is None if the segments are unknown."""
+    has_wal, partitions = may_have_placeholders(topic.configs), []
+    for info, usage in zip(topic.partitions, logs, strict=True):
+        tiered = None if remote is None else remote.get(info.partition, _NO_SEGMENTS)
+        partitions.append(_partition(info.partition, info.leader, tiered, usage, has_wal=has_wal))
     return TopicExtents(
         name=topic.name,
-        topic_id=topic.topic_id,
-        kind=Kind.TIERED if topic.is_tiered else Kind.UNTIERED,
-        known=None,
-        of_kafka=topic,
-        retention=topic.settings or Retention({REMOTE_STORAGE_ENABLE: topic.is_tiered}),
+        topic_id=str(topic.topic_id),
+        kind=_kind_of(topic.configs),
         partitions=partitions,
+        retention=retention,
+        cluster=cluster,
+        layout=topic,
     )
 
 
-def _usages(log: ApacheLog) -> dict[int, LogUsage]:
-    """By broker. Without a report, the bytes that are not tiered are estimated from the whole local log."""
-    if (offsets := log.offsets) is None:
-        return {}
-    size_bytes = log.sizes.get(log.leader, 0)
-    led = LogUsage(
-        log_start_offset=offsets.log_start_offset,
-        local_log_start_offset=offsets.local_log_start_offset,
-        log_end_offset=log.end_offset,
-        highest_remote_offset=offsets.highest_remote_offset if log.reported else -1,
-        disk_bytes=size_bytes,
-        local_only_bytes=offsets.local_only_bytes if log.reported else size_bytes,
-        growth=log.growth,
-    )
-    return {key: LogUsage(disk_bytes=size) for key, size in log.sizes.items()} | {log.leader: led}
-
-
-def _kafka_topic(remote: Mapping[int, RemoteUsage]) -> TopicExtents:
+def _only_segments(remote: Mapping[int, RemoteUsage]) -> TopicExtents:
     where = next(iter(remote.values())).partition
     partitions = [
         _partition(number, -1, remote[number], {}, has_wal=False) for number in sorted(remote)
@@ -381,7 +316,6 @@ def _kafka_topic(remote: Mapping[int, RemoteUsage]) -> TopicExtents:
         name=where.topic,
         topic_id=where.topic_id,
         kind=Kind.TIERED,
-        known=None,
         retention=Retention({REMOTE_STORAGE_ENABLE: True}),
         partitions=partitions,
     )

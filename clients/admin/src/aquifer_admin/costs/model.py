@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from aquifer.broker.v1.broker_log_service_pb2 import WalLimits
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import Broker
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_admin.cluster.retention import ADVISED_LOCAL_MS, Limit, Retention
@@ -21,7 +21,7 @@ DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, seg
 
 _USUAL_REPLICAS: Final = 3
 """Also the zones and brokers that are assumed of an Apache Kafka cluster that was not asked."""
-_MOST_NAMED: Final = 3
+_MAX_NAMED: Final = 3
 _PLACEHOLDER_BYTES: Final = 112
 _PART_BYTES: Final = 32 << 20
 _MIRROR_PUTS_PER_S: Final = 1.0
@@ -117,15 +117,11 @@ class Costs:
     @property
     def omissions(self) -> list[str]:
         """Which topics have no estimate; one sentence for each reason."""
-        return [
-            f"No estimate for {_listed(names)}: {reason.text}."
-            for reason in NoEstimate
-            if (
-                names := [
-                    topic.extents.name for topic in self.topics if topic.no_estimate is reason
-                ]
-            )
-        ]
+        names: dict[NoEstimate, list[str]] = {reason: [] for reason in NoEstimate}
+        for topic in self.topics:
+            if topic.no_estimate:
+                names[topic.no_estimate].append(topic.extents.name)
+        return [f"No estimate for {_listed(own)}: {why.text}." for why, own in names.items() if own]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -233,7 +229,7 @@ class _Brokers(NamedTuple):
     zones: int
 
     @classmethod
-    def of(cls, brokers: Sequence[Broker]) -> "_Brokers":
+    def of(cls, brokers: Sequence[BrokerInfo]) -> "_Brokers":
         live = [broker for broker in brokers if broker.alive] or brokers
         racks = {broker.broker_id: broker.rack for broker in brokers}
         return cls(racks, max(1, len(live)), len({broker.rack for broker in live if broker.rack}))
@@ -246,9 +242,8 @@ class _Cluster:
     def __init__(self, extents: Extents, prices: Prices, assumptions: Assumptions) -> None:
         self._prices = prices
         self._assumptions = assumptions
-        self._of_nodes = _Brokers.of(extents.snapshot.brokers)
-        asked = extents.apache.asked
-        self._of_asked = _Brokers.of(asked.brokers if asked else ())
+        views = extents.clusters.views
+        self._by_cluster = {view: _Brokers.of(view.snapshot.brokers) for view in views}
         self.limits = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
 
     def load_of(self, topic: TopicExtents, rate: WriteRate) -> _Load:
@@ -295,11 +290,8 @@ class _Cluster:
         elif any(not self._brokers(load.topic).zones for load in loads):
             texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
         if unasked := [load.topic for load in loads if not load.topic.has_settings]:
-            replicas = (
-                f"{_USUAL_REPLICAS} replicas"
-                if any(load.layout is None for load in unasked)
-                else "replicas"
-            )
+            is_assumed = any(topic.layout is None for topic in unasked)
+            replicas = f"{_USUAL_REPLICAS} replicas" if is_assumed else "replicas"
             texts.append(
                 f"Without --bootstrap, Apache Kafka's settings are not visible. Its topics are taken to have {replicas}"
                 f" in {zones or _USUAL_REPLICAS} zone(s) and local.retention.ms=1h. Their retention.ms is"
@@ -314,9 +306,9 @@ class _Cluster:
         return texts
 
     def _brokers(self, topic: TopicExtents) -> _Brokers:
-        if not topic.is_apache_kafka:
-            return self._of_nodes
-        return self._of_asked if topic.has_settings else _ASSUMED_BROKERS
+        if topic.cluster and topic.has_settings:
+            return self._by_cluster[topic.cluster]
+        return _ASSUMED_BROKERS
 
     def _zones(self, topic: TopicExtents) -> int:
         return self._assumptions.zones or max(1, self._brokers(topic).zones)
@@ -334,12 +326,9 @@ class _Cluster:
             if self._assumptions.zones is not None or not topic.has_settings:
                 crossings += count - math.ceil(count / zones)
             elif count > 1:
-                home = brokers.racks.get(
-                    partition.leader if partition.leader >= 0 else partition.replicas[0]
-                )
-                crossings += sum(
-                    [brokers.racks.get(broker) != home for broker in partition.replicas]
-                )
+                leader = partition.leader if partition.leader >= 0 else partition.replicas[0]
+                racks = [brokers.racks.get(replica) for replica in partition.replicas]
+                crossings += count - racks.count(brokers.racks.get(leader))
         partitions = max(1, len(layout.partitions))
         return replicas / partitions, crossings / partitions
 
@@ -349,10 +338,8 @@ class _Cluster:
         elsewhere = 1 - 1 / load.zones
         if kind in _DISKLESS:
             files, mirror = writers[kind].share_of(load)
-            puts, gets = (
-                files + mirror + _segment_puts_per_s(load.rate, segment),
-                files * load.zones,
-            )
+            puts = files + mirror + _segment_puts_per_s(load.rate, segment)
+            gets = files * load.zones
             crossings = load.crossings if kind is Kind.DISKLESS else elsewhere * load.zones
             traffic = load.rate.batches_per_s * _PLACEHOLDER_BYTES * (crossings + elsewhere)
         else:
@@ -385,11 +372,8 @@ class _Cluster:
 def _settings(topic: TopicExtents, rate: WriteRate) -> Retention:
     """The topic's settings, with what a broker reports, or what Apache Kafka's segments suggest."""
     seen = {}
-    if topic.known and (
-        log := next(
-            (partition.log for partition in topic.partitions if partition.log is not None), None
-        )
-    ):
+    logs = (partition.log for partition in topic.partitions if partition.log is not None)
+    if not topic.is_apache_kafka and (log := next(logs, None)):
         seen = {"segment.bytes": log.segment_bytes, "segment.ms": log.segment_ms}
     elif not topic.has_settings:
         has_expired = any(partition.start_offset for partition in topic.partitions)
@@ -444,8 +428,8 @@ def _assumed_storage(loads: Sequence[_Load]) -> list[str]:
 
 
 def _listed(names: Sequence[str]) -> str:
-    more = len(names) - _MOST_NAMED
-    return ", ".join(names[:_MOST_NAMED]) + (f" and {more:,} more" if more > 0 else "")
+    more = len(names) - _MAX_NAMED
+    return ", ".join(names[:_MAX_NAMED]) + (f" and {more:,} more" if more > 0 else "")
 
 
 def _segment_puts_per_s(rate: WriteRate, segment: Limit) -> float:

@@ -4,18 +4,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from aquifer.broker.v1 import broker_log_service_pb2 as broker_pb2
-from aquifer.common.v1 import partition_pb2, segment_pb2
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb2
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicState
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import AquiferError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_rpc.convert import tip_to_pb
 
-from aquifer_admin.cluster.lookup import partitions_of, read_remote_partitions, read_segments_of_all
+from aquifer_admin.cluster.lookup import in_parallel, partitions_of
+from aquifer_admin.segments.lookup import FINISHED
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 from aquifer_admin.services.peer import is_unsupported
-
-_FINISHED = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 
 
 @dataclass(slots=True, kw_only=True)
@@ -33,9 +34,7 @@ class BrokerUsage:
     problem: str | None = None
 
 
-async def read_broker_usage(
-    session: Session, broker: cluster_pb2.Broker, topic: str
-) -> BrokerUsage:
+async def read_broker_usage(session: Session, broker: BrokerInfo, topic: str) -> BrokerUsage:
     """The logs of one topic, or of all if it is empty. A failure is returned as `problem`."""
     found = BrokerUsage(broker_id=broker.broker_id)
     if not broker.alive:
@@ -55,7 +54,7 @@ async def read_broker_usage(
     return found
 
 
-def uses_metadata_topic(snapshot: cluster_pb2.ClusterSnapshot) -> bool:
+def uses_metadata_topic(snapshot: Snapshot) -> bool:
     """Whether PostgreSQL lacks the segments of the broker nodes."""
     in_postgresql = (TopicState.RETIRED, TopicState.EXPORTING)
     states = (topic.configs.get(STATE_CONFIG, TopicState.RETIRED) for topic in snapshot.topics)
@@ -63,7 +62,7 @@ def uses_metadata_topic(snapshot: cluster_pb2.ClusterSnapshot) -> bool:
 
 
 async def read_remote_usage(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: str
+    session: Session, snapshot: Snapshot, topic: str
 ) -> list[store_pb2.RemoteUsage]:
     """The segment totals of all topics with a name (empty: any), in any cluster."""
     try:
@@ -76,34 +75,32 @@ async def read_remote_usage(
 
 
 async def _add_up_listings(
-    metadata: Metadata, snapshot: cluster_pb2.ClusterSnapshot, topic: str
+    metadata: Metadata, snapshot: Snapshot, topic: str
 ) -> list[store_pb2.RemoteUsage]:
-    """For a metadata service of an earlier release."""
+    """Computes the totals from listings of segments, for a metadata service that lacks `ListRemoteUsage`."""
     ours = {topic.topic_id for topic in snapshot.topics}
-    remote = await read_remote_partitions(metadata, topic)
-    partitions = [row.partition for row in remote if row.partition.topic_id not in ours]
+    remote = await metadata.remote_partitions(topic)
+    partitions = [where for where in remote if where.topic_id not in ours]
     if not uses_metadata_topic(snapshot):
         topics = (listed for listed in snapshot.topics if topic in ("", listed.name))
         partitions += [where for topic in topics for where in partitions_of(topic)]
-    return list(map(_total, partitions, await read_segments_of_all(metadata, partitions)))
+    return list(map(_total, partitions, await in_parallel(map(metadata.segments, partitions))))
 
 
 def _total(
-    where: partition_pb2.TopicIdPartition, listing: Sequence[segment_pb2.RemoteLogSegmentMetadata]
+    where: TopicIdPartition, listing: Sequence[RemoteLogSegmentMetadata]
 ) -> store_pb2.RemoteUsage:
-    finished = [segment for segment in listing if segment.state == _FINISHED]
+    finished = [segment for segment in listing if segment.state == FINISHED]
     if not finished:
-        return store_pb2.RemoteUsage(partition=where)
+        return store_pb2.RemoteUsage(partition=tip_to_pb(where))
     first = finished[0]
     return store_pb2.RemoteUsage(
-        partition=where,
+        partition=tip_to_pb(where),
         segments=len(finished),
         size_bytes=sum(segment.segment_size_bytes for segment in finished),
         start_offset=first.start_offset,
         end_offset=max(segment.end_offset for segment in finished) + 1,
         first_size_bytes=first.segment_size_bytes,
         first_end_offset=first.end_offset + 1,
-        first_timestamp_ms=(
-            first.max_timestamp_ms if first.max_timestamp_ms >= 0 else first.event_timestamp_ms
-        ),
+        first_timestamp_ms=first.age_mark_ms,
     )

@@ -4,69 +4,70 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer.metadata.v1.audit_service_pb2 import StoredOffsets
 from aquifer_core.cluster_metadata.gaps import merged, without
 from aquifer_core.health.audit import ranges_text
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.text.escaping import shell_arguments, shell_word
 from aquifer_rpc import kafka_reports as reports
 
-from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.apache.view import (
+from aquifer_admin.apache.model import (
     METADATA_MANAGER,
     OUR_METADATA_MANAGER,
     Apache,
     ApacheCluster,
     ApacheLog,
 )
+from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.lookup import has_broker_nodes
 from aquifer_admin.health.audit import Audit
 from aquifer_admin.health.early_deletions import early_deletion_findings
 from aquifer_admin.health.replicas import replica_findings, unhealthy_partitions
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 
 _LISTING_S: Final = 300.0
 _CHECK: Final = "run `aquifer kafka check --bootstrap HOST:PORT`"
 
 
-def apache_findings(view: Apache, nodes: pb.ClusterSnapshot) -> Iterator[Finding]:
-    """All but those of the audit and of failing or overdue tasks."""
-    if view.problem:
+def apache_findings(apache: Apache, nodes: Snapshot) -> Iterator[Finding]:
+    """Checks Kafka's brokers, topics and replicas. The audit, and failing or overdue tasks, are checked elsewhere."""
+    if apache.problem:
         finding = FindingCode.CHECK_FAILED.found(
-            "Apache Kafka", f"the cluster at --bootstrap: {view.problem.message}", ""
+            "Apache Kafka", f"the cluster at --bootstrap: {apache.problem.message}", ""
         )
         # The option may be meant for the broker nodes, which are checked without it.
-        is_needed = any(cluster.reports for cluster in view.clusters) or not has_broker_nodes(nodes)
+        is_needed = any(cluster.reports for cluster in apache.clusters) or not has_broker_nodes(
+            nodes
+        )
         yield finding if is_needed else replace(finding, severity=Severity.WARNING)
-    for cluster in view.clusters:
+    for cluster in apache.clusters:
         yield from _broker_findings(cluster)
         yield from _topic_findings(cluster)
         if cluster.is_asked:
-            described = (topic.known for topic in cluster.topics if topic.settings is not None)
-            yield from replica_findings(unhealthy_partitions(pb.ClusterSnapshot(topics=described)))
+            described = tuple(topic.info for topic in cluster.topics if topic.settings is not None)
+            yield from replica_findings(unhealthy_partitions(Snapshot(version=0, topics=described)))
 
 
 async def audit_apache(
-    session: Session, nodes: pb.ClusterSnapshot, view: Apache, topic: str | None = None
+    session: Session, nodes: Snapshot, apache: Apache, topic: str | None = None
 ) -> Audit:
     """Compares the leaders' offsets with the finished segments.
 
     Raises:
         AquiferError: the metadata service failed.
     """
-    logs = _audited(view)
+    logs = _audited(apache)
     if not logs:
         return Audit()
     pages = await session.metadata.list_stored_offsets.within(_LISTING_S)(topic=topic or "")
-    stored = {
-        (partition.topic_id_partition.topic_id, partition.topic_id_partition.partition): partition
+    runs = {
+        (row.topic_id_partition.topic_id, row.topic_id_partition.partition): row.segment_runs
         for page in pages
-        for partition in page.partitions
+        for row in page.partitions
     }
-    holes = {key: _holes(*pair, stored.get(key, StoredOffsets())) for key, pair in logs.items()}
-    if any(holes.values()) and view.asked:
+    holes = {key: _holes(*audited, list(runs.get(key, ()))) for key, audited in logs.items()}
+    if any(holes.values()) and apache.asked:
         # Retention may have moved a log start since.
         for key, (_, log) in _audited(await read_apache(session, nodes, topic)).items():
             if log.offsets and holes.get(key):
@@ -76,29 +77,30 @@ async def audit_apache(
         for key, found in holes.items()
         if found
     ]
-    findings += await early_deletion_findings(session.metadata, view)
+    findings += await early_deletion_findings(session.metadata, apache)
     return Audit(findings=findings, partitions=len(logs), age_ms=0)
 
 
-def _audited(view: Apache) -> dict[tuple[str, int], tuple[bool, ApacheLog]]:
-    """Each log with whether its offsets are Kafka's own answer."""
+def _audited(apache: Apache) -> dict[tuple[str, int], tuple[bool, ApacheLog]]:
+    """Returns the logs that can be audited, each with whether its offsets are Kafka's own answer."""
     return {
         (topic.topic_id, log.where.partition): (topic.settings is not None, log)
-        for cluster in view.clusters
+        for cluster in apache.clusters
         for topic in cluster.topics
         for log in topic.logs
         if topic.is_tiered and log.offsets and cluster.uses_metadata_service(log)
     }
 
 
-def _holes(is_asked: bool, log: ApacheLog, stored: StoredOffsets) -> list[range]:
+def _holes(is_asked: bool, log: ApacheLog, runs: Sequence[int]) -> list[range]:
+    """Returns the tiered offsets that no segment has. `runs` holds triples of leader epoch, start offset and end offset."""
     assert log.offsets is not None
-    runs = list(stored.segment_runs)
-    segments = list(map(range, runs[1::3], runs[2::3]))
+    starts, ends = runs[1::3], runs[2::3]
+    segments = list(map(range, starts, ends))
     start, end = log.offsets.log_start_offset, log.offsets.local_log_start_offset
     if not is_asked:
         # A report may be older than an expiration. The plugin itself finds a gap at the log start.
-        start = max(start, min(runs[1::3], default=end))
+        start = max(start, min(starts, default=end))
     found = reports.reported_gaps(log.reported) if log.reported else []
     return merged([*without([range(start, end)], segments), *found])
 
@@ -143,7 +145,7 @@ def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
             "tiering",
             f"copying is off for {counted(len(paused), 'topic')} of Apache Kafka, such as {paused[0].name}",
             "their local logs grow until you set remote.log.copy.disable=false with kafka-configs.sh",
-            _names([log for topic in paused for log in topic.logs]),
+            ((topic.name, log.where.partition) for topic in paused for log in topic.logs),
         )
     for topic in cluster.topics:
         if topic.is_left:
@@ -158,7 +160,3 @@ def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
                 cause,
                 f"{when}delete them with `aquifer scrub {shell_arguments(topic.name, options=options)}`",
             )
-
-
-def _names(logs: Sequence[ApacheLog]) -> Iterator[tuple[str, int]]:
-    return ((log.where.topic, log.where.partition) for log in logs)

@@ -1,6 +1,7 @@
 """The audit of offsets: a manager's, or one of the database alone for commands that run without brokers."""
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -8,16 +9,17 @@ from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.audit import audit_offsets, ranges_text
 from aquifer_core.health.findings import Finding, FindingCode, Severity, errors_first
-from aquifer_rpc.audit_evidence import evidence_from_pb, gaps_by_partition
+from aquifer_rpc.audit_evidence import evidence_from_pb
 from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.convert.health import finding_from_pb, gap_from_pb
 
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import Role, is_unsupported
+from aquifer_admin.services.metadata import Metadata, Snapshot
+from aquifer_admin.services.peer import Role, if_supported, is_unsupported
 
 _LISTING_S: Final = 300.0
+_SKIPPED: Final = "audit: offsets are not checked"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,9 +34,7 @@ class Audit:
 
 def joined(of_nodes: Audit, of_kafka: Audit) -> Audit:
     """The two audits of a deployment as one."""
-    counts = [
-        summary.partitions for summary in (of_nodes, of_kafka) if summary.partitions is not None
-    ]
+    counts = [audit.partitions for audit in (of_nodes, of_kafka) if audit.partitions is not None]
     return replace(
         of_nodes,
         findings=[*of_nodes.findings, *of_kafka.findings],
@@ -50,13 +50,7 @@ async def read_audit(session: Session, topic: str = "") -> Audit:
     except AquiferError as error:
         if is_unsupported(error):
             remedy = "upgrade the manager, and let it use the metadata and storage services"
-            return Audit(
-                findings=[
-                    FindingCode.CHECK_SKIPPED.found(
-                        "manager", "audit: offsets are not checked", remedy
-                    )
-                ]
-            )
+            return Audit(findings=[FindingCode.CHECK_SKIPPED.found("manager", _SKIPPED, remedy)])
         return Audit(findings=[failed_check("audit", Role.MANAGER, error)])
     return Audit(
         findings=list(map(finding_from_pb, report.findings)),
@@ -69,15 +63,10 @@ async def read_audit(session: Session, topic: str = "") -> Audit:
 async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
     """Errors for coordinated partitions. For the others it warns, because their brokers may have the records."""
     gaps, found = gaps_by_partition(await peer.snapshot()), list[Finding]()
-    try:
-        pages = await peer.list_stored_offsets.within(_LISTING_S)(topic=topic)
-    except AquiferError as error:
-        if not is_unsupported(error):
-            raise
+    pages = await if_supported(peer.list_stored_offsets.within(_LISTING_S)(topic=topic))
+    if pages is None:
         return [
-            FindingCode.CHECK_SKIPPED.found(
-                "metadata", "audit: offsets are not checked", "upgrade the metadata service"
-            )
+            FindingCode.CHECK_SKIPPED.found("metadata", _SKIPPED, "upgrade the metadata service")
         ]
     for partition in (stored for page in pages for stored in page.partitions):
         where = tip_from_pb(partition.topic_id_partition)
@@ -94,3 +83,12 @@ async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
             )
             found.append(replace(finding, severity=Severity.WARNING))
     return errors_first(found)
+
+
+def gaps_by_partition(snapshot: Snapshot) -> Mapping[tuple[str, int], Sequence[Gap]]:
+    """Returns the recorded gaps by topic id and partition."""
+    gaps = defaultdict(list)
+    for topic in snapshot.topics:
+        for gap in topic.gaps:
+            gaps[str(topic.topic_id), gap.partition].append(gap)
+    return gaps

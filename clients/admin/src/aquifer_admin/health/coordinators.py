@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
@@ -14,8 +13,8 @@ from aquifer_core.text.amounts import as_duration
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import State, failed_check, probe
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.services.peer import Role
-from aquifer_admin.wal.journal import read_shards
 
 _STALLED_MS: Final = 300_000
 _REBUILD: Final = "see `aquifer metadata rebuild`"
@@ -54,9 +53,7 @@ class CoordinatorStatus:
     findings: list[Finding] = field(default_factory=list)
 
 
-async def coordinator_status(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot
-) -> CoordinatorStatus:
+async def coordinator_status(session: Session, snapshot: Snapshot) -> CoordinatorStatus:
     """Checks the coordinators if a topic needs them. A failed lookup is a finding."""
     found = CoordinatorStatus()
     if any(is_coordinated(topic.configs) for topic in snapshot.topics):
@@ -78,7 +75,7 @@ async def _check(session: Session, found: CoordinatorStatus) -> None:
         mirrored = await _mirrored_sequences(session, described.cluster_id)
     except AquiferError as error:
         found.findings.append(failed_check("journal mirror", Role.STORAGE, error))
-    if (shards := await read_shards(session)) is None:
+    if (shards := await session.metadata.shards()) is None:
         return
     found.shards = [_shard(shards, shard, mirrored) for shard in shards.shards]
     owners = {shard.address for shard in shards.shards if shard.owner and shard.address}

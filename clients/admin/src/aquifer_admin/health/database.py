@@ -1,10 +1,9 @@
 """Whether the database can be trusted, and what a recovery still needs."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import database_service_pb2 as pb
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
 from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PENDING
 from aquifer_core.errors import AquiferError
@@ -14,23 +13,19 @@ from aquifer_core.text.escaping import shell_arguments
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 
 
-async def database_findings(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot
-) -> list[Finding]:
-    """Those of all replicas of the metadata service.
+async def database_findings(session: Session, snapshot: Snapshot) -> list[Finding]:
+    """Checks the database through every replica of the metadata service.
 
     Raises:
-        AquiferError: None responds.
+        AquiferError: no replica responds.
     """
     recovery = await session.metadata.recovery_state()
     described = await in_parallel(map(_describe, session.metadata_replicas))
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
-    found = [
-        outdated(f"database: {database.error}", "") for database in described if database.error
-    ]
+    found = [outdated(f"database: {error}", "") for error, _ in described if error]
     if recovery is not None and recovery.outdated and not found:  # an older metadata service
         found.append(
             outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
@@ -44,13 +39,13 @@ async def database_findings(
         found.append(incomplete(f"recovery: waiting for brokers {awaited} to start", ""))
     found += [
         FindingCode.DATABASE_NOT_DURABLE.found("database", warning, "")
-        for database in described
-        for warning in database.warnings
+        for _, warnings in described
+        for warning in warnings
     ]
     return [*found, *_of_topics(snapshot)]
 
 
-def _of_topics(snapshot: cluster_pb2.ClusterSnapshot) -> Iterator[Finding]:
+def _of_topics(snapshot: Snapshot) -> Iterator[Finding]:
     if count := sum(map(is_expiration_paused, snapshot.topics)):
         yield FindingCode.EXPIRATION_PAUSED.found(
             "topics",
@@ -65,8 +60,9 @@ def _of_topics(snapshot: cluster_pb2.ClusterSnapshot) -> Iterator[Finding]:
         )
 
 
-async def _describe(peer: Metadata) -> pb.DescribeDatabaseResponse:
-    try:
-        return await peer.describe_database()
-    except AquiferError:  # an older service, or an outage that has its own finding
-        return pb.DescribeDatabaseResponse()
+async def _describe(replica: Metadata) -> tuple[str, Sequence[str]]:
+    """Returns a replica's error and warnings about the database."""
+    with suppress(AquiferError):  # it lacks the RPC, or has an outage with its own finding
+        database = await replica.describe_database()
+        return database.error, database.warnings
+    return "", ()

@@ -3,22 +3,21 @@
 import math
 
 from aquifer_core.cluster_metadata.gaps import offsets_text
-from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.escaping import shell_arguments
 
-from aquifer_admin.apache.view import Apache
+from aquifer_admin.apache.model import Apache
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import is_unsupported
+from aquifer_admin.services.peer import if_supported
 
 
-async def early_deletion_findings(peer: Metadata, view: Apache) -> list[Finding]:
-    """For the tiered topics whose settings Kafka has told, unless a size limit may explain a deletion.
+async def early_deletion_findings(peer: Metadata, apache: Apache) -> list[Finding]:
+    """Checks the tiered topics whose settings are known, unless a size limit may explain a deletion.
 
     Raises:
         AquiferError: the metadata service failed.
     """
-    topics = {topic.topic_id: topic for topic in view.topics if topic.is_tiered}
+    topics = {topic.topic_id: topic for topic in apache.topics if topic.is_tiered}
     limits = {key: topic.settings.total for key, topic in topics.items() if topic.settings}
     retention_ms = {
         key: int(limit.age_ms) if math.isfinite(limit.age_ms) else -1
@@ -27,12 +26,8 @@ async def early_deletion_findings(peer: Metadata, view: Apache) -> list[Finding]
     }
     if not retention_ms:
         return []
-    try:
-        deletions = (await peer.list_early_deletions(retention_ms=retention_ms)).partitions
-    except AquiferError as error:
-        if is_unsupported(error):
-            return []
-        raise
+    response = await if_supported(peer.list_early_deletions(retention_ms=retention_ms))
+    deletions = response.partitions if response else ()
     starts = {
         (key, log.where.partition): log.offsets.log_start_offset
         for key in {deletion.topic_id for deletion in deletions}
@@ -41,10 +36,8 @@ async def early_deletion_findings(peer: Metadata, view: Apache) -> list[Finding]
     }
     findings = []
     for deletion in deletions:
-        name, start = (
-            topics[deletion.topic_id].name,
-            starts.get((deletion.topic_id, deletion.partition), 0),
-        )
+        name = topics[deletion.topic_id].name
+        start = starts.get((deletion.topic_id, deletion.partition), 0)
         # Later offsets are in other segments, or the audit reports them as missing.
         if gone := range(deletion.start_offset, min(deletion.end_offset, start)):
             findings.append(

@@ -10,17 +10,14 @@ from aquifer_core.health.findings import Finding, FindingCode, Severity, errors_
 from aquifer_core.text.amounts import as_bytes
 from aquifer_rpc import kafka_reports as reports
 
-from aquifer_admin.apache.asking import ask_broker_configs, connect_to_apache
-from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.apache.states import state_of, tiered_logs
-from aquifer_admin.apache.view import (
+from aquifer_admin.apache.asking import connect_to_apache
+from aquifer_admin.apache.model import (
     METADATA_MANAGER,
     OUR_METADATA_MANAGER,
-    Apache,
     ApacheCluster,
     ApacheTopic,
 )
-from aquifer_admin.cluster.reports import read_kafka_topics
+from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.retention import kafka_configs_command
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.health.tiering import tiering_findings
@@ -28,6 +25,7 @@ from aquifer_admin.output.errors import UsageError
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
+from aquifer_admin.views.apache_kafka import ApacheView
 
 _ENABLE: Final = "remote.log.storage.system.enable"
 _STORAGE_MANAGER: Final = "remote.log.storage.manager.class.name"
@@ -42,8 +40,8 @@ _MIB: Final = 1 << 20
 class _Range(NamedTuple):
     """The harmless values of a broker's setting."""
 
-    least: int
-    most: int | None
+    minimum: int
+    maximum: int | None
     advised: int
     effect: str
     severity: Severity = Severity.WARNING
@@ -94,19 +92,17 @@ async def check_kafka(session: Session) -> Checked:
             raise UsageError(
                 "this command applies only to Apache Kafka; name its brokers with --bootstrap"
             )
-        answers = await ask_broker_configs(kafka, kafka.brokers)
-    view = await read_apache(session, nodes, logs=False)
-    if (cluster := view.asked) is None:
-        assert view.problem is not None
-        raise view.problem
-    configs = {
-        key: answer for key, answer in answers.items() if not isinstance(answer, AquiferError)
-    }
-    findings = [
-        FindingCode.CHECK_FAILED.found(f"broker {key}", answer.message, "")
-        for key, answer in answers.items()
-        if isinstance(answer, AquiferError)
-    ]
+        answers = await kafka.broker_configs(kafka.brokers)
+    apache = await read_apache(session, nodes, logs=False)
+    if (cluster := apache.asked) is None:
+        assert apache.problem is not None
+        raise apache.problem
+    configs, findings = {}, []
+    for broker_id, answer in answers.items():
+        if isinstance(answer, AquiferError):
+            findings += [FindingCode.CHECK_FAILED.found(f"broker {broker_id}", answer.message, "")]
+        else:
+            configs[broker_id] = answer
     findings += broker_findings(cluster, configs)
     max_segment_bytes = None
     try:
@@ -118,7 +114,7 @@ async def check_kafka(session: Session) -> Checked:
         findings.append(failed_check("storage", Role.STORAGE, error))
     findings += topic_findings(cluster.topics, max_segment_bytes)
     findings += await _unreadable_segments(session, cluster)
-    rows = (state_of(*partition) for partition in tiered_logs(Apache(clusters=[cluster])))
+    rows = await ApacheView(session, cluster).tiering_states()
     findings += tiering_findings([row for row in rows if row.failing_task and not row.state.paused])
     return Checked(cluster=cluster, findings=errors_first(findings))
 
@@ -200,7 +196,7 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
             )
     for key, allowed in _RANGES.items():
         text = configs.get(key, "")
-        if text.isdecimal() and not allowed.least <= int(text) <= (allowed.most or int(text)):
+        if text.isdecimal() and not allowed.minimum <= int(text) <= (allowed.maximum or int(text)):
             remedy = f"set `{key}={allowed.advised}` in server.properties"
             yield _Problem(key, f"{key}={text} {allowed.effect}", remedy, allowed.severity)
 
@@ -213,7 +209,7 @@ async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list
         if reports.is_reporting(broker) and broker.report.reads_only_own_segments
         for topic in broker.report.topics
     }
-    stored = await read_kafka_topics(session.metadata, with_counts=True) if unable else ()
+    stored = await session.metadata.kafka_topics(counts=True) if unable else ()
     return [
         FindingCode.KAFKA_SETTING.found(
             topic.name,

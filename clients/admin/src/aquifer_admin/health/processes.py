@@ -7,9 +7,8 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
-from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.health.findings import Finding, FindingCode
 
@@ -123,7 +122,7 @@ async def _sample_store(session: Session, storage: Storage) -> str | None:
     return "the store has none of the newest segments in metadata; check its bucket and key prefix"
 
 
-async def broker_row(session: Session, broker: cluster_pb2.Broker) -> BrokerState:
+async def broker_row(session: Session, broker: BrokerInfo) -> BrokerState:
     """Connects to a broker's listeners and checks its log service."""
     address, error = await kafka_address(broker, session.options.timeout_s)
     state, log_error = None, None
@@ -132,7 +131,7 @@ async def broker_row(session: Session, broker: cluster_pb2.Broker) -> BrokerStat
     return BrokerState(
         broker_id=broker.broker_id,
         alive=broker.alive,
-        stateless=STATELESS_FEATURE in broker.features,
+        stateless=broker.is_stateless,
         rack=broker.rack or None,
         kafka_address=address,
         kafka_reachable=address is not None and error is None,
@@ -142,9 +141,7 @@ async def broker_row(session: Session, broker: cluster_pb2.Broker) -> BrokerStat
     )
 
 
-async def kafka_address(
-    broker: cluster_pb2.Broker, timeout_s: float
-) -> tuple[str | None, str | None]:
+async def kafka_address(broker: BrokerInfo, timeout_s: float) -> tuple[str | None, str | None]:
     """The first listener that takes connections, or else the first one with its error.
 
     The last is the inter-broker listener, whose port may be random.

@@ -4,12 +4,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
-from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding
 from aquifer_rpc.replica_reports import source_findings
 
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import is_unsupported
+from aquifer_admin.services.peer import if_supported
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,13 +36,8 @@ class ReplicaState:
 
 async def read_replica_state(metadata: Metadata) -> ReplicaState | None:
     """None unless the cluster is a read replica."""
-    try:
-        state = await metadata.describe_read_replica()
-    except AquiferError as error:
-        if is_unsupported(error):
-            return None
-        raise
-    if not state.source_cluster_id:
+    state = await if_supported(metadata.describe_read_replica())
+    if state is None or not state.source_cluster_id:
         return None
     report = state.report
     return ReplicaState(

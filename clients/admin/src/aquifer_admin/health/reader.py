@@ -6,15 +6,11 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode, errors_first
 from aquifer_rpc.audit_evidence import default_findings
 from aquifer_rpc.request_context import despite_outdated_database
 
-from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.apache.states import state_of, tiered_logs
-from aquifer_admin.apache.view import Apache
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, is_expiration_paused
 from aquifer_admin.cluster.managed import Listing, read_briefly
 from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
@@ -54,8 +50,13 @@ from aquifer_admin.health.tiering import (
 from aquifer_admin.health.trash import TrashSummary, read_trash_summary
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.services.peer import Role
 from aquifer_admin.topics.conversion import read_stuck_conversions
+from aquifer_admin.views.apache_kafka import ApacheView
+from aquifer_admin.views.cluster_view import ClusterView
+from aquifer_admin.views.lookup import Clusters, read_clusters
+from aquifer_admin.views.nodes import NodeView
 
 _NO_BROKER: Final = FindingCode.NO_BROKER.found(
     "brokers", "no broker is running", "start one; any new one will do"
@@ -87,7 +88,8 @@ class Health:
     audit: Audit = field(default_factory=Audit)
     moves: Sequence[MoveInProgress] = ()
     throttle: int | None = None
-    apache: Apache = field(default_factory=Apache)
+    kafka_clusters: Sequence[ApacheView] = ()
+    notices: Sequence[str] = ()
     replica: ReplicaState | None = None
     trash: TrashSummary | None = None
 
@@ -102,7 +104,7 @@ async def read_health(session: Session) -> Health:
             snapshot = await session.metadata.snapshot()
             health.replica = await read_replica_state(session.metadata)
             if health.replica is not None:
-                return await _of_replica(session, snapshot, health, health.replica)
+                return await _of_read_replica(session, snapshot, health, health.replica)
             of_database = await database_findings(session, snapshot)
         except AquiferError as error:
             health.findings.append(failed_check("cluster", Role.METADATA, error))
@@ -117,30 +119,28 @@ async def read_health(session: Session) -> Health:
         # The manager is refused by a database that needs a rebuild.
         return await read_audit(session) if snapshot.topics and is_trusted else Audit()
 
-    of_nodes, (health.apache, of_kafka), managed = await asyncio.gather(
+    of_nodes, (clusters, of_kafka), managed = await asyncio.gather(
         audit_nodes(),
         _apache(session, snapshot, audits=is_trusted),
         _observe(session, snapshot, health),
     )
     health.audit = joined(of_nodes, of_kafka)
-    rows = [(topic, state_of(topic, log)) for topic, log in tiered_logs(health.apache)]
+    health.kafka_clusters = [view for view in clusters.of_kafka if view.snapshot.brokers]
+    health.notices = clusters.apache.unasked_notices
+    rows = [row for view in clusters.of_kafka for row in await view.tiering_states()]
     if managed is not None:
-        listing = Listing([*managed.rows, *(row for _, row in rows)], managed.total + len(rows))
-        health.tiering = tiering_totals(listing)
+        health.tiering = tiering_totals(Listing([*managed.rows, *rows], managed.total + len(rows)))
     # Kafka's own settings can hold copies back.
-    due = [
-        row
-        for topic, row in rows
-        if not topic.is_copy_disabled and (row.failing_task or not topic.is_copy_delayed)
-    ]
-    health.partitions = _totals(snapshot, health.apache)
+    copying = (row for row in rows if not row.state.paused)
+    due = [row for row in copying if row.failing_task or not row.is_copy_delayed]
+    health.partitions = _totals(clusters.views)
     health.trash = await read_trash_summary(session.metadata) if is_trusted else None
     health.findings = errors_first(
         [
             *health.findings,
-            *apache_findings(health.apache, snapshot),
+            *apache_findings(clusters.apache, snapshot),
             *tiering_findings(due),
-            *default_findings(snapshot),
+            *default_findings(snapshot.defaults, snapshot.topics),
             *(await _conversions(session, snapshot) if is_trusted else ()),
             *health.audit.findings,
         ]
@@ -148,14 +148,14 @@ async def read_health(session: Session) -> Health:
     return health
 
 
-async def _of_replica(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health, replica: ReplicaState
+async def _of_read_replica(
+    session: Session, snapshot: Snapshot, health: Health, replica: ReplicaState
 ) -> Health:
-    """It has only a metadata service and brokers; they check the source's services."""
+    """Checks a read replica, which has only a metadata service and brokers. Those check the source's services."""
     health.services = [service for service in health.services if service.role is Role.METADATA]
     health.brokers = await in_parallel(broker_row(session, broker) for broker in snapshot.brokers)
     health.unhealthy = unhealthy_partitions(snapshot)
-    health.partitions = _totals(snapshot, Apache())
+    health.partitions = _totals([NodeView(session, snapshot)])
     serving = {service.address for service in health.services if service.is_serving}
     health.findings = errors_first(
         [
@@ -172,22 +172,20 @@ async def _of_replica(
     return health
 
 
-async def _apache(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot, *, audits: bool
-) -> tuple[Apache, Audit]:
-    view = Apache()
+async def _apache(session: Session, snapshot: Snapshot, *, audits: bool) -> tuple[Clusters, Audit]:
+    """Reads and audits Apache Kafka's clusters. A failure is a finding of the audit."""
+    clusters = Clusters(session, snapshot)
     try:
         with despite_outdated_database():
-            view = await read_apache(session, snapshot)
-        return view, await audit_apache(session, snapshot, view) if audits else Audit()
+            clusters = await read_clusters(session, snapshot=snapshot)
+        audit = await audit_apache(session, snapshot, clusters.apache) if audits else Audit()
     except AquiferError as error:
-        return view, Audit(findings=[failed_check("Apache Kafka", Role.METADATA, error)])
+        audit = Audit(findings=[failed_check("Apache Kafka", Role.METADATA, error)])
+    return clusters, audit
 
 
-async def _observe(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot, health: Health
-) -> Listing | None:
-    """Of the broker nodes. Returns the managers' partitions, unless they cannot be asked."""
+async def _observe(session: Session, snapshot: Snapshot, health: Health) -> Listing | None:
+    """Checks the broker nodes. Returns the managers' partitions, unless the managers cannot be asked."""
     serving = {service.address for service in health.services if service.is_serving}
     has_managers = all(service.state is not State.NOT_NEEDED for service in health.services)
     with despite_outdated_database():
@@ -228,7 +226,7 @@ async def _observe(
     return managed
 
 
-async def _conversions(session: Session, snapshot: cluster_pb2.ClusterSnapshot) -> list[Finding]:
+async def _conversions(session: Session, snapshot: Snapshot) -> list[Finding]:
     try:
         return await read_stuck_conversions(session.metadata, snapshot)
     except AquiferError as error:
@@ -245,18 +243,14 @@ async def _tiering(
     return listing, tiering_findings(listing.rows)
 
 
-def _totals(snapshot: cluster_pb2.ClusterSnapshot, apache: Apache) -> PartitionTotals:
-    of_kafka = [topic for topic in apache.topics if topic.cluster_id and not topic.is_gone]
-    replicated = [partition for topic in snapshot.topics for partition in topic.partitions]
-    # Without Kafka's answer, the in-sync replicas are unknown.
-    replicated += [
-        partition for topic in of_kafka if topic.settings for partition in topic.known.partitions
-    ]
-    logs = [log for topic in of_kafka for log in topic.logs]
+def _totals(views: Sequence[ClusterView]) -> PartitionTotals:
+    owned = [view for view in views if view.kafka_cluster_id != ""]
+    topics = [(view, topic) for view in owned for topic in view.snapshot.topics]
+    with_isr = (topic.partitions for view, topic in topics if view.knows_settings(topic))
     return PartitionTotals(
-        topics=len(snapshot.topics) + len(of_kafka),
-        expiration_paused_topics=sum(map(is_expiration_paused, snapshot.topics)),
-        partitions=sum(len(topic.partitions) for topic in snapshot.topics) + len(logs),
-        leaderless_partitions=count_leaderless(snapshot) + sum(log.leader < 0 for log in logs),
-        under_replicated_partitions=sum(map(is_under_replicated, replicated)),
+        topics=len(topics),
+        expiration_paused_topics=sum(is_expiration_paused(topic) for _, topic in topics),
+        partitions=sum(len(topic.partitions) for _, topic in topics),
+        leaderless_partitions=sum(count_leaderless(view.snapshot) for view in owned),
+        under_replicated_partitions=sum(map(is_under_replicated, chain.from_iterable(with_isr))),
     )

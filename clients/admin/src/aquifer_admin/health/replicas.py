@@ -5,13 +5,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE, WITHDRAWN_FEATURE
+from aquifer_core.cluster_metadata.topology import LEADER_RECOVERY_FEATURE, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.health.findings import Finding, FindingCode
 
 from aquifer_admin.moves.progress import MoveInProgress
 from aquifer_admin.output.values import counted
+from aquifer_admin.services.metadata import Snapshot
 
 
 class PartitionCondition(StrEnum):
@@ -36,12 +36,12 @@ class UnhealthyPartition:
     failed_disks: Sequence[int] = ()
 
 
-def is_under_replicated(partition: pb.Partition) -> bool:
+def is_under_replicated(partition: PartitionInfo) -> bool:
     """Replicas that a reassignment is still adding do not count, as in Kafka."""
-    return len(partition.isr) < len(partition.original_replicas or partition.replicas)
+    return len(partition.isr) < partition.replication_factor
 
 
-def unhealthy_partitions(snapshot: pb.ClusterSnapshot) -> list[UnhealthyPartition]:
+def unhealthy_partitions(snapshot: Snapshot) -> list[UnhealthyPartition]:
     """One row per partition, those that serve nothing first."""
     able = _able_to_recover(snapshot)
     rows = [
@@ -64,7 +64,7 @@ def unhealthy_partitions(snapshot: pb.ClusterSnapshot) -> list[UnhealthyPartitio
     return sorted(rows, key=lambda row: row.state is PartitionCondition.UNDER_REPLICATED)
 
 
-def count_leaderless(snapshot: pb.ClusterSnapshot) -> int:
+def count_leaderless(snapshot: Snapshot) -> int:
     """Partitions without a leader, or whose leader serves nothing because it is recovering."""
     able = _able_to_recover(snapshot)
     partitions = (partition for topic in snapshot.topics for partition in topic.partitions)
@@ -98,10 +98,10 @@ def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Findin
             )
 
 
-def withdrawal_findings(snapshot: pb.ClusterSnapshot) -> Iterator[Finding]:
+def withdrawal_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """One for each running broker that has left its diskless partitions to others."""
     for broker in snapshot.brokers:
-        if broker.alive and WITHDRAWN_FEATURE in broker.features:
+        if broker.alive and broker.is_withdrawn:
             name = f"broker {broker.broker_id}"
             yield FindingCode.BROKER_WITHDRAWN.found(
                 name,
@@ -121,20 +121,17 @@ def move_findings(moves: Sequence[MoveInProgress]) -> Iterator[Finding]:
         )
 
 
-def _able_to_recover(snapshot: pb.ClusterSnapshot) -> set[int]:
+def _able_to_recover(snapshot: Snapshot) -> set[int]:
     """Brokers of older releases lead without a recovery."""
-    return {
-        broker.broker_id
-        for broker in snapshot.brokers
-        if LEADER_RECOVERY_FEATURE in broker.features
-    }
+    brokers = snapshot.brokers
+    return {broker.broker_id for broker in brokers if LEADER_RECOVERY_FEATURE in broker.features}
 
 
-def _is_recovering(partition: pb.Partition, able: set[int]) -> bool:
+def _is_recovering(partition: PartitionInfo, able: set[int]) -> bool:
     return partition.leader_recovering and partition.leader in able
 
 
-def _state(partition: pb.Partition, able: set[int]) -> PartitionCondition:
+def _state(partition: PartitionInfo, able: set[int]) -> PartitionCondition:
     if partition.leader < 0:
         return PartitionCondition.OFFLINE
     if _is_recovering(partition, able):
@@ -142,15 +139,11 @@ def _state(partition: pb.Partition, able: set[int]) -> PartitionCondition:
     return PartitionCondition.UNDER_REPLICATED
 
 
-def _waiting_for(topic: pb.Topic, partition: pb.Partition) -> list[int]:
+def _waiting_for(topic: TopicInfo, partition: PartitionInfo) -> list[int]:
     if is_coordinated(topic.configs):
         return []
     if partition.leader >= 0:
         return [broker_id for broker_id in partition.replicas if broker_id not in partition.isr]
-    unreported = [
-        broker_id for broker_id in partition.replicas if broker_id not in partition.log_ends
-    ]
-    possibly_complete = [
-        broker_id for broker_id in unreported if broker_id in partition.last_known_isr
-    ]
+    unreported = [replica for replica in partition.replicas if replica not in partition.log_ends]
+    possibly_complete = [replica for replica in unreported if replica in partition.last_known_isr]
     return list(partition.isr) or possibly_complete or unreported

@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -33,6 +32,7 @@ from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.kafka.failures import UnreachableError, extended, refusal, whole
 from aquifer_admin.kafka.settings import CLIENT_ID, Address, ClientSettings, Security, address_text
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 
 if TYPE_CHECKING:
     from aquifer_admin.kafka.wire import Connections
@@ -45,9 +45,11 @@ Results: TypeAlias = dict[K, V | AquiferError]
 
 LATEST: Final = -1
 EARLIEST: Final = -2
+EARLIEST_LOCAL: Final = -4
 
 _INTER_BROKER: Final = "AQUIFER_INTER_BROKER"
-_TOPIC_RESOURCE: Final = 2
+TOPIC_RESOURCE: Final = 2
+BROKER_RESOURCE: Final = 4
 _TRIED_AT_ONCE: Final = 3
 _NEW_TOPIC_S: Final = 1.0
 """Brokers learn of a topic shortly after its creation is confirmed."""
@@ -173,11 +175,32 @@ class KafkaCluster:
 
     async def topic_configs(self, name: str, *keys: str) -> dict[str, str]:
         """Some configs of a topic; none if the user may not read them."""
-        resource = {"resource_type": _TOPIC_RESOURCE, "resource_name": name}
+        resource = {"resource_type": TOPIC_RESOURCE, "resource_name": name}
         response = await self.ask_any(
             "describe_configs", resources=[resource | {"configuration_keys": keys}]
         )
         return {config.name: config.value for config in response.results[0].configs if config.value}
+
+    async def broker_configs(self, broker_ids: Collection[int]) -> Results[int, dict[str, str]]:
+        """Reads the effective configs of the live brokers among these. The value of a key that Kafka does not know is empty."""
+
+        async def ask(broker_id: int) -> dict[str, str] | AquiferError:
+            resource = {"resource_type": BROKER_RESOURCE, "resource_name": str(broker_id)}
+            resources = [resource | {"configuration_keys": None}]
+            try:
+                response = await self.ask(
+                    self.brokers[broker_id], "describe_configs", resources=resources
+                )
+            except AquiferError as error:
+                return error
+            [result] = response.results
+            if result.error_code:
+                return refusal(f"the configs of broker {broker_id}", result.error_code)
+            shown = (config for config in result.configs if config.value or config.is_sensitive)
+            return {config.name: config.value or "" for config in shown}
+
+        live = sorted(self.brokers.keys() & set(broker_ids))
+        return dict(zip(live, await in_parallel(map(ask, live)), strict=True))
 
     async def offsets(
         self, partitions: Collection[PartitionKey], timestamp_ms: int, *, committed: bool = False
@@ -406,14 +429,14 @@ async def _for_each(keys: list[K], results: Awaitable[Results[K, V]]) -> Results
     return {key: found.get(key, omitted) for key in keys}
 
 
-async def _snapshot(session: Session) -> ClusterSnapshot:
+async def _snapshot(session: Session) -> Snapshot:
     try:
-        return await session.metadata.snapshot(of_replica=True)
+        return await session.metadata.snapshot(allow_read_replica=True)
     except AquiferError as error:
         raise extended(error, "with --bootstrap the service is not needed") from error
 
 
-def _listeners(snapshot: ClusterSnapshot) -> dict[str, list[Address]]:
+def _listeners(snapshot: Snapshot) -> dict[str, list[Address]]:
     """The addresses of live brokers by listener. The one that brokers use among themselves comes last."""
     found: dict[str, list[Address]] = {}
     internal = set()

@@ -9,6 +9,7 @@ from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import group_state_service_pb2 as state_pb2
+from aquifer_core.cluster_metadata.topology import TopicInfo
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.services.metadata import Metadata
@@ -37,7 +38,7 @@ class GroupOffset:
         return max(0, end_offset - self.offset - self.completed)
 
 
-async def topic_positions(metadata: Metadata, topic: cluster_pb2.Topic) -> list[GroupOffset]:
+async def topic_positions(metadata: Metadata, topic: TopicInfo) -> list[GroupOffset]:
     """The offsets of all classic, consumer and share groups, by group and partition."""
     committing = await _group_ids(metadata.list_groups)
     stored = await _group_ids(metadata.list_group_states)
@@ -63,7 +64,7 @@ async def _group_ids(
             return set(found)
 
 
-async def _committed(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -> list[GroupOffset]:
+async def _committed(metadata: Metadata, group: str, topic: TopicInfo) -> list[GroupOffset]:
     found: list[GroupOffset] = []
     while True:
         page = await metadata.fetch_offsets(
@@ -84,7 +85,7 @@ async def _committed(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -
             return [position for position in found if position.offset >= 0]
 
 
-async def _shared(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -> list[GroupOffset]:
+async def _shared(metadata: Metadata, group: str, topic: TopicInfo) -> list[GroupOffset]:
     found: list[GroupOffset] = []
     after = None
     while True:
@@ -103,7 +104,7 @@ async def _shared(metadata: Metadata, group: str, topic: cluster_pb2.Topic) -> l
                 ),
             )
             for state in page.states
-            if state.topic_id == topic.topic_id and state.start_offset >= 0
+            if state.topic_id == str(topic.topic_id) and state.start_offset >= 0
         )
         if not page.has_more:
             return found

@@ -24,7 +24,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
 from aquifer_rpc.convert.cluster import new_topic_to_pb
 
-from aquifer_admin.cluster.lookup import partitions_of, read_segments
+from aquifer_admin.cluster.lookup import partitions_of
 from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
 from aquifer_admin.services.metadata import Metadata
 
@@ -110,7 +110,8 @@ class ClusterMove:
         self, log: CommandLog, tip: TopicIdPartition, leader_epoch: int
     ) -> int:
         summary, where = await self._summary(tip), convert.tip_to_pb(tip)
-        segments = await read_segments(self._metadata, where)
+        pages = await self._metadata.list_remote_log_segments(topic_id_partition=where)
+        segments = [segment for page in pages for segment in page.segments]
         restore = record_pb.MetadataCommand(
             kind=record_pb.COMMAND_KIND_RESTORE, reason="exported from PostgreSQL"
         )
@@ -151,9 +152,7 @@ class ClusterMove:
     async def _count(self, log: CommandLog) -> dict[TopicIdPartition, int]:
         known = await self._partitions()
         topics = (await self._metadata.snapshot()).topics
-        existing = {
-            convert.tip_from_pb(partition) for topic in topics for partition in partitions_of(topic)
-        }
+        existing = {partition for topic in topics for partition in partitions_of(topic)}
         counts = {tip: await _count_segments(log, tip) for tip in existing.union(known)}
         return {tip: count for tip, count in counts.items() if count or tip in known}
 

@@ -12,7 +12,7 @@ from aquifer_client.topic_metadata.records import Segment
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets
 
-from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.kafka.cluster import EARLIEST_LOCAL, KafkaCluster
 from aquifer_admin.kafka.settings import Security, parse_addresses, security_of
 from aquifer_admin.metadata_topic.moving import FINISHED, PartitionKey, SegmentKey, partition_key
 
@@ -24,7 +24,6 @@ COPYING_IS_ON: Final = (
     " remote.log.copy.disable=true, local.retention.ms=-2 and local.retention.bytes=-2, and export again"
 )
 
-_EARLIEST_LOCAL: Final = -4
 _NO_LEADER: Final = "its leader did not report its offsets; repeat when the partition is online"
 
 
@@ -86,7 +85,7 @@ async def read_local_starts(
     names = {(partition[0], partition[2]): partition for partition in partitions}
     try:
         cluster = KafkaCluster(connections, seeds, timeout_s, "repeat the command")
-        found = await cluster.offsets(names, _EARLIEST_LOCAL)
+        found = await cluster.offsets(names, EARLIEST_LOCAL)
     finally:
         await connections.close()
     return {

@@ -13,7 +13,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.remote_log.origins import ANOTHER_PLUGIN, IMPORTED, IMPORTED_UNCHECKED
 
-from aquifer_admin.cluster.lookup import in_parallel, read_segments_of_all
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.metadata_topic.highest import EpochHighestOffset
 from aquifer_admin.metadata_topic.moving import (
     DELETED,
@@ -33,12 +33,16 @@ async def known_segments(
     metadata: Metadata, partitions: Iterable[PartitionKey]
 ) -> dict[SegmentKey, Segment]:
     """The partitions' segments in metadata, excluding deleted ones."""
-    asked = [
-        partition_pb2.TopicIdPartition(topic=topic, topic_id=topic_id, partition=number)
+    listings = await in_parallel(
+        metadata.list_remote_log_segments(
+            topic_id_partition=partition_pb2.TopicIdPartition(
+                topic=topic, topic_id=topic_id, partition=number
+            )
+        )
         for topic, topic_id, number in partitions
-    ]
-    listings = await read_segments_of_all(metadata, asked)
-    return {segment_key(segment.segment_id): segment for listing in listings for segment in listing}
+    )
+    segments = (segment for pages in listings for page in pages for segment in page.segments)
+    return {segment_key(segment.segment_id): segment for segment in segments}
 
 
 async def deleted_segments(

@@ -2,22 +2,16 @@
 
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from aquifer_core.errors import AquiferError
 from aquifer_rpc.convert.cluster import topic_from_pb
 
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import is_unsupported
+from aquifer_admin.services.peer import if_supported
 
 
 async def read_topic_in_use(metadata: Metadata) -> TopicInfo | None:
     """The metadata topic; None if segment metadata is in PostgreSQL."""
-    try:
-        response = await metadata.describe_metadata_topic()
-    except AquiferError as error:
-        if is_unsupported(error):
-            return None
-        raise
-    topic = topic_from_pb(response.topic) if response.HasField("topic") else None
+    response = await if_supported(metadata.describe_metadata_topic())
+    topic = topic_from_pb(response.topic) if response and response.HasField("topic") else None
     return None if state_of(topic) is TopicState.RETIRED else topic
 
 

@@ -85,7 +85,7 @@ class _Replicas(Shares):
         return {
             broker_id
             for target, brokers in self._in_rack.items()
-            if any(self._keeps_spread(broker_id, source, target) for broker_id in held)
+            if any(self._keeps_spread(draft, source, target) for draft in held)
             for broker_id in brokers
         }
 

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG, THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
@@ -20,7 +19,7 @@ _PATIENCE_S = 60.0
 
 async def set_throttle(metadata: Metadata, bytes_per_s: int) -> None:
     """Limits all moves."""
-    await _set_broker_config(metadata, "", THROTTLE_CONFIG, str(bytes_per_s))
+    await metadata.set_broker_config("", THROTTLE_CONFIG, str(bytes_per_s))
 
 
 async def lift_unused_throttle(metadata: Metadata) -> None:
@@ -30,12 +29,12 @@ async def lift_unused_throttle(metadata: Metadata) -> None:
         partition.target_replicas for topic in snapshot.topics for partition in topic.partitions
     )
     if throttle_of(snapshot) is not None and not is_moving:
-        await _set_broker_config(metadata, "", THROTTLE_CONFIG, None)
+        await metadata.set_broker_config("", THROTTLE_CONFIG, None)
 
 
 async def mark_drained(metadata: Metadata, broker_id: int, *, drained: bool) -> None:
     """Keeps new replicas off a broker, or admits them again."""
-    await _set_broker_config(metadata, str(broker_id), DRAINED_CONFIG, "true" if drained else None)
+    await metadata.set_broker_config(str(broker_id), DRAINED_CONFIG, "true" if drained else None)
 
 
 async def reassign(
@@ -44,18 +43,10 @@ async def reassign(
     """Starts moves; an empty target cancels one. Returns a line for each reason of a refusal."""
     refused: dict[str, list[TopicPartition]] = {}
     for batch in _batches(list(targets)):
-        answer = await metadata.reassign_partitions(
-            reassignments=[
-                pb.PartitionReassignment(
-                    topic=move.topic, partition=move.partition, replicas=targets[move]
-                )
-                for move in batch
-            ],
-            per_partition=True,
-        )
-        for name, result in zip(batch, answer.results, strict=True):
-            if result.error_reason:
-                why = f"{result.error_message} ({result.error_reason})"
+        results = await metadata.reassign({name: targets[name] for name in batch})
+        for name, result in zip(batch, results, strict=True):
+            if result.error:
+                why = f"{result.error.message} ({result.error.reason.value})"
                 refused.setdefault(why, []).append(name)
     return [f"{named(names)}: {why}" for why, names in refused.items()]
 
@@ -71,31 +62,26 @@ async def await_moves(
         UnavailableError, DeadlineExceededError: the metadata service has been away for as long.
     """
     now_s = asyncio.get_running_loop().time
-    hopeful_s = now_s()
+    unblocked_at_s = now_s()
     while True:
         try:
             snapshot = await session.metadata.snapshot()
         except (UnavailableError, DeadlineExceededError):
-            if now_s() - hopeful_s > _PATIENCE_S:
+            if now_s() - unblocked_at_s > _PATIENCE_S:
                 raise
         else:
             left = [move for move in await read_moves(session, snapshot) if move.name in awaited]
             on_progress(left)
             if any(move.blocked_by is None for move in left):
-                hopeful_s = now_s()
-            elif not left or now_s() - hopeful_s > _PATIENCE_S:
+                unblocked_at_s = now_s()
+            elif not left or now_s() - unblocked_at_s > _PATIENCE_S:
                 return left
         await asyncio.sleep(_POLL_S)
 
 
 async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartition]) -> int:
     """Hands leadership to the first replicas, where they are in sync; returns how many took it."""
-    elected = 0
-    for batch in _batches(partitions):
-        names = [pb.TopicPartition(topic=move.topic, partition=move.partition) for move in batch]
-        answer = await metadata.elect_leaders(partitions=names, per_partition=True)
-        elected += sum(result.changed for result in answer.results)
-    return elected
+    return sum([await metadata.elect_preferred_leaders(batch) for batch in _batches(partitions)])
 
 
 def named(partitions: Sequence[TopicPartition | MoveInProgress]) -> str:
@@ -107,12 +93,3 @@ def named(partitions: Sequence[TopicPartition | MoveInProgress]) -> str:
 def _batches(partitions: Sequence[TopicPartition]) -> Iterable[Sequence[TopicPartition]]:
     starts = range(0, len(partitions), _PARTITIONS_PER_CALL)
     return (partitions[start : start + _PARTITIONS_PER_CALL] for start in starts)
-
-
-async def _set_broker_config(metadata: Metadata, name: str, key: str, value: str | None) -> None:
-    operation = pb.CONFIG_OPERATION_DELETE if value is None else pb.CONFIG_OPERATION_SET
-    await metadata.alter_configs(
-        resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
-        resource_name=name,
-        changes=[pb.ConfigChange(key=key, value=value, operation=operation)],
-    )

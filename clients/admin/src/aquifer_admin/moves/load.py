@@ -5,14 +5,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
-from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.config.topic import is_coordinated, is_true
 
-from aquifer_admin.apache.view import ApacheCluster
 from aquifer_admin.moves.log_sizes import Replica, read_log_sizes, total_size
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +40,7 @@ class BrokerLoad:
 
 
 async def read_broker_loads(
-    session: Session, snapshot: pb.ClusterSnapshot, *, sizes: bool = True
+    session: Session, snapshot: Snapshot, *, sizes: bool = True
 ) -> list[BrokerLoad]:
     """The brokers, by rack and id. `sizes` asks each one about all its logs; without it nothing is called."""
     everything = (
@@ -51,21 +50,13 @@ async def read_broker_loads(
         for partition in topic.partitions
         for broker_id in partition.replicas
     )
-    return _loads(snapshot, await read_log_sizes(session, snapshot, everything) if sizes else {})
+    return broker_loads(
+        snapshot, await read_log_sizes(session, snapshot, everything) if sizes else {}
+    )
 
 
-def apache_broker_loads(cluster: ApacheCluster) -> list[BrokerLoad]:
-    """The same for a cluster of Apache Kafka."""
-    sizes = {
-        (topic.name, log.where.partition, broker_id): size
-        for topic in cluster.topics
-        for log in topic.logs
-        for broker_id, size in log.sizes.items()
-    }
-    return _loads(cluster.snapshot, sizes)
-
-
-def _loads(snapshot: pb.ClusterSnapshot, known: Mapping[Replica, int | None]) -> list[BrokerLoad]:
+def broker_loads(snapshot: Snapshot, sizes: Mapping[Replica, int | None]) -> list[BrokerLoad]:
+    """Returns the brokers by rack and id, given the sizes of the replicas that are known."""
     hosted: defaultdict[int, list[Replica]] = defaultdict(list)
     leaders: Counter[int] = Counter()
     homes: Counter[int] = Counter()
@@ -79,32 +70,30 @@ def _loads(snapshot: pb.ClusterSnapshot, known: Mapping[Replica, int | None]) ->
                 hosted[broker_id].append((topic.name, partition.partition, broker_id))
     drained = drained_brokers(snapshot)
 
-    def load(broker: pb.Broker) -> BrokerLoad:
+    def load(broker: BrokerInfo) -> BrokerLoad:
         own = hosted[broker.broker_id]
         leaving: Literal["draining", "drained"] = "draining" if own else "drained"
+        addresses = (f"{endpoint.host}:{endpoint.port}" for endpoint in broker.endpoints)
         return BrokerLoad(
             broker_id=broker.broker_id,
             rack=broker.rack or None,
-            address=next(
-                (f"{endpoint.host}:{endpoint.port}" for endpoint in broker.endpoints), None
-            ),
+            address=next(addresses, None),
             state=(leaving if broker.broker_id in drained else "up") if broker.alive else "down",
-            stateless=STATELESS_FEATURE in broker.features,
+            stateless=broker.is_stateless,
             replicas=len(own),
             leaders=leaders[broker.broker_id],
             homes=homes[broker.broker_id],
-            log_bytes=total_size(map(known.get, own)),
+            log_bytes=total_size(map(sizes.get, own)),
         )
 
-    return list(
-        map(load, sorted(snapshot.brokers, key=lambda broker: (broker.rack, broker.broker_id)))
-    )
+    ordered = sorted(snapshot.brokers, key=lambda broker: (broker.rack, broker.broker_id))
+    return list(map(load, ordered))
 
 
-def drained_brokers(snapshot: pb.ClusterSnapshot) -> frozenset[int]:
+def drained_brokers(snapshot: Snapshot) -> frozenset[int]:
     """The brokers that `aquifer brokers drain` has marked."""
     return frozenset(
         int(name)
-        for name, override in snapshot.broker_configs.items()
-        if name.isdecimal() and is_true(override.configs, DRAINED_CONFIG)
+        for name, configs in snapshot.broker_configs.items()
+        if name.isdecimal() and is_true(configs, DRAINED_CONFIG)
     )

@@ -2,20 +2,19 @@
 
 from collections.abc import Mapping
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import ErrorReason, PreconditionError
 from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 
 _KEY = "min.insync.replicas"
 
 
 async def read_min_insync_replicas(
-    metadata: Metadata, snapshot: pb.ClusterSnapshot, topic: pb.Topic, factor: int
+    metadata: Metadata, snapshot: Snapshot, topic: TopicInfo, factor: int
 ) -> int:
     """The topic's own value, or else the highest default of a broker with a disk.
 
@@ -24,9 +23,7 @@ async def read_min_insync_replicas(
     """
     if (own := _value(topic.configs)) is not None:
         return own
-    ids = [
-        broker.broker_id for broker in snapshot.brokers if STATELESS_FEATURE not in broker.features
-    ]
+    ids = [broker.broker_id for broker in snapshot.brokers if not broker.is_stateless]
     defaults = await in_parallel(_default_of(metadata, snapshot, broker_id) for broker_id in ids)
     unknown = [broker_id for broker_id, value in zip(ids, defaults, strict=True) if value is None]
     if unknown and any(factor < len(partition.replicas) for partition in topic.partitions):
@@ -39,21 +36,13 @@ async def read_min_insync_replicas(
     return max(filter(None, defaults), default=1)
 
 
-async def _default_of(
-    metadata: Metadata, snapshot: pb.ClusterSnapshot, broker_id: int
-) -> int | None:
+async def _default_of(metadata: Metadata, snapshot: Snapshot, broker_id: int) -> int | None:
     for name in (str(broker_id), ""):
-        dynamic = snapshot.broker_configs.get(name)
-        if dynamic is not None and (value := _value(dynamic.configs)) is not None:
+        if (value := _value(snapshot.broker_configs.get(name, {}))) is not None:
             return value
-    answer = await metadata.describe_configs(
-        resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER,
-        resource_name=str(broker_id),
-        accepts_omissions=True,
-    )
-    if not answer.HasField("topic_defaults"):
+    if (defaults := await metadata.topic_defaults(str(broker_id))) is None:
         return None
-    return _value(answer.topic_defaults.configs) or int(TOPIC_DEFINITIONS[_KEY].default)
+    return _value(defaults) or int(TOPIC_DEFINITIONS[_KEY].default)
 
 
 def _value(configs: Mapping[str, str]) -> int | None:

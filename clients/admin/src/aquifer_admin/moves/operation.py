@@ -5,7 +5,6 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import TopicPartition
 
 from aquifer_admin.moves import execution
@@ -13,6 +12,7 @@ from aquifer_admin.moves.execution import named
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.moves.proposal import Proposal
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 
 OnProgress: TypeAlias = Callable[[Sequence[MoveInProgress]], None]
 """Gets the moves that are left."""
@@ -44,7 +44,7 @@ class Cancellation:
     errors: Sequence[str]
 
 
-async def preview(session: Session, snapshot: pb.ClusterSnapshot, proposal: Proposal) -> Outcome:
+async def preview(session: Session, snapshot: Snapshot, proposal: Proposal) -> Outcome:
     """Changes nothing."""
     moving = [move for move in await read_moves(session, snapshot) if move.name in proposal.targets]
     return Outcome(applied=False, moving=moving, errors=_left_out(proposal))
@@ -79,7 +79,7 @@ async def carry_out(session: Session, proposal: Proposal, watcher: Watcher | Non
 
 async def cancel_moves(
     session: Session,
-    snapshot: pb.ClusterSnapshot,
+    snapshot: Snapshot,
     is_meant: Callable[[MoveInProgress], bool],
     *,
     apply: bool,
@@ -103,7 +103,7 @@ def _left_out(proposal: Proposal) -> list[str]:
     ]
 
 
-def _overruled(snapshot: pb.ClusterSnapshot, proposal: Proposal) -> list[str]:
+def _overruled(snapshot: Snapshot, proposal: Proposal) -> list[str]:
     """Another client may have cancelled or replaced a move meanwhile."""
     changed = [
         name
@@ -111,7 +111,7 @@ def _overruled(snapshot: pb.ClusterSnapshot, proposal: Proposal) -> list[str]:
         for partition in topic.partitions
         if (name := TopicPartition(topic=topic.name, partition=partition.partition))
         in proposal.targets
-        and tuple(partition.target_replicas or partition.replicas) != proposal.targets[name]
+        and (partition.target_replicas or partition.replicas) != proposal.targets[name]
     ]
     if not changed:
         return []

@@ -2,12 +2,12 @@
 
 from dataclasses import dataclass
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
-from aquifer_core.cluster_metadata.topology import TopicPartition
+from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicPartition
 
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,14 +34,10 @@ class MoveInProgress:
         return TopicPartition(topic=self.topic, partition=self.partition)
 
 
-async def read_moves(session: Session, snapshot: pb.ClusterSnapshot) -> list[MoveInProgress]:
+async def read_moves(session: Session, snapshot: Snapshot) -> list[MoveInProgress]:
     """The moves, by topic and partition. Only the brokers that take part are called."""
     moving = [
-        (
-            topic.name,
-            partition,
-            [one for one in partition.target_replicas if one not in partition.isr],
-        )
+        (topic.name, partition, _out_of_sync(partition))
         for topic in sorted(snapshot.topics, key=lambda topic: topic.name)
         for partition in topic.partitions
         if partition.target_replicas
@@ -54,7 +50,7 @@ async def read_moves(session: Session, snapshot: pb.ClusterSnapshot) -> list[Mov
     sizes = await read_log_sizes(session, snapshot, replicas)
     live = {broker.broker_id for broker in snapshot.brokers if broker.alive}
 
-    def remaining(name: str, partition: pb.Partition, follower: int) -> int | None:
+    def remaining(name: str, partition: PartitionInfo, follower: int) -> int | None:
         whole = sizes.get((name, partition.partition, partition.leader))
         copied = sizes.get((name, partition.partition, follower), 0)
         return None if whole is None else max(0, whole - copied)
@@ -73,14 +69,17 @@ async def read_moves(session: Session, snapshot: pb.ClusterSnapshot) -> list[Mov
     ]
 
 
-def throttle_of(snapshot: pb.ClusterSnapshot) -> int | None:
+def throttle_of(snapshot: Snapshot) -> int | None:
     """The cluster's limit for moves, in bytes per second and broker; None if there is none."""
-    shared = snapshot.broker_configs.get("")
-    text = "" if shared is None else shared.configs.get(THROTTLE_CONFIG, "").strip()
+    text = snapshot.broker_configs.get("", {}).get(THROTTLE_CONFIG, "").strip()
     return int(text) if text.isdecimal() else None
 
 
-def _obstacle(partition: pb.Partition, behind: list[int], live: set[int]) -> str | None:
+def _out_of_sync(partition: PartitionInfo) -> list[int]:
+    return [replica for replica in partition.target_replicas if replica not in partition.isr]
+
+
+def _obstacle(partition: PartitionInfo, behind: list[int], live: set[int]) -> str | None:
     """A replica that stays need not be in sync, unless the move would otherwise leave fewer that are."""
     if partition.leader < 0:
         return "the partition has no leader"

@@ -5,7 +5,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -16,7 +15,6 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import InvalidRequestError
-from aquifer_rpc.convert.cluster import broker_from_pb, topic_from_pb
 
 from aquifer_admin.cluster.lookup import topic_in
 from aquifer_admin.moves.execution import named
@@ -26,7 +24,7 @@ from aquifer_admin.moves.min_insync import read_min_insync_replicas
 from aquifer_admin.moves.plan import Goal, Move, Plan, plan_moves
 from aquifer_admin.moves.progress import throttle_of
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 
 DEFAULT_THROTTLE: Final = 50 << 20
 """Bytes per second and broker."""
@@ -81,7 +79,7 @@ class Proposal:
 
 async def rebalancing_goal(
     metadata: Metadata,
-    snapshot: pb.ClusterSnapshot,
+    snapshot: Snapshot,
     topics: Sequence[str],
     replication_factor: int | None,
 ) -> Goal:
@@ -107,17 +105,15 @@ async def rebalancing_goal(
 
 
 async def propose(
-    session: Session, snapshot: pb.ClusterSnapshot, goal: Goal, throttle: int | None
+    session: Session, snapshot: Snapshot, goal: Goal, throttle: int | None
 ) -> Proposal:
     """Changes nothing. Without a `throttle`, moves in progress keep theirs.
 
     Raises:
         InvalidRequestError: the goal cannot be reached.
     """
-    brokers = [
-        broker for broker in map(broker_from_pb, snapshot.brokers) if not broker.is_stateless
-    ]
-    topics = list(map(topic_from_pb, snapshot.topics))
+    brokers = [broker for broker in snapshot.brokers if not broker.is_stateless]
+    topics = list(snapshot.topics)
     plan = plan_moves(brokers, topics, goal)
     _check_remote_storage(brokers, topics, plan)
     partitions = _with_replicas(topics)
@@ -175,9 +171,7 @@ def _serves(moving: PartitionInfo, goal: Goal) -> bool:
     return not is_drain or not goal.drained.isdisjoint(moving.replicas)
 
 
-async def _sized(
-    session: Session, snapshot: pb.ClusterSnapshot, moves: list[Move]
-) -> list[SizedMove]:
+async def _sized(session: Session, snapshot: Snapshot, moves: list[Move]) -> list[SizedMove]:
     sources = {move.name: (move.topic, move.info.partition, move.info.leader) for move in moves}
     sizes = await read_log_sizes(
         session, snapshot, (sources[move.name] for move in moves if move.copies)
@@ -197,8 +191,8 @@ async def _sized(
 def _broker_changes(
     brokers: list[BrokerInfo], placement: list[tuple[int, ...]], plan: Plan
 ) -> list[BrokerChange]:
-    replicas = Counter(one for replicas in placement for one in replicas)
-    replicas_after = Counter(one for replicas in plan.placement for one in replicas)
+    replicas = Counter(broker_id for replicas in placement for broker_id in replicas)
+    replicas_after = Counter(broker_id for replicas in plan.placement for broker_id in replicas)
     leaders = Counter(replicas[0] for replicas in placement)
     leaders_after = Counter(replicas[0] for replicas in plan.placement)
     return [

@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 
@@ -21,6 +20,7 @@ from aquifer_admin.moves.plan import Goal
 from aquifer_admin.moves.proposal import Proposal, propose
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,7 +104,7 @@ async def remove_broker(session: Session, broker_id: int) -> None:
 
 
 async def _named(
-    session: Session, snapshot: pb.ClusterSnapshot, broker_ids: Sequence[int]
+    session: Session, snapshot: Snapshot, broker_ids: Sequence[int]
 ) -> list[BrokerLoad]:
     loads = await read_broker_loads(session, snapshot, sizes=False)
     return [_find(loads, broker_id) for broker_id in dict.fromkeys(broker_ids)]

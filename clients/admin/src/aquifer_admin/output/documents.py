@@ -1,31 +1,30 @@
 """JSON output of the commands. Field names are stable and include units; null means none or unknown."""
 
-from collections.abc import Iterable
 from functools import cache
 from typing import Any
 
-from aquifer.common.v1 import partition_pb2, segment_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
+from aquifer_core.capabilities.task_pauses import TaskPause
+from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo, TopicResult
 from aquifer_core.config.declared import operator_configs
-from aquifer_core.config.topic import diskless_mode
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, diskless_mode
+from aquifer_core.metadata_manager import SegmentEvent
+from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
+from aquifer_rpc.convert import segment_metadata_from_pb, task_pause_from_pb
 
 Document = dict[str, Any]
 
-REMOTE_STORAGE_ENABLE = "remote.storage.enable"
 
-
-def segment(metadata: segment_pb2.RemoteLogSegmentMetadata) -> Document:
+def segment(metadata: RemoteLogSegmentMetadata) -> Document:
     """One copy of a segment, as metadata knows it."""
-    where = metadata.segment_id.topic_id_partition
+    where = metadata.topic_id_partition
     return {
-        "segment_id": metadata.segment_id.id,
+        "segment_id": str(metadata.segment_id.id),
         "topic": where.topic,
-        "topic_id": where.topic_id,
+        "topic_id": str(where.topic_id),
         "partition": where.partition,
-        "state": segment_state(metadata.state),
+        "state": metadata.state.name,
         "start_offset": metadata.start_offset,
         "end_offset": metadata.end_offset,
         "size_bytes": metadata.segment_size_bytes,
@@ -37,12 +36,12 @@ def segment(metadata: segment_pb2.RemoteLogSegmentMetadata) -> Document:
             for epoch, start in sorted(metadata.segment_leader_epochs.items())
         ],
         "txn_index_empty": metadata.txn_index_empty,
-        "generation": metadata.rewrite.generation,
-        "compacted": metadata.rewrite.compacted_below > 0,
+        "generation": metadata.generation,
+        "compacted": metadata.is_compacted,
     }
 
 
-def stored_segment(stored: segment_pb2.StoredSegment) -> Document:
+def stored_segment(stored: StoredSegment) -> Document:
     """One copy of a segment, as the store's manifest describes it."""
     return {
         "object_keys": list(stored.object_keys),
@@ -50,33 +49,23 @@ def stored_segment(stored: segment_pb2.StoredSegment) -> Document:
         "original_bytes": stored.original_bytes,
         "chunk_count": stored.chunk_count,
         "codec": stored.codec,
-        "key_id": stored.key_id if stored.HasField("key_id") else None,
+        "key_id": stored.key_id,
         "sha256": dict(sorted(stored.sha256.items())),
         "writer_version": stored.writer_version,
     }
 
 
-def segment_event(event: metadata_pb2.SegmentEvent) -> Document:
+def segment_event(event: SegmentEvent) -> Document:
     """One line of a segment's history."""
     return {
         "sequence": event.sequence,
         "timestamp_ms": event.timestamp_ms,
-        "from_state": segment_state(event.from_state) if event.from_state else None,
-        "to_state": segment_state(event.to_state),
+        "from_state": None if event.from_state is None else event.from_state.name,
+        "to_state": event.to_state.name,
         "broker_id": event.broker_id,
-        "leader_epoch": event.leader_epoch if event.HasField("leader_epoch") else None,
+        "leader_epoch": event.leader_epoch,
         "reason": event.reason or None,
         "trace_id": event.trace_id or None,
-    }
-
-
-def finding(found: storage_pb2.VerifyFinding) -> Document:
-    """A defect in a stored segment."""
-    return {
-        "part": found.part,
-        "chunk": found.chunk if found.HasField("chunk") else None,
-        "position": found.position if found.HasField("position") else None,
-        "message": found.message,
     }
 
 
@@ -90,50 +79,50 @@ def store_check(result: storage_pb2.CheckStoreResponse) -> Document:
     }
 
 
-def topic(known: cluster_pb2.Topic) -> Document:
+def topic(described: TopicInfo) -> Document:
     """A topic in one line. Only a diskless one has `diskless_mode`."""
-    mode = diskless_mode(known.configs)
+    mode = diskless_mode(described.configs)
     return {
-        "topic": known.name,
-        "topic_id": known.topic_id,
-        "partition_count": len(known.partitions),
-        "replication_factor": max(
-            (len(partition.replicas) for partition in known.partitions), default=0
-        ),
-        "leaderless_partitions": sum(partition.leader < 0 for partition in known.partitions),
-        "tiered": known.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
+        "topic": described.name,
+        "topic_id": str(described.topic_id),
+        "partition_count": len(described.partitions),
+        "replication_factor": max((len(info.replicas) for info in described.partitions), default=0),
+        "leaderless_partitions": sum(partition.leader < 0 for partition in described.partitions),
+        "tiered": described.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
         **({"diskless_mode": mode} if mode else {}),
-        "configs": dict(sorted(operator_configs(known.configs).items())),
+        "configs": dict(sorted(operator_configs(described.configs).items())),
         "remote_segments": None,
         "remote_bytes": None,
     }
 
 
-def kafka_fields(cluster_id: str) -> Document:
-    """What marks a row as Apache Kafka's."""
-    return {"apache_kafka": True, "cluster_id": cluster_id or None}
+def kafka_fields(kafka_cluster_id: str | None) -> Document:
+    """The fields that mark a row as Apache Kafka's. A row of the broker nodes has none."""
+    if kafka_cluster_id is None:
+        return {}
+    return {"apache_kafka": True, "cluster_id": kafka_cluster_id or None}
 
 
-def topic_partition(known: cluster_pb2.Partition) -> Document:
+def topic_partition(described: PartitionInfo) -> Document:
     """Replicas and leadership of a partition."""
     return {
-        "partition": known.partition,
-        "leader": _or_none(known.leader),
-        "leader_epoch": known.leader_epoch,
-        "replicas": list(known.replicas),
-        "isr": list(known.isr),
+        "partition": described.partition,
+        "leader": _or_none(described.leader),
+        "leader_epoch": described.leader_epoch,
+        "replicas": list(described.replicas),
+        "isr": list(described.isr),
         "remote_segments": None,
         "remote_bytes": None,
     }
 
 
-def topic_outcome(result: cluster_pb2.TopicResult) -> Document:
+def topic_outcome(result: TopicResult) -> Document:
     """The result for one topic of a request."""
     return {
         "topic": result.name,
-        "topic_id": result.topic_id or None,
-        "error_reason": result.error_reason or None,
-        "error": result.error_message or None,
+        "topic_id": result.topic_id and str(result.topic_id),
+        "error_reason": result.reason and result.reason.value,
+        "error": result.message,
     }
 
 
@@ -151,7 +140,7 @@ def partition_state(state: manager_pb2.PartitionState, manager: str) -> Document
         "leader_broker_id": state.leader_broker_id,
         "leader_epoch": state.leader_epoch,
         "paused": state.paused,
-        "pauses": [task_pause(pause) for pause in state.pauses],
+        "pauses": [task_pause(task_pause_from_pb(pause)) for pause in state.pauses],
         "log_start_offset": state.log_start_offset,
         "local_log_start_offset": state.local_log_start_offset,
         "highest_remote_offset": _or_none(state.highest_remote_offset),
@@ -170,13 +159,13 @@ def partition_state(state: manager_pb2.PartitionState, manager: str) -> Document
     }
 
 
-def task_pause(pause: partition_pb2.TaskPause) -> Document:
+def task_pause(pause: TaskPause) -> Document:
     """A pause; without a partition it covers the whole topic."""
-    of_partition = pause.HasField("partition")
+    where = None if isinstance(pause.target, str) else pause.target
     return {
         "topic": pause.topic,
-        "partition": pause.partition.partition if of_partition else None,
-        "topic_id": pause.partition.topic_id if of_partition else None,
+        "partition": where and where.partition,
+        "topic_id": where and str(where.topic_id),
         "since_ms": pause.since_ms,
         "paused_by": pause.paused_by or None,
         "reason": pause.reason or None,
@@ -205,25 +194,13 @@ def task_action(action: manager_pb2.TaskAction) -> Document:
         "remedy": action.remedy or None,
         "healed": action.healed,
         "detail": action.detail or None,
-        **segment(action.segment),
+        **segment(segment_metadata_from_pb(action.segment)),
     }
 
 
 def task_name(task_type: int) -> str:
     """`copy` for TASK_TYPE_COPY; the number for one that this version does not know."""
     return enum_name(manager_pb2.TaskType, task_type, "TASK_TYPE_").lower()
-
-
-def segment_state(state: int) -> str:
-    """`COPY_SEGMENT_FINISHED` and so on; the number for one that this version does not know."""
-    return enum_name(segment_pb2.RemoteLogSegmentState, state, "REMOTE_LOG_SEGMENT_STATE_")
-
-
-def remote_totals(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> tuple[int, int]:
-    """Number and bytes of the finished segments, duplicates included."""
-    finished = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
-    sizes = [segment.segment_size_bytes for segment in segments if segment.state == finished]
-    return len(sizes), sum(sizes)
 
 
 @cache

@@ -5,9 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from aquifer.common.v1 import segment_pb2
 from aquifer.manager.v1.remote_log_manager_service_pb2 import TaskAction
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.errors import (
     CorruptDataError,
     ErrorReason,
@@ -15,13 +13,18 @@ from aquifer_core.errors import (
     PreconditionError,
 )
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_rpc.convert import (
+    segment_metadata_from_pb,
+    segment_metadata_to_pb,
+    segment_update_to_pb,
+)
 
 from aquifer_admin.apache.asking import connect_to_apache, is_unknown_to_all
 from aquifer_admin.apache.lookup import logs_of
+from aquifer_admin.apache.model import Apache, ApacheLog, ApacheTopic
 from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.apache.view import Apache, ApacheLog, ApacheTopic
-from aquifer_admin.cluster.lookup import read_segments
-from aquifer_admin.cluster.topic_lookup import stored_segments
 from aquifer_admin.health.apache_kafka import audit_apache
 from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
 from aquifer_admin.segments.each_segment import is_of_another_plugin
@@ -29,11 +32,10 @@ from aquifer_admin.segments.lookup import FINISHED, find_manifest
 from aquifer_admin.segments.verification import Verified, verify_segments
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.in_turn import in_turn
+from aquifer_admin.services.metadata import Snapshot
 
-_Segment = segment_pb2.RemoteLogSegmentMetadata
-
-_DELETING: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED
-_DELETED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED
+_DELETING: Final = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+_DELETED: Final = RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
 _REMOVE: Final = "remove"
 _PARTITION_DELETED: Final = "PARTITION_DELETED"
 _PROOF_MS: Final = 1_000
@@ -43,7 +45,7 @@ _GIVE_UP: Final = "give up the records up to their last offset with kafka-delete
 
 async def scrub_apache(
     session: Session,
-    nodes: cluster_pb2.ClusterSnapshot,
+    nodes: Snapshot,
     found: tuple[ApacheTopic, Apache],
     partition: int | None,
     options: ScrubOptions,
@@ -95,10 +97,9 @@ async def _scrub(
     where = log.where
     # The store is listed first, because a segment is in metadata before it has objects.
     prefix = f"{where.topic}-{where.topic_id}/{where.partition}/"
-    stored = [
-        segment.metadata for segment in await stored_segments(session, prefix, options.timeout_s)
-    ]
-    listed = await read_segments(session.metadata, where)
+    manifests = await session.storage.stored_segments(prefix, options.timeout_s)
+    stored = [manifest.metadata for manifest in manifests]
+    listed = await session.metadata.segments(where)
     known = {segment.segment_id.id for segment in listed}
     findings = [
         await _extra(session, segment) for segment in stored if segment.segment_id.id not in known
@@ -123,12 +124,12 @@ async def _damaged(session: Session, verified: Verified) -> TaskAction:
     with suppress(CorruptDataError, PreconditionError):
         if await find_manifest(session, verified.segment) is None:
             action, reason = "missing", "NOT_IN_STORE"
-    return TaskAction(segment=verified.segment, action=action, reason=reason, detail=first.message)
+    return _finding(verified.segment, action, reason, detail=first.message)
 
 
-async def _extra(session: Session, segment: _Segment) -> TaskAction | None:
+async def _extra(session: Session, segment: RemoteLogSegmentMetadata) -> TaskAction | None:
     """Returns the finding for a stored segment that metadata does not list; None if it was added or deleted meanwhile."""
-    events = (await session.metadata.get_segment_history(segment_id=segment.segment_id)).events
+    events = await session.metadata.segment_history(segment.segment_id)
     if events and events[-1].to_state != _DELETED:
         return None
     with suppress(CorruptDataError):
@@ -136,16 +137,24 @@ async def _extra(session: Session, segment: _Segment) -> TaskAction | None:
             return None
     if events:
         return _removable(segment, "DELETED_IN_METADATA")
-    return TaskAction(segment=segment, action="extra", reason="MAY_BE_THE_ONLY_COPY")
+    return _finding(segment, "extra", "MAY_BE_THE_ONLY_COPY")
 
 
-def _removable(segment: _Segment, reason: str) -> TaskAction:
-    return TaskAction(segment=segment, action="extra", reason=reason, remedy=_REMOVE)
+def _finding(
+    segment: RemoteLogSegmentMetadata, action: str, reason: str, remedy: str = "", detail: str = ""
+) -> TaskAction:
+    """Builds a finding in the form in which a manager reports those of the broker nodes."""
+    message = segment_metadata_to_pb(segment)
+    return TaskAction(segment=message, action=action, reason=reason, remedy=remedy, detail=detail)
+
+
+def _removable(segment: RemoteLogSegmentMetadata, reason: str) -> TaskAction:
+    return _finding(segment, "extra", reason, remedy=_REMOVE)
 
 
 async def _heal(
     session: Session,
-    nodes: cluster_pb2.ClusterSnapshot,
+    nodes: Snapshot,
     topic: ApacheTopic,
     findings: Sequence[tuple[int, TaskAction]],
 ) -> list[tuple[int, TaskAction]]:
@@ -154,7 +163,7 @@ async def _heal(
     for _, finding in reversed(findings):
         if finding.remedy != _REMOVE:
             continue
-        now_ms, segment = SystemClock().now_ms(), finding.segment
+        now_ms, segment = SystemClock().now_ms(), segment_metadata_from_pb(finding.segment)
         is_listed = finding.reason == _PARTITION_DELETED
         if is_listed and (checked_ms is None or not 0 <= now_ms - checked_ms < _PROOF_MS):
             await _require_unwanted(session, nodes, topic)
@@ -165,16 +174,14 @@ async def _heal(
                     "another plugin wrote it; delete its objects from that plugin's bucket"
                 )
             await _set_state(session, segment, _DELETING)
-        await session.storage.delete_log_segment_data(metadata=segment)
+        await session.storage.delete_segment(segment)
         if is_listed:
             await _set_state(session, segment, _DELETED)
         finding.healed = True
     return list(findings)
 
 
-async def _require_unwanted(
-    session: Session, nodes: cluster_pb2.ClusterSnapshot, topic: ApacheTopic
-) -> None:
+async def _require_unwanted(session: Session, nodes: Snapshot, topic: ApacheTopic) -> None:
     """Raises unless the topic's own cluster confirms that the topic is deleted or no longer tiered."""
     view = await read_apache(session, nodes, topic.name, logs=False)
     owned = view.asked.topics if view.asked and view.asked.cluster_id == topic.cluster_id else ()
@@ -196,13 +203,15 @@ async def _require_unwanted(
     )
 
 
-async def _set_state(session: Session, segment: _Segment, state: int) -> None:
-    update = segment_pb2.RemoteLogSegmentMetadataUpdate(
+async def _set_state(
+    session: Session, segment: RemoteLogSegmentMetadata, state: RemoteLogSegmentState
+) -> None:
+    update = RemoteLogSegmentMetadataUpdate(
         segment_id=segment.segment_id,
         event_timestamp_ms=SystemClock().now_ms(),
-        custom_metadata=segment.custom_metadata if segment.HasField("custom_metadata") else None,
-        state=segment_pb2.RemoteLogSegmentState.ValueType(state),
+        custom_metadata=segment.custom_metadata,
+        state=state,
         broker_id=segment.broker_id,
         reason="scrub: no longer tiered",
     )
-    await session.metadata.update_remote_log_segment_metadata(update=update)
+    await session.metadata.update_remote_log_segment_metadata(update=segment_update_to_pb(update))

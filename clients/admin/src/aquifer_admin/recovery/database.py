@@ -1,9 +1,9 @@
 """Tells the metadata service when a rebuild of segments is complete."""
 
-from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
+from aquifer_core.errors import ErrorReason, PreconditionError
 
 from aquifer_admin.services.metadata import Metadata
-from aquifer_admin.services.peer import is_unsupported
+from aquifer_admin.services.peer import if_supported
 
 
 async def complete_segment_rebuild(metadata: Metadata) -> None:
@@ -12,13 +12,8 @@ async def complete_segment_rebuild(metadata: Metadata) -> None:
     Raises:
         PreconditionError: The database is out of date and belongs to broker nodes.
     """
-    try:
-        response = await metadata.complete_segment_rebuild()
-    except AquiferError as error:
-        if is_unsupported(error):
-            return
-        raise
-    if response.outdated:
+    response = await if_supported(metadata.complete_segment_rebuild())
+    if response and response.outdated:
         raise PreconditionError(
             "the segments were added, but the topics and settings in the database are out of date too;"
             " stop all brokers and repeat without --segments-only",

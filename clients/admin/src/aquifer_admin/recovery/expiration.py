@@ -2,13 +2,16 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from typing import Final
 
-from aquifer.broker.v1 import broker_log_service_pb2 as broker_pb2
-from aquifer.common.v1 import partition_pb2
-from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
-from aquifer_core.config.topic import is_coordinated
+from aquifer_core.cluster_metadata.topology import (
+    ConfigChange,
+    ConfigOperation,
+    PartitionInfo,
+    TopicInfo,
+)
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 
@@ -16,6 +19,9 @@ from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, topi
 from aquifer_admin.cluster.managed import find_manager
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
+
+_RESUME: Final = ConfigChange(key=EXPIRATION_PAUSED, value=None, operation=ConfigOperation.DELETE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,7 +79,7 @@ async def confirm(
             f"Retention deletes {counted(records, 'record')} of {counted(len(topics), 'topic')} now, such as {min(topics)}."
         )
     for name in resumed:
-        await resume(session, name)
+        await session.metadata.alter_topic_configs(name, [_RESUME])
     return Confirmation(
         paused=[info.name for info in paused],
         resumed=resumed,
@@ -84,35 +90,27 @@ async def confirm(
 
 async def _preview(
     session: Session,
-    snapshot: cluster_pb2.ClusterSnapshot,
-    topic: cluster_pb2.Topic,
-    partition: cluster_pb2.Partition,
+    snapshot: Snapshot,
+    topic: TopicInfo,
+    partition: PartitionInfo,
 ) -> Expiring:
     """Asks the leader and its manager what they would delete now. A failure is returned as `error`."""
-    tip = partition_pb2.TopicIdPartition(
-        topic_id=topic.topic_id, topic=topic.name, partition=partition.partition
-    )
+    where = topic.id_of(partition.partition)
     addresses = {broker.broker_id: broker.broker_log_address for broker in snapshot.brokers}
     try:
-        log = await _local_preview(session, addresses.get(partition.leader), tip)
+        if not (address := addresses.get(partition.leader)):
+            raise UnavailableError("no leader with remote storage enabled; see `aquifer status`")
+        local, log_start_offset = await session.broker(address).preview_retention(where)
         remote = []
-        if topic.configs.get("remote.storage.enable", "").strip().lower() == "true":
-            manager, _ = await find_manager(session, tip)
-            run = await manager.preview_task(
-                topic_id_partition=tip, type=manager_pb2.TASK_TYPE_EXPIRATION
-            )
+        if is_true(topic.configs, REMOTE_STORAGE_ENABLE):
+            manager, _ = await find_manager(session, where)
+            expired = await manager.preview_expiration(where)
             # A replaced segment goes only once its records are seen in others, so retention takes nothing with it.
-            remote = [
-                action.segment
-                for action in run.actions
-                if action.segment.broker_id != REPLACED_BROKER_ID
-            ]
+            remote = [segment for segment in expired if segment.broker_id != REPLACED_BROKER_ID]
     except AquiferError as error:
         return Expiring(topic=topic.name, partition=partition.partition, error=error.message)
-    local = log.retention_preview
-    ends = [segment.end_offset for segment in remote] + (
-        [local.end_offset] if local.segments else []
-    )
+    ends = [segment.end_offset for segment in remote]
+    ends += [local.end_offset] if local.segments else []
     return Expiring(
         topic=topic.name,
         partition=partition.partition,
@@ -121,28 +119,5 @@ async def _preview(
         segments=local.segments + len(remote),
         bytes=local.size_bytes + sum(segment.segment_size_bytes for segment in remote),
         end_offset=max(ends, default=None),
-        records=max(0, max(ends, default=-1) + 1 - log.log_start_offset),
+        records=max(0, max(ends, default=-1) + 1 - log_start_offset),
     )
-
-
-async def resume(session: Session, topic: str) -> None:
-    """Resumes a topic's expiration. Idempotent."""
-    change = cluster_pb2.ConfigChange(
-        key=EXPIRATION_PAUSED, operation=cluster_pb2.CONFIG_OPERATION_DELETE
-    )
-    await session.metadata.alter_configs(
-        resource_type=cluster_pb2.CONFIG_RESOURCE_TYPE_TOPIC, resource_name=topic, changes=[change]
-    )
-
-
-async def _local_preview(
-    session: Session, address: str | None, tip: partition_pb2.TopicIdPartition
-) -> broker_pb2.LogDescription:
-    if not address:
-        raise UnavailableError("no leader with remote storage enabled; see `aquifer status`")
-    response = await session.broker(address).describe_logs(
-        logs=[broker_pb2.DescribeLog(topic_id_partition=tip, preview_retention=True)]
-    )
-    if not response.logs[0].HasField("retention_preview"):
-        raise UnavailableError("the leader has not loaded the log yet; retry")
-    return response.logs[0]

@@ -6,8 +6,8 @@ from itertools import takewhile
 from typing import Final
 
 from aquifer.common.v1.segment_pb2 import RemoteLogSegmentMetadata, StoredSegment
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
+from aquifer_core.cluster_metadata.topology import NewTopic, TopicInfo
 from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,
@@ -15,7 +15,6 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.text.escaping import shell_arguments, shell_word
-from aquifer_rpc.convert.health import gap_to_pb
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Advance, Progress, unobserved
@@ -27,7 +26,6 @@ from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
 
 _REPLACE_ATTEMPTS: Final = 5
-_GAPS_PER_REQUEST: Final = 10_000
 _SEGMENTS_PER_REQUEST: Final = 200
 
 
@@ -85,25 +83,23 @@ def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
 
 async def restore_topic(
     session: Session, deleted: DeletedTopic, *, replace: bool = False
-) -> cluster_pb2.Topic:
+) -> TopicInfo:
     """Creates a deleted topic again. With `replace`, a topic that has taken its name is deleted first, even if a producer keeps creating it.
 
     Raises:
         AlreadyExistsError: Another topic has the name.
         InvalidRequestError: The cluster refuses the topic.
     """
-    new = cluster_pb2.NewTopic(
-        name=deleted.topic, topic_id=deleted.topic_id, num_partitions=-1, replication_factor=-1
-    )
     for _ in range(_REPLACE_ATTEMPTS):
-        [result] = (await session.metadata.create_topics(topics=[new])).results
-        if not result.error_reason:
+        result = await session.metadata.create_topic(NewTopic(name=deleted.topic), deleted.topic_id)
+        if result.topic and not result.reason:
             return result.topic
-        if result.error_reason != ErrorReason.TOPIC_ALREADY_EXISTS.value:
-            raise InvalidRequestError(result.error_message, reason=ErrorReason(result.error_reason))
-        if not replace or result.topic_id == deleted.topic_id:
+        if result.reason is not ErrorReason.TOPIC_ALREADY_EXISTS:
+            raise InvalidRequestError(result.message or "", reason=result.reason)
+        existing_id = str(result.topic_id or "")
+        if not replace or existing_id == deleted.topic_id:
             break
-        await session.metadata.delete_topics(topic_ids=[result.topic_id])
+        await session.metadata.delete_topics(topic_ids=[existing_id])
     raise AlreadyExistsError(
         f"another topic is called {deleted.topic!r} now, perhaps because a producer has created it;"
         " add --replace, which moves that one to the trash"
@@ -221,23 +217,17 @@ async def _create(
     session: Session, name: str, topic_id: str, partitions: Sequence[RestoredPartition]
 ) -> None:
     """Creates the topic, and lets consumers skip the offsets that the trash lacked."""
-    new = cluster_pb2.NewTopic(
-        name=name, topic_id=topic_id, num_partitions=-1, replication_factor=-1
-    )
-    [result] = (await session.metadata.create_topics(topics=[new])).results
-    if result.error_reason:
+    result = await session.metadata.create_topic(NewTopic(name=name), topic_id)
+    if result.reason:
         raise InvalidRequestError(
-            f"{result.error_message}; the segments wait in the trash as topic {name!r}, for `aquifer trash restore {shell_arguments(name)}`"
+            f"{result.message}; the segments wait in the trash as topic {name!r}, for `aquifer trash restore {shell_arguments(name)}`"
         )
     gaps = [
         Gap(restored.partition, gap.start, gap.stop)
         for restored in partitions
         for gap in restored.gaps
     ]
-    for start in range(0, len(gaps), _GAPS_PER_REQUEST):
-        await session.metadata.accept_gaps(
-            topic_id=topic_id, gaps=map(gap_to_pb, gaps[start : start + _GAPS_PER_REQUEST])
-        )
+    await session.metadata.accept_gaps(topic_id, gaps)
 
 
 def _partitions(planned: PlannedSegments) -> list[RestoredPartition]:

@@ -3,28 +3,23 @@
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
 
-from aquifer.broker.v1.broker_log_service_pb2 import FindWalOffsetsResponse
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.cluster_metadata.gaps import Gap, without
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, PreconditionError
 from aquifer_core.health.audit import LOSSES, MOVED_BOUNDS
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
-from aquifer_rpc.convert import tip_to_pb
-from aquifer_rpc.convert.health import gap_from_pb, gap_to_pb
 
 from aquifer_admin.health.audit import read_audit
 from aquifer_admin.health.processes import service_findings, service_row
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.recorded_gaps import find_arrived, revise_gaps
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.wal.files import DamagedFile, scrub_wal
-
-_GAPS_PER_REQUEST: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,8 +36,8 @@ class TopicLosses:
     def __init__(
         self,
         session: Session,
-        snapshot: cluster_pb2.ClusterSnapshot,
-        topic: cluster_pb2.Topic,
+        snapshot: Snapshot,
+        topic: TopicInfo,
         partitions: Iterable[TopicIdPartition],
     ) -> None:
         self._session = session
@@ -54,9 +49,7 @@ class TopicLosses:
             if broker.alive
         }
         self.accepted = [
-            gap_from_pb(gap)
-            for gap in topic.gaps
-            if gap.accepted and gap.partition in self._partitions
+            gap for gap in topic.gaps if gap.accepted and gap.partition in self._partitions
         ]
         self._in_files: list[Gap] = []
 
@@ -75,7 +68,8 @@ class TopicLosses:
         coordinated, referenced = is_coordinated(self._topic.configs), defaultdict(set)
         # The catalog lacks a file that was lost before a manager had heard of it.
         for where in () if coordinated else self._partitions.values():
-            for name in (await self._ask_leader(where) or FindWalOffsetsResponse()).files:
+            files, _ = await self._ask_leader(where) or ([], [])
+            for name in files:
                 referenced[WalFileId.parse(name)].add(where)
         damaged = await scrub_wal(
             self._session,
@@ -90,8 +84,9 @@ class TopicLosses:
             if (response := await self._ask_leader(self._partitions[number], damage.file)) is None:
                 losses.append(LostRecords(damage=damage, offsets=None))
                 continue
+            _, offsets = response
             accepted = (gap.offsets for gap in self.accepted if gap.partition == number)
-            if lost := without((gap_from_pb(gap).offsets for gap in response.gaps), accepted):
+            if lost := without(offsets, accepted):
                 losses.append(LostRecords(damage=damage, offsets=lost))
                 self._in_files += [Gap(number, gap.start, gap.stop) for gap in lost]
         return losses
@@ -101,7 +96,7 @@ class TopicLosses:
         clients, coordinated = Clients.of(self._session), is_coordinated(self._topic.configs)
         for number, where in self._partitions.items():
             gaps = [
-                gap_from_pb(gap).offsets
+                gap.offsets
                 for gap in self._topic.gaps
                 if gap.partition == number and not gap.accepted
             ]
@@ -109,21 +104,15 @@ class TopicLosses:
             if gaps and None not in lost:
                 arrived = await find_arrived(clients, where, gaps, has_wal_files=coordinated)
                 arrived = without(arrived, (offsets for ranges in lost for offsets in ranges or ()))
-                await revise_gaps(clients.metadata, self._topic.topic_id, number, "found", arrived)
+                await revise_gaps(clients.metadata, str(where.topic_id), number, "found", arrived)
 
     async def accept(self) -> None:
         """Accepts the losses that the audit and `damaged_files` have found."""
         audit = await read_audit(self._session, self._topic.name)
-        if any(finding.code in MOVED_BOUNDS for finding in audit.findings):
-            await self._session.metadata.accept_gaps(
-                topic_id=self._topic.topic_id, moved_partitions=list(self._partitions)
-            )
+        has_moved = any(finding.code in MOVED_BOUNDS for finding in audit.findings)
+        moved = list(self._partitions) if has_moved else []
         gaps = [gap for gap in (*audit.gaps, *self._in_files) if gap.partition in self._partitions]
-        for start in range(0, len(gaps), _GAPS_PER_REQUEST):
-            await self._session.metadata.accept_gaps(
-                topic_id=self._topic.topic_id,
-                gaps=map(gap_to_pb, gaps[start : start + _GAPS_PER_REQUEST]),
-            )
+        await self._session.metadata.accept_gaps(str(self._topic.topic_id), gaps, moved)
         self.accepted = sorted([*self.accepted, *gaps])
 
     async def audit(self) -> list[Finding]:
@@ -140,12 +129,12 @@ class TopicLosses:
 
     async def _ask_leader(
         self, where: TopicIdPartition, *files: str
-    ) -> FindWalOffsetsResponse | None:
+    ) -> tuple[list[str], list[range]] | None:
         if not (address := self._addresses.get(self._topic.partitions[where.partition].leader)):
             return None
         broker = self._session.broker(address)
         try:
-            return await broker.find_wal_offsets(topic_id_partition=tip_to_pb(where), files=files)
+            return await broker.find_wal_offsets(where, files)
         except AquiferError as error:
             # The other partitions do not wait for this broker again.
             if not isinstance(error, NotLeaderError):

@@ -14,11 +14,10 @@ from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.health.findings import Finding
-from aquifer_rpc.audit_evidence import gaps_by_partition
 from aquifer_rpc.convert.health import gap_from_pb
 from aquifer_rpc.request_context import despite_outdated_database
 
-from aquifer_admin.health.audit import audit_database
+from aquifer_admin.health.audit import audit_database, gaps_by_partition
 from aquifer_admin.metadata_topic.state import read_topic_in_use, set_state
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.output.progress import Progress, unobserved

@@ -7,12 +7,19 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from aquifer.common.v1 import partition_pb2, segment_pb2
+from aquifer.common.v1 import segment_pb2
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
-from aquifer_core.errors import CorruptDataError, InvalidRequestError, PreconditionError
+from aquifer_core.errors import (
+    CorruptDataError,
+    ErrorReason,
+    InvalidRequestError,
+    PreconditionError,
+)
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+from aquifer_rpc.convert import tip_to_pb
 
-from aquifer_admin.cluster.lookup import in_parallel, needs_postgresql, read_segments
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Progress
 from aquifer_admin.recovery.rebuild_plan import (
     DELETING,
@@ -89,11 +96,14 @@ async def plan_segments(
 
     async def read_known(key: PartitionKey) -> list[segment_pb2.RemoteLogSegmentMetadata]:
         try:
-            return await read_segments(peer, _partition(key))
+            where = tip_to_pb(_partition(key))
+            pages = await peer.list_remote_log_segments(topic_id_partition=where)
         except PreconditionError as error:
-            if replaces_topic and needs_postgresql(error):
+            # This reason means that the segments' metadata is in the metadata topic.
+            if replaces_topic and error.reason is ErrorReason.INVALID_CONFIGURATION:
                 return []
             raise
+        return [segment for page in pages for segment in page.segments]
 
     stored = by_partition(segments)
     keys = sorted(stored)
@@ -178,6 +188,6 @@ async def _write(
     await peer.update_remote_log_segment_metadata(update=update)
 
 
-def _partition(key: PartitionKey) -> partition_pb2.TopicIdPartition:
+def _partition(key: PartitionKey) -> TopicIdPartition:
     topic, topic_id, number = key
-    return partition_pb2.TopicIdPartition(topic=topic, topic_id=topic_id, partition=number)
+    return TopicIdPartition(KafkaUuid.parse(topic_id), topic, number)

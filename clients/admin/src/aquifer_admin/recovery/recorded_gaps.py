@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from aquifer.common.v1 import segment_pb2
 from aquifer_core.cluster_metadata.gaps import Gap, merged, without
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import RecordBatch
@@ -12,12 +11,12 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.entries import Kind, batch_of, split_entries
 from aquifer_core.journal.logs import log_key
 from aquifer_core.journal.store import JournalStore
-from aquifer_rpc.convert import tip_to_pb
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_rpc.convert import segment_metadata_to_pb
 from aquifer_rpc.convert.health import gap_to_pb
 
-from aquifer_admin.cluster.lookup import read_segments
 from aquifer_admin.recovery.clients import Clients
-from aquifer_admin.recovery.rebuild_plan import FINISHED
+from aquifer_admin.segments.lookup import FINISHED
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.storage import Storage
 
@@ -44,7 +43,7 @@ async def find_arrived(
         has_wal_files: The partition is coordinated, and every file that its journal needs was seen in the store.
     """
     held = []
-    for segment in await read_segments(clients.metadata, tip_to_pb(where)):
+    for segment in await clients.metadata.segments(where):
         for gap in gaps if segment.state == FINISHED else ():
             shared = range(
                 max(gap.start, segment.start_offset), min(gap.stop, segment.end_offset + 1)
@@ -56,20 +55,19 @@ async def find_arrived(
     return without(gaps, without(gaps, held))
 
 
-async def _has_records(
-    storage: Storage, segment: segment_pb2.RemoteLogSegmentMetadata, offsets: range
-) -> bool:
+async def _has_records(storage: Storage, segment: RemoteLogSegmentMetadata, offsets: range) -> bool:
     """Whether a segment holds records at these offsets.
 
     A segment that was tiered after the loss spans the gap without them. Compaction never passes a gap that is not accepted.
     """
     with suppress(RemoteResourceNotFoundError, CorruptDataError):
-        await storage.describe_segment(metadata=segment)
-        if segment.rewrite.compacted_below > offsets.start:
+        await storage.manifest(segment)
+        if segment.rewrite and segment.rewrite.compacted_below > offsets.start:
             return True
+        message = segment_metadata_to_pb(segment)
         for offset in (offsets[0], offsets[-1]):
             pieces = await storage.fetch_records(
-                metadata=segment, fetch_offset=offset, max_bytes=1, min_one_batch=True
+                metadata=message, fetch_offset=offset, max_bytes=1, min_one_batch=True
             )
             if not (data := b"".join(piece.data for piece in pieces)):
                 return False

@@ -1,18 +1,16 @@
 """Asks the brokers what their logs hold, before a recovery decides about remote segments."""
 
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import Final
 
-from aquifer.broker.v1.broker_log_service_pb2 import DescribeLog, LogDescription
-from aquifer.common.v1.partition_pb2 import TopicIdPartition
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot, Topic
-from aquifer_core.errors import AquiferError
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 
-from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.cluster.logs import describe_logs
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
 
 _LOGS_PER_REQUEST: Final = 200
 
@@ -31,17 +29,15 @@ async def read_lineages(session: Session, partitions: Sequence[TopicIdPartition]
     }
     asked = ((leaders.get((where.topic_id, where.partition), -1), where) for where in partitions)
     return {
-        (log.topic_id_partition.topic_id, log.topic_id_partition.partition): [
-            LeaderEpochEntry(entry.epoch, entry.start_offset) for entry in log.leader_epochs
-        ]
+        (str(log.topic_id_partition.topic_id), log.topic_id_partition.partition): log.leader_epochs
         for _, log in await _describe(session, snapshot, asked)
     }
 
 
 async def only_on_followers(
     session: Session,
-    snapshot: ClusterSnapshot,
-    topic: Topic,
+    snapshot: Snapshot,
+    topic: TopicInfo,
     partitions: Sequence[TopicIdPartition],
 ) -> list[tuple[int, int, range]]:
     """Partition, broker id and offsets of the records that a follower has on its disk, and its leader no longer has."""
@@ -63,23 +59,7 @@ async def only_on_followers(
 
 
 async def _describe(
-    session: Session, snapshot: ClusterSnapshot, asked: Iterable[tuple[int, TopicIdPartition]]
+    session: Session, snapshot: Snapshot, asked: Iterable[tuple[int, TopicIdPartition]]
 ) -> list[tuple[int, LogDescription]]:
-    """Describes each log on the broker that it is paired with. A broker that is down or fails is left out."""
-    addresses = {
-        broker.broker_id: broker.broker_log_address for broker in snapshot.brokers if broker.alive
-    }
-    queries: defaultdict[int, list[DescribeLog]] = defaultdict(list)
-    for broker_id, where in asked:
-        if addresses.get(broker_id):
-            queries[broker_id].append(DescribeLog(topic_id_partition=where))
-
-    async def ask(broker_id: int) -> list[tuple[int, LogDescription]]:
-        broker, logs = session.broker(addresses[broker_id]), list[LogDescription]()
-        with suppress(AquiferError):
-            for start in range(0, len(queries[broker_id]), _LOGS_PER_REQUEST):
-                page = queries[broker_id][start : start + _LOGS_PER_REQUEST]
-                logs += (await broker.describe_logs(logs=page)).logs
-        return [(broker_id, log) for log in logs if not log.missing]
-
-    return [log for logs in await in_parallel(map(ask, queries)) for log in logs]
+    queries = ((broker_id, LogQuery(topic_id_partition=where)) for broker_id, where in asked)
+    return await describe_logs(session, snapshot, queries, logs_per_request=_LOGS_PER_REQUEST)

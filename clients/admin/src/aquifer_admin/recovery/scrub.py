@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from aquifer.common.v1.health_pb2 import Gap
-from aquifer.common.v1.partition_pb2 import TopicIdPartition
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import ClusterSnapshot, Topic
-from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.cluster_metadata.gaps import Gap, offsets_text
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.topic import is_coordinated, may_have_placeholders
 from aquifer_core.errors import PreconditionError
-from aquifer_rpc.convert import tip_from_pb
+from aquifer_core.ids import TopicIdPartition
+from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.convert.health import gap_to_pb
 
 from aquifer_admin.apache.lookup import find_apache_topic
 from aquifer_admin.cluster.lookup import find_topic, has_broker_nodes, partitions_of
@@ -23,6 +23,7 @@ from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
 from aquifer_admin.segments.lookup import deleted_partition, manager_for
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.in_turn import in_turn
+from aquifer_admin.services.metadata import Snapshot
 
 
 async def scrub_topic(
@@ -44,7 +45,7 @@ async def scrub_topic(
         return await _scrub_segments(session, [where], options)
     topic = await find_topic(session.metadata, name, topic_id, snapshot=snapshot)
     partitions = partitions_of(topic, partition)
-    losses = TopicLosses(session, snapshot, topic, map(tip_from_pb, partitions))
+    losses = TopicLosses(session, snapshot, topic, partitions)
     if options.accept_loss:
         await losses.require_right_store()
         await _require_no_better_replica(session, snapshot, topic, partitions, options)
@@ -61,7 +62,7 @@ async def scrub_topic(
     # A rehearsal's generation of the journal is not in the store.
     if is_coordinated(topic.configs) and not (await session.storage.get_capabilities()).read_only:
         clients = Clients.of(session)
-        stored = clients.mirror_of(snapshot.cluster_id)
+        stored = clients.mirror_of(snapshot.cluster_id or "")
         mirror = await scrub_mirror(clients.journal, stored, shallow=options.shallow)
     return replace(
         scrubbed, wal=wal, mirror=mirror, audit=await losses.audit(), accepted=losses.accepted
@@ -70,8 +71,8 @@ async def scrub_topic(
 
 async def _require_no_better_replica(
     session: Session,
-    snapshot: ClusterSnapshot,
-    topic: Topic,
+    snapshot: Snapshot,
+    topic: TopicInfo,
     partitions: Sequence[TopicIdPartition],
     options: ScrubOptions,
 ) -> None:
@@ -106,12 +107,12 @@ async def _scrub_segments(
     async def scrub(where: TopicIdPartition) -> tuple[int, manager_pb2.RunTaskResponse]:
         manager = await manager_for(session, where)
         return where.partition, await manager.run_task.within(options.timeout_s)(
-            topic_id_partition=where,
+            topic_id_partition=tip_to_pb(where),
             type=manager_pb2.TASK_TYPE_SCRUB,
             heal=options.heal,
             discard_lost=options.accept_loss,
             shallow=options.shallow,
-            gaps=[gap for gap in gaps if gap.partition == where.partition],
+            gaps=[gap_to_pb(gap) for gap in gaps if gap.partition == where.partition],
         )
 
     answers, failed = await in_turn(partitions, scrub)

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from aquifer.broker.v1.broker_log_service_pb2 import EndHangingTransactionsRequest
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 
 from aquifer_admin.services.connection import Session
@@ -17,7 +16,9 @@ class Ended:
     errors: Sequence[AquiferError]
 
 
-async def end_hanging(session: Session, request: EndHangingTransactionsRequest) -> Ended:
+async def end_hanging(
+    session: Session, producer_id: int, topic: str, partition: int | None, *, commit: bool
+) -> Ended:
     """Asks every running broker to end the hanging transactions, even if one broker fails. Safe to repeat.
 
     Raises:
@@ -37,11 +38,11 @@ async def end_hanging(session: Session, request: EndHangingTransactionsRequest) 
     partitions, errors = [], []
     for broker in map(session.broker, addresses):
         try:
-            response = await broker.end_hanging_transactions.send(request)
+            response = await broker.end_hanging_transactions(
+                producer_id=producer_id, topic=topic, partition=partition, commit=commit
+            )
         except AquiferError as error:
             errors.append(error)
         else:
-            partitions += [
-                (partition.topic, partition.partition) for partition in response.partitions
-            ]
+            partitions += [(ended.topic, ended.partition) for ended in response.partitions]
     return Ended(partitions=partitions, errors=errors)

@@ -4,9 +4,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from aquifer.common.v1 import segment_pb2
 from aquifer_core.errors import AquiferError, CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.remote_log.origins import ANOTHER_PLUGIN, IMPORTED_UNCHECKED
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_admin.segments.lookup import find_manifest
 from aquifer_admin.services.connection import Session
@@ -15,10 +16,6 @@ from aquifer_admin.services.in_turn import in_turn
 T = TypeVar("T")
 
 _SLOWEST_BYTES_PER_SECOND: Final = 1024 * 1024
-_DELETED: Final = (
-    segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED,
-    segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED,
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,16 +39,14 @@ class Outcomes(Generic[T]):
 
 async def each_segment(
     session: Session,
-    segments: Sequence[segment_pb2.RemoteLogSegmentMetadata],
-    work: Callable[[segment_pb2.RemoteLogSegmentMetadata], Awaitable[T]],
+    segments: Sequence[RemoteLogSegmentMetadata],
+    work: Callable[[RemoteLogSegmentMetadata], Awaitable[T]],
     is_bad: Callable[[T], bool] = lambda _: False,
 ) -> Outcomes[T]:
     """Runs `work` on each segment. A segment deleted concurrently, or of another plugin, is not a failure.
 
     Args:
         session: used to check whether a bad or missing segment has been deleted.
-        segments: as they were listed.
-        work: processes one segment.
         is_bad: whether a result reports a problem.
 
     Raises:
@@ -60,16 +55,17 @@ async def each_segment(
     deleted: list[str] = []
     foreign: list[str] = []
 
-    async def is_excused(metadata: segment_pb2.RemoteLogSegmentMetadata) -> bool:
-        if await _is_deleted(session, metadata):
-            deleted.append(metadata.segment_id.id)
+    async def is_excused(metadata: RemoteLogSegmentMetadata) -> bool:
+        events = await session.metadata.segment_history(metadata.segment_id)
+        if events and events[-1].to_state >= RemoteLogSegmentState.DELETE_SEGMENT_STARTED:
+            deleted.append(str(metadata.segment_id.id))
         elif await is_of_another_plugin(session, metadata):
-            foreign.append(metadata.segment_id.id)
+            foreign.append(str(metadata.segment_id.id))
         else:
             return False
         return True
 
-    async def done(metadata: segment_pb2.RemoteLogSegmentMetadata) -> T | None:
+    async def done(metadata: RemoteLogSegmentMetadata) -> T | None:
         try:
             result = await work(metadata)
         except RemoteResourceNotFoundError:
@@ -84,37 +80,27 @@ async def each_segment(
         results=results,
         deleted=deleted,
         of_another_plugin=foreign,
-        errors=[(metadata.segment_id.id, error) for metadata, error in failed],
+        errors=[(str(metadata.segment_id.id), error) for metadata, error in failed],
         ok=not failed and not any(map(is_bad, results)),
     )
 
 
-def reading_timeout_s(session: Session, metadata: segment_pb2.RemoteLogSegmentMetadata) -> float:
+def reading_timeout_s(session: Session, metadata: RemoteLogSegmentMetadata) -> float:
     """The session's deadline, plus the time to read the segment from a slow store."""
     return session.options.timeout_s + metadata.segment_size_bytes / _SLOWEST_BYTES_PER_SECOND
 
 
-async def is_of_another_plugin(
-    session: Session, metadata: segment_pb2.RemoteLogSegmentMetadata
-) -> bool:
+async def is_of_another_plugin(session: Session, metadata: RemoteLogSegmentMetadata) -> bool:
     """Whether another storage plugin of Apache Kafka wrote a finished segment."""
-    events = (await session.metadata.get_segment_history(segment_id=metadata.segment_id)).events
+    events = await session.metadata.segment_history(metadata.segment_id)
     reason = events[-1].reason if events else ""
     if reason not in (ANOTHER_PLUGIN, IMPORTED_UNCHECKED):
         return False
     # Broker nodes have no other plugin.
-    if (
-        await session.metadata.describe_owner(
-            topic_id=metadata.segment_id.topic_id_partition.topic_id
-        )
-    ).has_topic:
+    topic_id = str(metadata.topic_id_partition.topic_id)
+    if (await session.metadata.describe_owner(topic_id=topic_id)).has_topic:
         return False
     try:
         return await find_manifest(session, metadata) is None
     except CorruptDataError:
         return False
-
-
-async def _is_deleted(session: Session, metadata: segment_pb2.RemoteLogSegmentMetadata) -> bool:
-    events = (await session.metadata.get_segment_history(segment_id=metadata.segment_id)).events
-    return bool(events) and events[-1].to_state in _DELETED

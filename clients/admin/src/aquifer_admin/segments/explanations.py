@@ -1,17 +1,11 @@
-"""Asks the managers why segments are still local, not yet deleted, or unreadable."""
+"""The answers of `aquifer why`: why segments are still local, not yet deleted, or unreadable."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer.common.v1 import partition_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 
-from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.output import documents
-from aquifer_admin.output.progress import Progress, unobserved
-from aquifer_admin.segments.lookup import manager_for
-from aquifer_admin.services.connection import Session
+from aquifer_admin.output.documents import enum_name
 
 _READ_FINDINGS: Final = {
     "READABLE": "readable",
@@ -42,33 +36,10 @@ class Explanation:
     last_error: str | None
 
 
-async def read_explanations(
-    session: Session,
-    partitions: Sequence[partition_pb2.TopicIdPartition],
-    *,
-    offset: int | None = None,
-    segment: str | None = None,
-    progress: Progress = unobserved,
-) -> list[Explanation]:
-    """Explains an offset, a remote segment or the most overdue segments. Each partition costs a trial read."""
-    advance = progress("explaining", len(partitions))
-
-    async def explain(where: partition_pb2.TopicIdPartition) -> list[Explanation]:
-        manager = await manager_for(session, where)
-        answer = await manager.explain(topic_id_partition=where, offset=offset, segment_id=segment)
-        advance(1)
-        return [explanation(where.partition, answered) for answered in answer.explanations]
-
-    answers = await in_parallel(map(explain, partitions))
-    return [one for answer in answers for one in answer]
-
-
 def explanation(partition: int, answer: manager_pb2.Explanation) -> Explanation:
-    """A question or reason that this version does not know is given as its number."""
-    question = documents.enum_name(
-        manager_pb2.WhyQuestion, answer.question, "WHY_QUESTION_"
-    ).lower()
-    reason = documents.enum_name(manager_pb2.WhyReason, answer.reason, "WHY_REASON_")
+    """Converts a manager's answer. A question or reason that this version does not know is given as its number."""
+    question = enum_name(manager_pb2.WhyQuestion, answer.question, "WHY_QUESTION_").lower()
+    reason = enum_name(manager_pb2.WhyReason, answer.reason, "WHY_REASON_")
     return Explanation(
         partition=partition,
         question=question,

@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from aquifer.common.v1 import segment_pb2
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_rpc.convert import segment_metadata_to_pb
 
 from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.segments.each_segment import Outcomes, each_segment
@@ -15,7 +16,7 @@ from aquifer_admin.services.connection import Session
 class Rewrapped:
     """A segment's keys, or the `error` that kept its manifest from being read."""
 
-    segment: segment_pb2.RemoteLogSegmentMetadata
+    segment: RemoteLogSegmentMetadata
     previous_key_id: str | None = None
     key_id: str | None = None
     is_rewrapped: bool = False
@@ -24,15 +25,15 @@ class Rewrapped:
 
 async def rewrap_segments(
     session: Session,
-    segments: Sequence[segment_pb2.RemoteLogSegmentMetadata],
+    segments: Sequence[RemoteLogSegmentMetadata],
     progress: Progress = unobserved,
 ) -> Outcomes[Rewrapped]:
     """Rewraps segments sequentially; a failure does not stop the rest."""
     advance = progress("rewrapping", len(segments))
 
-    async def rewrap(metadata: segment_pb2.RemoteLogSegmentMetadata) -> Rewrapped:
+    async def rewrap(metadata: RemoteLogSegmentMetadata) -> Rewrapped:
         try:
-            answer = await session.storage.rewrap_segment(metadata=metadata)
+            answer = await session.storage.rewrap_segment(metadata=segment_metadata_to_pb(metadata))
         except (RemoteResourceNotFoundError, PreconditionError, CorruptDataError) as error:
             return Rewrapped(segment=metadata, error=error.message)
         finally:

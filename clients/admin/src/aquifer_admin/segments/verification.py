@@ -3,9 +3,10 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from aquifer.common.v1 import segment_pb2
-from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
+from aquifer_core.segment import RemoteLogSegmentMetadata, VerifyFinding
+from aquifer_rpc.convert import segment_metadata_to_pb
+from aquifer_rpc.convert.storage import verify_progress_from_pb
 
 from aquifer_admin.segments.each_segment import Outcomes, each_segment, reading_timeout_s
 from aquifer_admin.services.connection import Session
@@ -15,14 +16,14 @@ from aquifer_admin.services.connection import Session
 class Verified:
     """A segment, and its defects."""
 
-    segment: segment_pb2.RemoteLogSegmentMetadata
+    segment: RemoteLogSegmentMetadata
     verified_bytes: int
-    findings: list[storage_pb2.VerifyFinding]
+    findings: list[VerifyFinding]
 
 
 async def verify_segments(
     session: Session,
-    segments: Sequence[segment_pb2.RemoteLogSegmentMetadata],
+    segments: Sequence[RemoteLogSegmentMetadata],
     on_progress: Callable[[int, int], None],
     *,
     shallow: bool = False,
@@ -37,25 +38,27 @@ async def verify_segments(
     done, total = 0, sum(segment.segment_size_bytes for segment in segments)
     on_progress(done, total)
 
-    async def verify(metadata: segment_pb2.RemoteLogSegmentMetadata) -> Verified:
+    async def verify(metadata: RemoteLogSegmentMetadata) -> Verified:
         nonlocal done, total
         call = session.storage.verify_segment.within(reading_timeout_s(session, metadata))
-        findings: list[storage_pb2.VerifyFinding] = []
+        findings: list[VerifyFinding] = []
         verified, announced = 0, metadata.segment_size_bytes
         try:
             if shallow:
-                await session.storage.describe_segment(metadata=metadata)
+                await session.storage.manifest(metadata)
             else:
-                async with call.open(metadata=metadata) as answers:
+                async with call.open(metadata=segment_metadata_to_pb(metadata)) as answers:
                     async for answer in answers:
                         done += answer.verified_bytes - verified
                         total += answer.total_bytes - announced
                         verified, announced = answer.verified_bytes, answer.total_bytes
                         on_progress(done, total)
-                        findings += answer.findings
+                        findings += verify_progress_from_pb(answer).findings
         except (RemoteResourceNotFoundError, PreconditionError, CorruptDataError) as error:
             # Missing, corrupt, or encrypted with a lost key.
-            findings.append(storage_pb2.VerifyFinding(part="manifest", message=error.message))
+            findings.append(
+                VerifyFinding(part="manifest", chunk=None, position=None, message=error.message)
+            )
         return Verified(segment=metadata, verified_bytes=verified, findings=findings)
 
     return await each_segment(

@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from aquifer.common.v1 import segment_pb2
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_rpc.convert import segment_metadata_to_pb
 
 from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.segments.each_segment import Outcomes, each_segment, reading_timeout_s
@@ -14,13 +15,13 @@ from aquifer_admin.services.connection import Session
 class Warmed:
     """A segment, and how much of it was cached."""
 
-    segment: segment_pb2.RemoteLogSegmentMetadata
+    segment: RemoteLogSegmentMetadata
     warmed_bytes: int
 
 
 async def warm_segments(
     session: Session,
-    segments: Sequence[segment_pb2.RemoteLogSegmentMetadata],
+    segments: Sequence[RemoteLogSegmentMetadata],
     start_position: int,
     end_position: int | None,
     progress: Progress = unobserved,
@@ -28,11 +29,12 @@ async def warm_segments(
     """Loads a range of positions of each segment, sequentially; a failure does not stop the rest."""
     advance = progress("warming", None)
 
-    async def warm(metadata: segment_pb2.RemoteLogSegmentMetadata) -> Warmed:
+    async def warm(metadata: RemoteLogSegmentMetadata) -> Warmed:
         call = session.storage.warm_segment.within(reading_timeout_s(session, metadata))
         warmed_bytes = 0
+        message = segment_metadata_to_pb(metadata)
         async with call.open(
-            metadata=metadata, start_position=start_position, end_position=end_position
+            metadata=message, start_position=start_position, end_position=end_position
         ) as answers:
             async for answer in answers:
                 advance(answer.warmed_bytes - warmed_bytes)

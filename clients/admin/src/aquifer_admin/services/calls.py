@@ -34,9 +34,9 @@ class Unary(Generic[P, Req, Res]):
         """The same call with another deadline."""
         return replace(self, timeout_s=timeout_s)
 
-    def without_retry(self) -> Self:
-        """The same call, failing at the first error."""
-        return replace(self, once=True)
+    def retrying(self, retry: bool) -> Self:
+        """The same call, with or without retries."""
+        return replace(self, once=not retry)
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,7 +59,7 @@ class Session:
 
     def __init__(self, options: ConnectionOptions) -> None:
         self.options = options
-        self.refuses_replica = False
+        self.refuses_read_replica = False
         self._stack = AsyncExitStack()
         self._identity = ClusterIdentity()
         self._peers: dict[tuple[Role | None, tuple[str, ...]], Peer] = {}
@@ -124,7 +124,7 @@ class Session:
             self._stack.push_async_callback(channel.close)
             peer = _CLIENTS[role](role, addresses, channel, self.options.timeout_s)
             if isinstance(peer, Metadata):
-                peer.refuses_replica = self.refuses_replica
+                peer.refuses_read_replica = self.refuses_read_replica
             self._peers[key] = peer
         return self._peers[key]
 

@@ -1,23 +1,25 @@
 """The typed client of the metadata service."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import replace
+from typing import Final, TypeAlias
 
-from aquifer.metadata.v1 import access_control_service_pb2 as access_control_pb2
-from aquifer.metadata.v1 import audit_service_pb2 as audit_pb2
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_metadata_pb2
-from aquifer.metadata.v1 import cluster_recovery_service_pb2 as cluster_recovery_pb2
-from aquifer.metadata.v1 import conversion_service_pb2 as conversion_pb2
-from aquifer.metadata.v1 import database_service_pb2 as database_pb2
-from aquifer.metadata.v1 import group_state_service_pb2 as group_state_pb2
-from aquifer.metadata.v1 import journal_service_pb2 as journal_pb2
-from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb2
-from aquifer.metadata.v1 import metadata_topic_service_pb2 as metadata_topic_pb2
-from aquifer.metadata.v1 import read_replica_service_pb2 as read_replica_pb2
-from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as segments_pb2
-from aquifer.metadata.v1 import remote_store_service_pb2 as remote_store_pb2
-from aquifer.metadata.v1 import trash_service_pb2 as trash_pb2
-from aquifer.metadata.v1 import wal_metadata_service_pb2 as wal_metadata_pb2
+from aquifer.metadata.v1 import access_control_service_pb2 as access_pb
+from aquifer.metadata.v1 import audit_service_pb2 as audit_pb
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb
+from aquifer.metadata.v1 import conversion_service_pb2 as conversion_pb
+from aquifer.metadata.v1 import database_service_pb2 as database_pb
+from aquifer.metadata.v1 import group_state_service_pb2 as group_state_pb
+from aquifer.metadata.v1 import journal_service_pb2 as journal_pb
+from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb
+from aquifer.metadata.v1 import metadata_topic_service_pb2 as topic_pb
+from aquifer.metadata.v1 import read_replica_service_pb2 as read_replica_pb
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as segments_pb
+from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb
+from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
+from aquifer.metadata.v1 import wal_metadata_service_pb2 as wal_pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
@@ -33,286 +35,421 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMe
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
+from aquifer_core.capabilities.task_pauses import TaskPause
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE, READ_REPLICA_OF
+from aquifer_core.cluster_metadata.topology import (
+    ClusterUpdate,
+    ConfigChange,
+    NewTopic,
+    PartitionResult,
+    TopicInfo,
+    TopicPartition,
+    TopicResult,
+)
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
+from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.journal.store import Shards
+from aquifer_core.metadata_manager import SegmentEvent
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_unary, call_upload, with_token
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
+from aquifer_rpc.convert.cluster import (
+    config_change_to_pb,
+    new_topic_to_pb,
+    partition_result_from_pb,
+    topic_from_pb,
+    topic_result_from_pb,
+    update_from_pb,
+)
+from aquifer_rpc.convert.health import gap_to_pb
+from aquifer_rpc.convert.journal import shards_from_pb
+from aquifer_rpc.kafka_reports import ReportedBroker
 
 from aquifer_admin.services.calls import Stream, Unary
-from aquifer_admin.services.peer import Peer, is_unsupported
+from aquifer_admin.services.peer import Peer, if_supported
+
+Snapshot: TypeAlias = ClusterUpdate
+"""The brokers, topics and dynamic configs of a cluster at one moment."""
+_GAPS_PER_REQUEST: Final = 10_000
+_COUNTING_S: Final = 600.0
 
 
 class Metadata(Peer):
     """The RPCs that the command uses. `protos/aquifer/metadata` documents them.
 
     Attributes:
-        refuses_replica: The command is about stored data, of which a read replica has none.
+        refuses_read_replica: The command is about stored data, of which a read replica has none.
     """
 
-    refuses_replica = False
+    refuses_read_replica = False
+    _converted_topics: Mapping[bytes, TopicInfo] = {}
 
     def _bind(self) -> None:  # noqa: PLR0915 - a table
-        access_control = AccessControlServiceStub(self.channel)
+        access = AccessControlServiceStub(self.channel)
         self.describe_access_control = Unary(
             self,
-            access_control.DescribeAccessControl,
-            access_control_pb2.DescribeAccessControlRequest,
+            access.DescribeAccessControl,
+            access_pb.DescribeAccessControlRequest,
         )
         self.confirm_access_control = Unary(
             self,
-            access_control.ConfirmAccessControl,
-            access_control_pb2.ConfirmAccessControlRequest,
+            access.ConfirmAccessControl,
+            access_pb.ConfirmAccessControlRequest,
         )
 
         audit = AuditServiceStub(self.channel)
         self.list_stored_offsets = Stream(
-            self, audit.ListStoredOffsets, audit_pb2.ListStoredOffsetsRequest
+            self, audit.ListStoredOffsets, audit_pb.ListStoredOffsetsRequest
         )
         self.list_early_deletions = Unary(
-            self, audit.ListEarlyDeletions, audit_pb2.ListEarlyDeletionsRequest
+            self, audit.ListEarlyDeletions, audit_pb.ListEarlyDeletionsRequest
         )
-        self.accept_gaps = Unary(self, audit.AcceptGaps, audit_pb2.AcceptGapsRequest)
-        self.revise_gaps = Unary(self, audit.ReviseGaps, audit_pb2.ReviseGapsRequest)
+        self._accept_gaps = Unary(self, audit.AcceptGaps, audit_pb.AcceptGapsRequest)
+        self.revise_gaps = Unary(self, audit.ReviseGaps, audit_pb.ReviseGapsRequest)
 
-        cluster_metadata = ClusterMetadataServiceStub(self.channel)
-        self.remove_broker = Unary(
-            self, cluster_metadata.RemoveBroker, cluster_metadata_pb2.RemoveBrokerRequest, once=True
-        )
-        self.describe_clocks = Unary(
-            self, cluster_metadata.DescribeClocks, cluster_metadata_pb2.DescribeClocksRequest
-        )
-        self.create_topics = Unary(
-            self, cluster_metadata.CreateTopics, cluster_metadata_pb2.CreateTopicsRequest, once=True
-        )
-        self.delete_topics = Unary(
-            self, cluster_metadata.DeleteTopics, cluster_metadata_pb2.DeleteTopicsRequest, once=True
-        )
-        self.create_partitions = Unary(
+        stub = ClusterMetadataServiceStub(self.channel)
+        self.remove_broker = Unary(self, stub.RemoveBroker, pb.RemoveBrokerRequest, once=True)
+        self.describe_clocks = Unary(self, stub.DescribeClocks, pb.DescribeClocksRequest)
+        self._create_topics = Unary(self, stub.CreateTopics, pb.CreateTopicsRequest, once=True)
+        self._delete_topics = Unary(self, stub.DeleteTopics, pb.DeleteTopicsRequest, once=True)
+        self._create_partitions = Unary(
             self,
-            cluster_metadata.CreatePartitions,
-            cluster_metadata_pb2.CreatePartitionsRequest,
+            stub.CreatePartitions,
+            pb.CreatePartitionsRequest,
             once=True,
         )
-        self.alter_configs = Unary(
-            self, cluster_metadata.AlterConfigs, cluster_metadata_pb2.AlterConfigsRequest
-        )
-        self.describe_configs = Unary(
-            self, cluster_metadata.DescribeConfigs, cluster_metadata_pb2.DescribeConfigsRequest
-        )
-        self.elect_leaders = Unary(
-            self, cluster_metadata.ElectLeaders, cluster_metadata_pb2.ElectLeadersRequest
-        )
-        self.reassign_partitions = Unary(
+        self._alter_configs = Unary(self, stub.AlterConfigs, pb.AlterConfigsRequest)
+        self._describe_configs = Unary(self, stub.DescribeConfigs, pb.DescribeConfigsRequest)
+        self._elect_leaders = Unary(self, stub.ElectLeaders, pb.ElectLeadersRequest)
+        self._reassign_partitions = Unary(
             self,
-            cluster_metadata.ReassignPartitions,
-            cluster_metadata_pb2.ReassignPartitionsRequest,
+            stub.ReassignPartitions,
+            pb.ReassignPartitionsRequest,
         )
-        self.fetch_offsets = Unary(
-            self, cluster_metadata.FetchOffsets, cluster_metadata_pb2.FetchOffsetsRequest
-        )
-        self.list_groups = Unary(
-            self, cluster_metadata.ListGroups, cluster_metadata_pb2.ListGroupsRequest
-        )
+        self.fetch_offsets = Unary(self, stub.FetchOffsets, pb.FetchOffsetsRequest)
+        self.list_groups = Unary(self, stub.ListGroups, pb.ListGroupsRequest)
 
-        cluster_recovery = ClusterRecoveryServiceStub(self.channel)
+        recovery = ClusterRecoveryServiceStub(self.channel)
         self.describe_recovery = Unary(
-            self, cluster_recovery.DescribeRecovery, cluster_recovery_pb2.DescribeRecoveryRequest
+            self, recovery.DescribeRecovery, recovery_pb.DescribeRecoveryRequest
         )
         self.restore_journal = Unary(
-            self, cluster_recovery.RestoreJournal, cluster_recovery_pb2.RestoreJournalRequest
+            self, recovery.RestoreJournal, recovery_pb.RestoreJournalRequest
         )
 
         self.describe_read_replica = Unary(
             self,
             ReadReplicaServiceStub(self.channel).DescribeReadReplica,
-            read_replica_pb2.DescribeReadReplicaRequest,
+            read_replica_pb.DescribeReadReplicaRequest,
         )
 
         conversion = ConversionServiceStub(self.channel)
         self.list_conversions = Stream(
-            self, conversion.ListConversions, conversion_pb2.ListConversionsRequest
+            self, conversion.ListConversions, conversion_pb.ListConversionsRequest
         )
 
         database = DatabaseServiceStub(self.channel)
         self.describe_database = Unary(
-            self, database.DescribeDatabase, database_pb2.DescribeDatabaseRequest
+            self, database.DescribeDatabase, database_pb.DescribeDatabaseRequest
         )
         self.complete_segment_rebuild = Unary(
-            self, database.CompleteSegmentRebuild, database_pb2.CompleteSegmentRebuildRequest
+            self, database.CompleteSegmentRebuild, database_pb.CompleteSegmentRebuildRequest
         )
 
         group_state = GroupStateServiceStub(self.channel)
         self.list_group_states = Unary(
-            self, group_state.ListGroupStates, group_state_pb2.ListGroupStatesRequest
+            self, group_state.ListGroupStates, group_state_pb.ListGroupStatesRequest
         )
         self.list_share_states = Unary(
-            self, group_state.ListShareStates, group_state_pb2.ListShareStatesRequest
+            self, group_state.ListShareStates, group_state_pb.ListShareStatesRequest
         )
 
         journal = JournalServiceStub(self.channel)
-        self.describe_shards = Unary(
-            self, journal.DescribeShards, journal_pb2.DescribeShardsRequest
-        )
+        self.describe_shards = Unary(self, journal.DescribeShards, journal_pb.DescribeShardsRequest)
 
         kafka = KafkaClusterServiceStub(self.channel)
         self.list_kafka_brokers = Stream(
-            self, kafka.ListKafkaBrokers, kafka_pb2.ListKafkaBrokersRequest
+            self, kafka.ListKafkaBrokers, kafka_pb.ListKafkaBrokersRequest
         )
         self.list_kafka_topics = Stream(
-            self, kafka.ListKafkaTopics, kafka_pb2.ListKafkaTopicsRequest
+            self, kafka.ListKafkaTopics, kafka_pb.ListKafkaTopicsRequest
         )
         self.forget_kafka_brokers = Unary(
-            self, kafka.ForgetKafkaBrokers, kafka_pb2.ForgetKafkaBrokersRequest, once=True
+            self, kafka.ForgetKafkaBrokers, kafka_pb.ForgetKafkaBrokersRequest, once=True
         )
 
-        metadata_topic = MetadataTopicServiceStub(self.channel)
+        topic = MetadataTopicServiceStub(self.channel)
         self.describe_metadata_topic = Unary(
             self,
-            metadata_topic.DescribeMetadataTopic,
-            metadata_topic_pb2.DescribeMetadataTopicRequest,
+            topic.DescribeMetadataTopic,
+            topic_pb.DescribeMetadataTopicRequest,
         )
         self.begin_metadata_export = Unary(
-            self, metadata_topic.BeginMetadataExport, metadata_topic_pb2.BeginMetadataExportRequest
+            self, topic.BeginMetadataExport, topic_pb.BeginMetadataExportRequest
         )
         self.list_cluster_partitions = Stream(
             self,
-            metadata_topic.ListClusterPartitions,
-            metadata_topic_pb2.ListClusterPartitionsRequest,
+            topic.ListClusterPartitions,
+            topic_pb.ListClusterPartitionsRequest,
         )
         self.replace_partition_metadata = Unary(
             self,
-            metadata_topic.ReplacePartitionMetadata,
-            metadata_topic_pb2.ReplacePartitionMetadataRequest,
+            topic.ReplacePartitionMetadata,
+            topic_pb.ReplacePartitionMetadataRequest,
         )
         self.set_metadata_topic_state = Unary(
             self,
-            metadata_topic.SetMetadataTopicState,
-            metadata_topic_pb2.SetMetadataTopicStateRequest,
+            topic.SetMetadataTopicState,
+            topic_pb.SetMetadataTopicStateRequest,
         )
 
         segments = RemoteLogMetadataServiceStub(self.channel)
         self.add_remote_log_segment_metadata = Unary(
             self,
             segments.AddRemoteLogSegmentMetadata,
-            segments_pb2.AddRemoteLogSegmentMetadataRequest,
+            segments_pb.AddRemoteLogSegmentMetadataRequest,
         )
         self.update_remote_log_segment_metadata = Unary(
             self,
             segments.UpdateRemoteLogSegmentMetadata,
-            segments_pb2.UpdateRemoteLogSegmentMetadataRequest,
+            segments_pb.UpdateRemoteLogSegmentMetadataRequest,
         )
         self.get_highest_offset_for_epoch = Unary(
-            self, segments.GetHighestOffsetForEpoch, segments_pb2.GetHighestOffsetForEpochRequest
+            self, segments.GetHighestOffsetForEpoch, segments_pb.GetHighestOffsetForEpochRequest
         )
         self.list_remote_log_segments = Stream(
-            self, segments.ListRemoteLogSegments, segments_pb2.ListRemoteLogSegmentsRequest
+            self, segments.ListRemoteLogSegments, segments_pb.ListRemoteLogSegmentsRequest
         )
         self.summarize_partitions = Unary(
-            self, segments.SummarizePartitions, segments_pb2.SummarizePartitionsRequest
+            self, segments.SummarizePartitions, segments_pb.SummarizePartitionsRequest
         )
         self.get_segment_history = Unary(
-            self, segments.GetSegmentHistory, segments_pb2.GetSegmentHistoryRequest
+            self, segments.GetSegmentHistory, segments_pb.GetSegmentHistoryRequest
         )
         self.list_remote_log_segments_at = Stream(
-            self, segments.ListRemoteLogSegmentsAt, segments_pb2.ListRemoteLogSegmentsAtRequest
+            self, segments.ListRemoteLogSegmentsAt, segments_pb.ListRemoteLogSegmentsAtRequest
         )
         self.list_task_pauses = Stream(
-            self, segments.ListTaskPauses, segments_pb2.ListTaskPausesRequest
+            self, segments.ListTaskPauses, segments_pb.ListTaskPausesRequest
         )
 
-        remote_store = RemoteStoreServiceStub(self.channel)
-        self.get_store_binding = Unary(
-            self, remote_store.GetStoreBinding, remote_store_pb2.GetStoreBindingRequest
-        )
-        self.put_store_binding = Unary(
-            self, remote_store.PutStoreBinding, remote_store_pb2.PutStoreBindingRequest
-        )
-        self.describe_owner = Unary(
-            self, remote_store.DescribeOwner, remote_store_pb2.DescribeOwnerRequest
-        )
-        self.sample_segments = Unary(
-            self, remote_store.SampleSegments, remote_store_pb2.SampleSegmentsRequest
-        )
+        store = RemoteStoreServiceStub(self.channel)
+        self.get_store_binding = Unary(self, store.GetStoreBinding, store_pb.GetStoreBindingRequest)
+        self.put_store_binding = Unary(self, store.PutStoreBinding, store_pb.PutStoreBindingRequest)
+        self.describe_owner = Unary(self, store.DescribeOwner, store_pb.DescribeOwnerRequest)
+        self.sample_segments = Unary(self, store.SampleSegments, store_pb.SampleSegmentsRequest)
         self.list_remote_partitions = Stream(
-            self, remote_store.ListRemotePartitions, remote_store_pb2.ListRemotePartitionsRequest
+            self, store.ListRemotePartitions, store_pb.ListRemotePartitionsRequest
         )
         self.list_remote_usage = Stream(
-            self, remote_store.ListRemoteUsage, remote_store_pb2.ListRemoteUsageRequest
+            self, store.ListRemoteUsage, store_pb.ListRemoteUsageRequest
         )
-        self.admit_new_cluster = Unary(
-            self, remote_store.AdmitNewCluster, remote_store_pb2.AdmitNewClusterRequest
-        )
+        self.admit_new_cluster = Unary(self, store.AdmitNewCluster, store_pb.AdmitNewClusterRequest)
 
         trash = TrashServiceStub(self.channel)
-        self.describe_trash = Unary(self, trash.DescribeTrash, trash_pb2.DescribeTrashRequest)
+        self.describe_trash = Unary(self, trash.DescribeTrash, trash_pb.DescribeTrashRequest)
         self.list_trashed_topics = Stream(
-            self, trash.ListTrashedTopics, trash_pb2.ListTrashedTopicsRequest
+            self, trash.ListTrashedTopics, trash_pb.ListTrashedTopicsRequest
         )
         self.release_deleted_topics = Unary(
-            self, trash.ReleaseDeletedTopics, trash_pb2.ReleaseDeletedTopicsRequest
+            self, trash.ReleaseDeletedTopics, trash_pb.ReleaseDeletedTopicsRequest
         )
         self.reserve_restored_topic = Unary(
-            self, trash.ReserveRestoredTopic, trash_pb2.ReserveRestoredTopicRequest
+            self, trash.ReserveRestoredTopic, trash_pb.ReserveRestoredTopicRequest
         )
         self.record_restored_segments = Unary(
-            self, trash.RecordRestoredSegments, trash_pb2.RecordRestoredSegmentsRequest
+            self, trash.RecordRestoredSegments, trash_pb.RecordRestoredSegmentsRequest
         )
 
-        wal_metadata = WalMetadataServiceStub(self.channel)
-        self.describe_wal = Unary(
-            self, wal_metadata.DescribeWal, wal_metadata_pb2.DescribeWalRequest
-        )
-        self.list_wal_files = Stream(
-            self, wal_metadata.ListWalFiles, wal_metadata_pb2.ListWalFilesRequest
-        )
-        self.list_wal_pins = Stream(
-            self, wal_metadata.ListWalPins, wal_metadata_pb2.ListWalPinsRequest
-        )
-        self.release_wal_topic = Unary(
-            self, wal_metadata.ReleaseWalTopic, wal_metadata_pb2.ReleaseWalTopicRequest
-        )
-        self.list_journal_pins = Stream(
-            self, wal_metadata.ListJournalPins, wal_metadata_pb2.ListJournalPinsRequest
-        )
-        self.list_journal_files = Stream(
-            self, wal_metadata.ListJournalFiles, wal_metadata_pb2.ListJournalFilesRequest
-        )
+        wal = WalMetadataServiceStub(self.channel)
+        self.describe_wal = Unary(self, wal.DescribeWal, wal_pb.DescribeWalRequest)
+        self.list_wal_files = Stream(self, wal.ListWalFiles, wal_pb.ListWalFilesRequest)
+        self.list_wal_pins = Stream(self, wal.ListWalPins, wal_pb.ListWalPinsRequest)
+        self.release_wal_topic = Unary(self, wal.ReleaseWalTopic, wal_pb.ReleaseWalTopicRequest)
+        self.list_journal_pins = Stream(self, wal.ListJournalPins, wal_pb.ListJournalPinsRequest)
+        self.list_journal_files = Stream(self, wal.ListJournalFiles, wal_pb.ListJournalFilesRequest)
         self.describe_coordinators = Unary(
-            self, wal_metadata.DescribeCoordinators, wal_metadata_pb2.DescribeCoordinatorsRequest
+            self, wal.DescribeCoordinators, wal_pb.DescribeCoordinatorsRequest
         )
 
-    async def snapshot(self, *, of_replica: bool = False) -> cluster_metadata_pb2.ClusterSnapshot:
-        """The state of the cluster now. `of_replica` overrides `refuses_replica`."""
-        parts = self.read(
-            ClusterMetadataServiceStub(self.channel).WatchClusterMetadata, watch_request()
-        )
-        async with aclosing(whole_changes(parts)) as changes:
+    async def snapshot(self, *, allow_read_replica: bool = False) -> Snapshot:
+        """Reads the state of the cluster.
+
+        Raises:
+            InvalidRequestError: it is a read replica, `refuses_read_replica` is set, and the caller does not allow one.
+        """
+        watch = ClusterMetadataServiceStub(self.channel).WatchClusterMetadata
+        async with aclosing(whole_changes(self.read(watch, watch_request()))) as changes:
             async for change in changes:
                 if change.HasField("snapshot"):
-                    if self.refuses_replica and not of_replica and _is_replica(change.snapshot):
+                    snapshot = self._convert_snapshot(change)
+                    is_refused = self.refuses_read_replica and not allow_read_replica
+                    if is_refused and _is_read_replica(snapshot):
                         raise InvalidRequestError(
                             "this cluster is a read replica, which stores nothing and follows its source;"
                             " give --metadata of the source, or see `aquifer status`"
                         )
-                    return change.snapshot
+                    return snapshot
         raise self.located(UnavailableError("the watch ended before the snapshot"))
 
-    async def recovery_state(self) -> cluster_recovery_pb2.DescribeRecoveryResponse | None:
-        """None if the service predates recovery."""
-        try:
-            return await self.describe_recovery()
-        except AquiferError as error:
-            if is_unsupported(error):
-                return None
-            raise
+    def _convert_snapshot(self, change: pb.WatchClusterMetadataResponse) -> Snapshot:
+        """Converts only the topics that changed since the last snapshot, because 100,000 partitions take a second."""
+        topics = {}
+        for message in change.snapshot.topics:
+            encoded = message.SerializeToString(deterministic=True)
+            topics[encoded] = self._converted_topics.get(encoded) or topic_from_pb(message)
+        self._converted_topics = topics
+        change.snapshot.ClearField("topics")
+        return replace(update_from_pb(change), topics=tuple(topics.values()))
+
+    async def create_topic(
+        self, new: NewTopic, topic_id: str | None, *, validate_only: bool = False
+    ) -> TopicResult:
+        """Creates a topic. `topic_id` is an id to reuse, as the user typed it; the service checks it."""
+        message = new_topic_to_pb(new)
+        if topic_id is not None:
+            message.topic_id = topic_id
+        response = await self._create_topics(topics=[message], validate_only=validate_only)
+        return topic_result_from_pb(response.results[0])
+
+    async def delete_topics(
+        self, names: Sequence[str] = (), topic_ids: Sequence[str] = ()
+    ) -> list[TopicResult]:
+        """Deletes topics, and returns one result for each."""
+        response = await self._delete_topics(names=names, topic_ids=topic_ids)
+        return list(map(topic_result_from_pb, response.results))
+
+    async def add_partitions(self, name: str, total: int, *, validate_only: bool) -> TopicResult:
+        """Grows a topic to `total` partitions."""
+        topics = [pb.NewPartitions(name=name, total_count=total)]
+        response = await self._create_partitions(topics=topics, validate_only=validate_only)
+        return topic_result_from_pb(response.results[0])
+
+    async def alter_topic_configs(
+        self, name: str, changes: Iterable[ConfigChange], *, validate_only: bool = False
+    ) -> tuple[dict[str, str], int]:
+        """Returns the topic's explicit configs after the changes, and how many more the response had no room for."""
+        response = await self._alter_configs(
+            resource_type=pb.CONFIG_RESOURCE_TYPE_TOPIC,
+            resource_name=name,
+            changes=map(config_change_to_pb, changes),
+            validate_only=validate_only,
+        )
+        return dict(response.configs), response.omitted_configs
+
+    async def set_broker_config(self, name: str, key: str, value: str | None) -> None:
+        """Sets a dynamic config of a broker, or of all if `name` is empty. None deletes it."""
+        operation = pb.CONFIG_OPERATION_DELETE if value is None else pb.CONFIG_OPERATION_SET
+        changes = [pb.ConfigChange(key=key, value=value, operation=operation)]
+        await self._alter_configs(
+            resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER, resource_name=name, changes=changes
+        )
+
+    async def topic_defaults(self, name: str) -> dict[str, str] | None:
+        """Returns the topic defaults in a broker's file, or the cluster's if `name` is empty; None if they are not reported."""
+        response = await self._describe_configs(
+            resource_type=pb.CONFIG_RESOURCE_TYPE_BROKER, resource_name=name, accepts_omissions=True
+        )
+        defaults = dict(response.topic_defaults.configs)
+        return defaults if response.HasField("topic_defaults") else None
+
+    async def reassign(
+        self, targets: Mapping[TopicPartition, Sequence[int]]
+    ) -> list[PartitionResult]:
+        """Starts reassignments, and returns one result for each. An empty target cancels one."""
+        moves = [
+            pb.PartitionReassignment(topic=name.topic, partition=name.partition, replicas=replicas)
+            for name, replicas in targets.items()
+        ]
+        response = await self._reassign_partitions(reassignments=moves, per_partition=True)
+        return list(map(partition_result_from_pb, response.results))
+
+    async def elect_preferred_leaders(self, partitions: Iterable[TopicPartition]) -> int:
+        """Returns the number of partitions whose leader has changed."""
+        names = [pb.TopicPartition(topic=key.topic, partition=key.partition) for key in partitions]
+        response = await self._elect_leaders(partitions=names, per_partition=True)
+        return sum(result.changed for result in response.results)
+
+    async def accept_gaps(
+        self, topic_id: str, gaps: Sequence[Gap], moved_partitions: Sequence[int] = ()
+    ) -> None:
+        """Lets consumers skip lost offsets, after accepting the moved bounds of `moved_partitions`."""
+        if moved_partitions:
+            await self._accept_gaps(topic_id=topic_id, moved_partitions=moved_partitions)
+        for start in range(0, len(gaps), _GAPS_PER_REQUEST):
+            page = gaps[start : start + _GAPS_PER_REQUEST]
+            await self._accept_gaps(topic_id=topic_id, gaps=map(gap_to_pb, page))
+
+    async def segments(
+        self, partition: TopicIdPartition, at_ms: int | None = None, segment_id: str | None = None
+    ) -> list[RemoteLogSegmentMetadata]:
+        """Lists a partition's segments in any state by start offset, now or at a past time; all, or the one with an id.
+
+        Raises:
+            OffsetOutOfRangeError: the history does not reach back to `at_ms`.
+        """
+        where = convert.tip_to_pb(partition)
+        listing = (
+            self.list_remote_log_segments.open(topic_id_partition=where)
+            if at_ms is None
+            else self.list_remote_log_segments_at.open(topic_id_partition=where, timestamp_ms=at_ms)
+        )
+        async with listing as pages:
+            return [
+                convert.segment_metadata_from_pb(message)
+                async for page in pages
+                for message in page.segments
+                if segment_id in (None, message.segment_id.id)
+            ]
+
+    async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
+        """Lists a segment's state changes, oldest first. They outlast its deletion."""
+        response = await self.get_segment_history(segment_id=convert.segment_id_to_pb(segment_id))
+        return [convert.segment_event_from_pb(event, segment_id) for event in response.events]
+
+    async def remote_partitions(self, topic: str) -> dict[TopicIdPartition, bool]:
+        """Lists the tiered partitions of all clusters under a topic name (empty: any), with whether each has segments.
+
+        A service without this RPC lists none.
+        """
+        rows = await if_supported(self.list_remote_partitions(topic=topic)) or ()
+        return {convert.tip_from_pb(row.partition): row.has_segments for row in rows}
+
+    async def kafka_reports(self) -> list[ReportedBroker]:
+        """Lists the last report of every broker of Apache Kafka. A service without this RPC has none."""
+        return await if_supported(self.list_kafka_brokers()) or []
+
+    async def kafka_topics(
+        self, name: str = "", *, counts: bool = False
+    ) -> list[kafka_pb.KafkaTopic]:
+        """Lists the topics with a name (empty: any) that have segments and are not the broker nodes'."""
+        call = self.list_kafka_topics.within(_COUNTING_S if counts else None)
+        pages = await if_supported(call(topic=name, with_counts=counts)) or []
+        return [topic for page in pages for topic in page.topics]
+
+    async def pauses(self) -> list[TaskPause]:
+        """Lists the stored pauses, including those of deleted topics."""
+        pages = await self.list_task_pauses()
+        return [convert.task_pause_from_pb(pause) for page in pages for pause in page.pauses]
+
+    async def shards(self) -> Shards | None:
+        """Describes the journal's shards; None if the service predates coordinators."""
+        response = await if_supported(self.describe_shards())
+        return response and shards_from_pb(response.shards)
+
+    async def recovery_state(self) -> recovery_pb.DescribeRecoveryResponse | None:
+        """Describes a recovery in progress; None if the service predates recovery."""
+        return await if_supported(self.describe_recovery())
 
     async def restore_cluster(
-        self, requests: AsyncIterator[cluster_recovery_pb2.RestoreClusterRequest], timeout_s: float
-    ) -> cluster_recovery_pb2.RestoreClusterResponse:
+        self, requests: AsyncIterator[recovery_pb.RestoreClusterRequest], timeout_s: float
+    ) -> recovery_pb.RestoreClusterResponse:
         """Uploads the options of a restore, and then the parts of a manifest."""
         method = ClusterRecoveryServiceStub(self.channel).RestoreCluster
         try:
-            response: cluster_recovery_pb2.RestoreClusterResponse = await call_upload(
+            response: recovery_pb.RestoreClusterResponse = await call_upload(
                 method, requests, deadline_s=timeout_s
             )
         except AquiferError as error:
@@ -329,7 +466,7 @@ class Metadata(Peer):
         await call_unary(with_token(call.method, token), call.request(), deadline_s=timeout_s)
 
 
-def _is_replica(snapshot: cluster_metadata_pb2.ClusterSnapshot) -> bool:
+def _is_read_replica(snapshot: Snapshot) -> bool:
     return any(READ_REPLICA_FEATURE in broker.features for broker in snapshot.brokers) or any(
         READ_REPLICA_OF in topic.configs for topic in snapshot.topics[:1]
     )

@@ -1,7 +1,7 @@
 """The connection to one service, with per-call deadlines and errors that name the service."""
 
 import re
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Sequence
 from contextlib import aclosing
 from enum import StrEnum
 from typing import Any, TypeVar
@@ -152,5 +152,15 @@ def cause(error: AquiferError) -> str:
 
 
 def is_unsupported(error: AquiferError) -> bool:
-    """Whether the error of a `Peer` says that its service lacks the RPC, as one of an earlier release does."""
+    """Whether an error of a `Peer` means that its service is of a release that lacks the RPC."""
     return isinstance(error.__cause__, AquiferError) and is_unimplemented(error.__cause__)
+
+
+async def if_supported(call: Awaitable[Res]) -> Res | None:
+    """Awaits a call of a `Peer`. Returns None if its service is of a release that lacks the RPC."""
+    try:
+        return await call
+    except AquiferError as error:
+        if is_unsupported(error):
+            return None
+        raise

@@ -4,15 +4,14 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core.errors import AquiferError, PreconditionError
+from aquifer_core.errors import PreconditionError
 
-from aquifer_admin.cluster.topic_lookup import stored_segments
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.segments.each_segment import Outcomes
 from aquifer_admin.segments.rewrapping import Rewrapped, rewrap_segments
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.peer import is_unsupported
+from aquifer_admin.services.peer import if_supported
 from aquifer_admin.services.storage import Storage
 
 _WHOLE_STORE_S: Final = 24 * 3600.0
@@ -79,28 +78,21 @@ async def rewrap_key(
         raise UsageError(
             f"key {key_id!r} is still active; activate another on every storage service first"
         )
-    stored = await stored_segments(session, "", _WHOLE_STORE_S)
+    stored = await session.storage.stored_segments("", _WHOLE_STORE_S)
     segments = [segment.metadata for segment in stored if segment.key_id == key_id]
     outcomes = await rewrap_segments(session, segments, progress)
     storage = await _newest_replica(session)
-    try:
-        response = await storage.rewrap_wal_files.within(_WHOLE_STORE_S)(key_id=key_id)
-    except AquiferError as error:
-        if is_unsupported(error):  # an older service, which has neither
-            return outcomes, 0, 0
-        raise
+    response = await if_supported(storage.rewrap_wal_files.within(_WHOLE_STORE_S)(key_id=key_id))
+    if response is None:  # such a service has neither WAL files nor a mirror
+        return outcomes, 0, 0
     return outcomes, response.rewrapped, response.mirror_objects
 
 
 async def rewrap_trash(session: Session, key_id: str) -> int:
     """Rewraps the segments in the trash, and returns their number. Call it after `rewrap_key`, since segments move there."""
     storage = await _newest_replica(session)
-    try:
-        return (await storage.rewrap_trash.within(_WHOLE_STORE_S)(key_id=key_id)).rewrapped
-    except AquiferError as error:
-        if is_unsupported(error):
-            return 0
-        raise
+    response = await if_supported(storage.rewrap_trash.within(_WHOLE_STORE_S)(key_id=key_id))
+    return response.rewrapped if response else 0
 
 
 async def _newest_replica(session: Session) -> Storage:

@@ -146,7 +146,8 @@ def command(
     talks_kafka: bool = False,
     nodes_only: bool = False,
     kafka_tool: str | None = None,
-    on_replica: bool = False,
+    on_read_replica: bool = False,
+    hidden: bool = False,
 ) -> Callable[
     [Callable[Concatenate[Session, P], Awaitable[Report]]],
     Callable[Concatenate[Session, P], Awaitable[Report]],
@@ -160,7 +161,8 @@ def command(
         talks_kafka: likewise, for a command that uses the Kafka protocol with broker nodes too.
         nodes_only: where there is only Apache Kafka, a line says why the report is empty.
         kafka_tool: there, a failure says that the command does not apply, and names this tool.
-        on_replica: it may look at a read replica's metadata. Kafka requests always may go there.
+        on_read_replica: it may look at a read replica's metadata. Kafka requests always may go there.
+        hidden: the help of its group does not list it.
     """
     options_given = _SHARED | (_KAFKA if asks_kafka or talks_kafka else {})
     if talks_kafka:
@@ -178,7 +180,7 @@ def command(
             async def answer() -> Report:
                 with waking_on_signals():
                     async with Session(options) as session:
-                        session.refuses_replica = not on_replica
+                        session.refuses_read_replica = not on_read_replica
                         work = function(session, **arguments)  # type: ignore[call-arg]
                         return await _explained(session, work, kafka_tool, nodes_only=nodes_only)
 
@@ -190,7 +192,7 @@ def command(
         parameters = [*own, *_parameters(options_given)]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-        app.command(name)(run)
+        app.command(name, hidden=hidden)(run)
         return function
 
     return register

@@ -1,6 +1,7 @@
 """Reports of verified, rewrapped and warmed segments."""
 
 from collections.abc import Sequence
+from dataclasses import asdict
 from typing import Any
 
 from aquifer_core.text.amounts import as_bytes
@@ -56,7 +57,7 @@ def verified_report(outcomes: Outcomes[Verified]) -> Report:
         {
             **documents.segment(result.segment),
             "verified_bytes": result.verified_bytes,
-            "findings": list(map(documents.finding, result.findings)),
+            "findings": list(map(asdict, result.findings)),
         }
         for result in outcomes.results
     ]

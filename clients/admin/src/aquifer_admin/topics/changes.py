@@ -1,9 +1,9 @@
 """Alters and deletes topics."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster_metadata.topology import ConfigChange, TopicResult
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.errors import AquiferError
@@ -16,10 +16,16 @@ from aquifer_admin.topics.local_retention import read_disk_notices
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Alteration:
-    """The outcomes of adding partitions and of changing settings; None for what was not attempted."""
+    """The result of `alter_topic`. A step that was not attempted has None.
 
-    extended: pb.TopicResult | None
-    settings: pb.AlterConfigsResponse | None = None
+    Attributes:
+        extended: the result of adding partitions.
+        configs: the topic's explicit configs afterwards, apart from a number of `omitted_configs`.
+    """
+
+    extended: TopicResult | None
+    configs: Mapping[str, str] | None = None
+    omitted_configs: int = 0
     notices: tuple[str, ...] = ()
 
 
@@ -28,42 +34,34 @@ async def alter_topic(
     name: str,
     topic_id: str | None,
     *,
-    changes: Sequence[pb.ConfigChange],
+    changes: Sequence[ConfigChange],
     partitions: int | None,
     validate_only: bool,
 ) -> Alteration:
     """Grows a topic to `partitions`, and unless that is refused applies the changes."""
-
-    async def configure(*, validate_only: bool) -> pb.AlterConfigsResponse:
-        return await metadata.alter_configs(
-            resource_type=pb.CONFIG_RESOURCE_TYPE_TOPIC,
-            resource_name=name,
-            changes=changes,
-            validate_only=validate_only,
-        )
 
     await require_unambiguous(metadata, name, topic_id)
     extended = None
     if partitions is not None:
         if changes and not validate_only:
             # Adding partitions cannot be undone, so validate the settings first.
-            await configure(validate_only=True)
-        more = pb.NewPartitions(name=name, total_count=partitions)
-        answer = await metadata.create_partitions(topics=[more], validate_only=validate_only)
-        [extended] = answer.results
-        if extended.error_reason or not changes:
+            await metadata.alter_topic_configs(name, changes, validate_only=True)
+        extended = await metadata.add_partitions(name, partitions, validate_only=validate_only)
+        if extended.reason or not changes:
             return Alteration(extended=extended)
     try:
-        settings = await configure(validate_only=validate_only)
+        configs, omitted = await metadata.alter_topic_configs(
+            name, changes, validate_only=validate_only
+        )
     except AquiferError as error:
         if extended is None or validate_only:
             raise
         text = f"the partitions were added, the settings were not changed: {error.message}"
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
-    notices = await read_disk_notices(metadata, name, settings.configs)
+    notices = await read_disk_notices(metadata, name, configs)
     if not validate_only and any(change.key == DISKLESS_MODE for change in changes):
         notices += await _conversion_notices(metadata, name)
-    return Alteration(extended=extended, settings=settings, notices=notices)
+    return Alteration(extended=extended, configs=configs, omitted_configs=omitted, notices=notices)
 
 
 async def _conversion_notices(metadata: Metadata, name: str) -> tuple[str, ...]:
@@ -77,8 +75,8 @@ async def _conversion_notices(metadata: Metadata, name: str) -> tuple[str, ...]:
 
 async def delete_topics(
     metadata: Metadata, names: Sequence[str], topic_id: str | None
-) -> list[pb.TopicResult]:
-    """One result for each name. An ambiguous name deletes nothing."""
+) -> list[TopicResult]:
+    """Deletes topics, and returns one result for each name. If any name is ambiguous, nothing is deleted."""
     for name in names:
         await require_unambiguous(metadata, name, topic_id)
-    return list((await metadata.delete_topics(names=names)).results)
+    return await metadata.delete_topics(names)

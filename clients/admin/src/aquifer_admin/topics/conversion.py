@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.health.findings import Finding
 from aquifer_rpc.convert.health import finding_from_pb
 
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,33 +30,27 @@ class ConversionState:
     pending: Sequence[PendingStep]
 
 
-async def read_conversion(metadata: Metadata, topic: cluster_pb2.Topic) -> ConversionState | None:
+async def read_conversion(metadata: Metadata, topic: TopicInfo) -> ConversionState | None:
     """None unless the topic is being converted."""
     if not conversion_of(topic.configs):
         return None
-    for found in await metadata.list_conversions(topic_id=topic.topic_id):
+    for conversion in await metadata.list_conversions(topic_id=str(topic.topic_id)):
         pending = [
             PendingStep(
-                partition=pending.partition if pending.HasField("partition") else None,
-                reason=pending.reason,
-                text=pending.text,
-                for_ms=pending.for_ms,
+                partition=step.partition if step.HasField("partition") else None,
+                reason=step.reason,
+                text=step.text,
+                for_ms=step.for_ms,
             )
-            for pending in found.pending
+            for step in conversion.pending
         ]
-        return ConversionState(phase=found.phase, attempt=found.attempt, pending=pending)
+        return ConversionState(phase=conversion.phase, attempt=conversion.attempt, pending=pending)
     return None
 
 
-async def read_stuck_conversions(
-    metadata: Metadata, snapshot: cluster_pb2.ClusterSnapshot
-) -> list[Finding]:
+async def read_stuck_conversions(metadata: Metadata, snapshot: Snapshot) -> list[Finding]:
     """One finding for each."""
     if not any(conversion_of(topic.configs) for topic in snapshot.topics):
         return []
-    listed = await metadata.list_conversions()
-    return [
-        finding_from_pb(conversion.finding)
-        for conversion in listed
-        if conversion.HasField("finding")
-    ]
+    conversions = await metadata.list_conversions()
+    return [finding_from_pb(row.finding) for row in conversions if row.HasField("finding")]

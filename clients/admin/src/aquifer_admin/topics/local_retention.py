@@ -2,19 +2,18 @@
 
 from collections.abc import Mapping
 
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.config.topic import DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.errors import AquiferError
 
 from aquifer_admin.cluster.retention import read_topic_defaults, retention_of
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 
 
 async def read_disk_notices(
     metadata: Metadata,
     name: str,
     configs: Mapping[str, str],
-    snapshot: pb.ClusterSnapshot | None = None,
+    snapshot: Snapshot | None = None,
 ) -> tuple[str, ...]:
     """One line if the topic is tiered and the brokers will keep all of it.
 

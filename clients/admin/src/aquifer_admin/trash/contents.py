@@ -85,16 +85,6 @@ class Trash:
         )
 
 
-async def read_state(metadata: Metadata) -> topics_pb2.DescribeTrashResponse | None:
-    """Returns the grace period; None if the service predates the trash."""
-    try:
-        return await metadata.describe_trash()
-    except AquiferError as error:
-        if is_unsupported(error):
-            return None
-        raise
-
-
 def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
     """Returns a sentence that says how long deletions can be undone."""
     if state.grace_ms:

@@ -6,7 +6,6 @@ from typing import Final
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.cluster.topic_lookup import stored_segments
 from aquifer_admin.services.connection import Session
 from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
 
@@ -49,8 +48,10 @@ async def erase(
 
 async def _erase_unrecorded(session: Session, topic: DeletedTopic) -> None:
     """Managers erase only what metadata lists, and an interrupted restore may not have recorded its segments."""
-    stored = await stored_segments(session, f"{topic.topic}-{topic.topic_id}/", WHOLE_TRASH_S)
-    if any(live.topic_id == topic.topic_id for live in (await session.metadata.snapshot()).topics):
+    stored = await session.storage.stored_segments(
+        f"{topic.topic}-{topic.topic_id}/", WHOLE_TRASH_S
+    )
+    snapshot = await session.metadata.snapshot()
+    if any(str(live.topic_id) == topic.topic_id for live in snapshot.topics):
         return  # The restore has finished since the trash was listed.
-    delete = session.storage.delete_log_segment_data
-    await in_parallel(delete(metadata=segment.metadata) for segment in stored)
+    await in_parallel(session.storage.delete_segment(segment.metadata) for segment in stored)

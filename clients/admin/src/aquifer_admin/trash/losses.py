@@ -4,34 +4,36 @@ It counts offsets. Those include transaction markers and records that compaction
 """
 
 import re
-from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from aquifer.broker.v1 import broker_log_service_pb2 as broker_pb2
-from aquifer.common.v1 import partition_pb2, segment_pb2
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.cluster_metadata.topology import ConfigChange, TopicInfo
 from aquifer_core.config.declared import implied_of
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
 
-from aquifer_admin.cluster.lookup import in_parallel, partitions_of, read_segments
+from aquifer_admin.cluster.logs import describe_logs
+from aquifer_admin.cluster.lookup import in_parallel, partitions_of
 from aquifer_admin.cluster.retention import Limit, Retention, read_topic_defaults, retention_of
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
-from aquifer_admin.trash.contents import read_state
+from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.services.peer import if_supported
 
 _DELETING_KEYS: Final = re.compile(
     r"(remote\.log\.)?retention\..+|cleanup\.policy|remote\.storage\.enable|remote\.log\.copy\.disable|aquifer\.expiration\.paused"
 )
-_LOGS_A_CALL: Final = 20
+_LOGS_PER_REQUEST: Final = 20
 _MAX_LOCAL_SEGMENTS: Final = 1000
 
 
@@ -59,10 +61,8 @@ class LogOutline:
 
     def start_under(self, limit: Limit, now_ms: int) -> int:
         """Returns the log start once retention has applied a limit."""
-        start, surplus = (
-            self.start_offset,
-            sum(span.size_bytes for span in self.spans) - limit.size_bytes,
-        )
+        start = self.start_offset
+        surplus = sum(span.size_bytes for span in self.spans) - limit.size_bytes
         for span in self.spans:
             surplus -= span.size_bytes
             if surplus < 0 and now_ms - span.timestamp_ms <= limit.age_ms:
@@ -121,26 +121,17 @@ class Loss:
         return " ".join(texts) or None
 
 
-async def change_text(
-    session: Session, name: str, changes: Sequence[cluster_pb2.ConfigChange]
-) -> str | None:
+async def change_text(session: Session, name: str, changes: Sequence[ConfigChange]) -> str | None:
     """Returns what a change of configs deletes at once; None if nothing. A change that will be refused deletes nothing."""
     snapshot = await session.metadata.snapshot()
     topic = next((topic for topic in snapshot.topics if topic.name == name), None)
     if topic is None or not any(_DELETING_KEYS.fullmatch(change.key) for change in changes):
         return None
     try:
-        checked = await session.metadata.alter_configs(
-            resource_type=cluster_pb2.CONFIG_RESOURCE_TYPE_TOPIC,
-            resource_name=name,
-            changes=changes,
-            validate_only=True,
-        )
+        configs, _ = await session.metadata.alter_topic_configs(name, changes, validate_only=True)
     except (InvalidRequestError, PreconditionError):
         return None
-    loss = await _loss_by_change(
-        session, snapshot, topic, {**implied_of(topic.configs), **checked.configs}
-    )
+    loss = await _loss_by_change(session, snapshot, topic, {**implied_of(topic.configs), **configs})
     return loss.text if loss else None
 
 
@@ -160,8 +151,8 @@ async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
 
 async def _loss_by_change(
     session: Session,
-    snapshot: cluster_pb2.ClusterSnapshot,
-    topic: cluster_pb2.Topic,
+    snapshot: Snapshot,
+    topic: TopicInfo,
     configs: Mapping[str, str],
 ) -> Loss | None:
     """Returns what a topic loses if it gets these configs; None, without asking a broker, if they keep at least as much."""
@@ -201,9 +192,7 @@ async def _loss_by_change(
     )
 
 
-async def loss_by_deletion(
-    session: Session, snapshot: cluster_pb2.ClusterSnapshot, topic: cluster_pb2.Topic
-) -> Loss:
+async def loss_by_deletion(session: Session, snapshot: Snapshot, topic: TopicInfo) -> Loss:
     """Returns what is lost with a topic."""
     settings = retention_of(topic.configs, {})
     logs, unknown = await _read_logs(
@@ -226,71 +215,50 @@ def _in_force(settings: Retention) -> Limit:
 
 
 async def _grace_ms(session: Session, name: str, settings: Retention) -> int:
-    state = await read_state(session.metadata)
+    state = await if_supported(session.metadata.describe_trash())
     if state is None or not settings[TRASH_ENABLE] or re.fullmatch(state.final_topics, name):
         return 0
     return state.grace_ms
 
 
 async def _read_logs(
-    session: Session,
-    snapshot: cluster_pb2.ClusterSnapshot,
-    topic: cluster_pb2.Topic,
-    *,
-    is_tiered: bool,
+    session: Session, snapshot: Snapshot, topic: TopicInfo, *, is_tiered: bool
 ) -> tuple[list[LogOutline], int]:
     """Returns an outline of each partition, and the number of those that are incomplete."""
-    partitions, unknown = partitions_of(topic), set()
+    partitions, incomplete = partitions_of(topic), set()
 
-    async def read_remote(
-        where: partition_pb2.TopicIdPartition,
-    ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
+    async def read_remote(where: TopicIdPartition) -> list[RemoteLogSegmentMetadata]:
         try:
-            found = await read_segments(session.metadata, where) if is_tiered else []
+            segments = await session.metadata.segments(where) if is_tiered else []
         except AquiferError:  # as when they are in the metadata topic
-            unknown.add(where.partition)
+            incomplete.add(where)
             return []
         return [
             segment
-            for segment in found
-            if segment.state == segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
+            for segment in segments
+            if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
         ]
 
-    remote = await in_parallel(map(read_remote, partitions))
-    addresses = {
-        broker.broker_id: broker.broker_log_address for broker in snapshot.brokers if broker.alive
-    }
-    leaders = {partition.partition: partition.leader for partition in topic.partitions}
-    queries = defaultdict(list)
-    for where, segments in zip(partitions, remote, strict=True):
-        query = broker_pb2.DescribeLog(
+    remote = dict(zip(partitions, await in_parallel(map(read_remote, partitions)), strict=True))
+    queries = []
+    for info, (where, segments) in zip(topic.partitions, remote.items(), strict=True):
+        untiered = max((segment.end_offset + 1 for segment in segments), default=0)
+        query = LogQuery(
             topic_id_partition=where,
-            segments_from_offset=max((segment.end_offset + 1 for segment in segments), default=0),
+            segments_from_offset=untiered,
             max_segments=_MAX_LOCAL_SEGMENTS,
         )
-        queries[addresses.get(leaders[where.partition], "")].append(query)
-    local: dict[int, broker_pb2.LogDescription] = {}
-
-    async def read_local(address: str) -> None:
-        with suppress(AquiferError):
-            for start in range(0, len(queries[address]), _LOGS_A_CALL):
-                logs = queries[address][start : start + _LOGS_A_CALL]
-                for log in (await session.broker(address).describe_logs(logs=logs)).logs:
-                    if not log.missing:
-                        local[log.topic_id_partition.partition] = log
-
-    await in_parallel(read_local(address) for address in queries if address)
-    unknown |= leaders.keys() - local.keys()
-    unknown |= {key for key, log in local.items() if len(log.segments) >= _MAX_LOCAL_SEGMENTS}
-    pairs = zip(partitions, remote, strict=True)
-    return [outline(segments, local.get(where.partition)) for where, segments in pairs], len(
-        unknown
-    )
+        queries.append((info.leader, query))
+    logs = await describe_logs(session, snapshot, queries, logs_per_request=_LOGS_PER_REQUEST)
+    local = {log.topic_id_partition: log for _, log in logs}
+    incomplete |= remote.keys() - local.keys()
+    incomplete |= {
+        where for where, log in local.items() if len(log.segments) >= _MAX_LOCAL_SEGMENTS
+    }
+    return [outline(remote[where], local.get(where)) for where in partitions], len(incomplete)
 
 
-def outline(
-    remote: Sequence[segment_pb2.RemoteLogSegmentMetadata], log: broker_pb2.LogDescription | None
-) -> LogOutline:
+def outline(remote: Sequence[RemoteLogSegmentMetadata], log: LogDescription | None) -> LogOutline:
     """Joins a partition's finished segments, in the order of their start offsets, with its leader's log."""
     found = [
         Span(segment.end_offset + 1, segment.segment_size_bytes, segment.max_timestamp_ms)
@@ -305,10 +273,8 @@ def outline(
             for segment in log.segments
         ]
         rest_bytes = max(0, log.local_only_bytes - sum(span.size_bytes for span in rolled))
-        found += [
-            *rolled,
-            Span(log.log_end_offset, rest_bytes, log.active_segment.max_timestamp_ms),
-        ]
+        newest_ms = log.active_segment.max_timestamp_ms if log.active_segment else 0
+        found += [*rolled, Span(log.log_end_offset, rest_bytes, newest_ms)]
     spans: list[Span] = []
     for span in found:
         if span.end_offset > (spans[-1].end_offset if spans else start):

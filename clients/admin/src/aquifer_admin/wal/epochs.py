@@ -11,8 +11,8 @@ from aquifer_core.journal.store import Shards
 from aquifer_rpc.convert.wal import file_from_pb
 
 from aquifer_admin.services.connection import Session
-from aquifer_admin.wal.journal import LISTING_TIMEOUT_S, read_pins, read_shards
-from aquifer_admin.wal.pins import Pin, pin_from_pb
+from aquifer_admin.wal.journal import LISTING_TIMEOUT_S
+from aquifer_admin.wal.pins import Pin, pin_from_pb, read_pins
 
 PINNED: Final = "pinned"
 DELETABLE: Final = "deletable"
@@ -56,7 +56,7 @@ class CoordinatedWal:
 
 async def read_coordinated_wal(session: Session) -> CoordinatedWal:
     """Lists the store, unless the cluster has never had a coordinated topic."""
-    shards = await read_shards(session)
+    shards = await session.metadata.shards()
     if shards is None or not shards.shards:
         return CoordinatedWal()
     epochs: dict[int, Epoch] = {}

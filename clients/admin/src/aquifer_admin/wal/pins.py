@@ -7,7 +7,7 @@ from aquifer.metadata.v1 import wal_metadata_service_pb2 as pb
 from aquifer_core.cluster_metadata.wal import PinReason
 
 from aquifer_admin.services.connection import Session
-from aquifer_admin.wal.journal import read_pins
+from aquifer_admin.wal.journal import LISTING_TIMEOUT_S
 
 WAITING_FOR: Final[dict[str, str]] = {
     PinReason.GRACE_PERIOD: "the floor to pass its files",
@@ -42,6 +42,11 @@ class Pin:
     reason: str
     waiting_for: str
     files: int | None = None
+
+
+async def read_pins(session: Session, topic_id: str = "") -> list[pb.ListJournalPinsResponse]:
+    """Lists the coordinated partitions that keep WAL epochs, of one topic or of all."""
+    return await session.metadata.list_journal_pins.within(LISTING_TIMEOUT_S)(topic_id=topic_id)
 
 
 async def leader_pins(session: Session) -> list[Pin]:

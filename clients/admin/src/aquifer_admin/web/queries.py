@@ -5,31 +5,28 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Final, Self, TypeVar
 
-from aquifer.common.v1.partition_pb2 import TopicIdPartition
-from aquifer.common.v1.segment_pb2 import RemoteLogSegmentId, RemoteLogSegmentMetadata
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import Topic
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.segment import RemoteLogSegmentMetadata
 
-from aquifer_admin.apache.lookup import logs_of
-from aquifer_admin.apache.positions import apache_positions
-from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, read_segments
-from aquifer_admin.costs.extents import Extents, TopicExtents, read_extents
+from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
+from aquifer_admin.costs.extents import Extents, read_extents
 from aquifer_admin.costs.model import Costs, estimate_costs
 from aquifer_admin.costs.prices import Prices
 from aquifer_admin.health.processes import ServiceState, probe_service
 from aquifer_admin.health.read_replica import ReplicaState, read_replica_state
 from aquifer_admin.health.reader import Health, read_health
-from aquifer_admin.kafka.positions import GroupOffset, topic_positions
+from aquifer_admin.kafka.positions import GroupOffset
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
-from aquifer_admin.segments.apache_explanations import explain_apache
-from aquifer_admin.segments.explanations import Explanation, read_explanations
+from aquifer_admin.segments.explanations import Explanation
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
 from aquifer_admin.topics.conversion import ConversionState, read_conversion
 from aquifer_admin.trash.contents import Trash, read_trash
-from aquifer_admin.wal.journal import read_shards
+from aquifer_admin.views.cluster_view import ClusterView
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
 
@@ -48,13 +45,6 @@ class Brokers:
 
     loads: Sequence[BrokerLoad]
     moves: Sequence[MoveInProgress]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Wal:
-    """The partitions that keep WAL files, the oldest first."""
-
-    pins: Sequence[Pin]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +103,7 @@ class Queries:
     async def brokers(self) -> Reading[Brokers]:
         return await self._read_of_cluster("brokers", self._brokers)
 
-    async def wal(self) -> Reading[Wal]:
+    async def wal(self) -> Reading[list[Pin]]:
         return await self._read_of_cluster("wal", self._wal)
 
     async def trash(self) -> Reading[Trash]:
@@ -127,17 +117,11 @@ class Queries:
         """For a topic that is newer than `usage`."""
         return await self._read_of_topic(("topic", name), lambda: read_extents(self._session, name))
 
-    async def positions(self, topic: TopicExtents) -> Reading[list[GroupOffset]]:
-        """For a topic that `has_settings`."""
+    async def positions(self, cluster: ClusterView, topic: TopicInfo) -> Reading[list[GroupOffset]]:
+        key = ("positions", topic.topic_id)
+        return await self._read_of_topic(key, lambda: cluster.group_offsets(topic))
 
-        async def read() -> list[GroupOffset]:
-            if topic.known is not None:
-                return await topic_positions(self._session.metadata, topic.known)
-            return await apache_positions(self._session, topic.name)
-
-        return await self._read_of_topic(("positions", topic.topic_id), read)
-
-    async def conversion(self, topic: Topic) -> Reading[list[ConversionState]]:
+    async def conversion(self, topic: TopicInfo) -> Reading[list[ConversionState]]:
         """Empty if it has ended."""
 
         async def read() -> list[ConversionState]:
@@ -145,34 +129,22 @@ class Queries:
 
         return await self._read_of_topic(("conversion", topic.topic_id), read)
 
-    async def segments(
-        self, topic: TopicExtents, partition: int
-    ) -> Reading[list[RemoteLogSegmentMetadata]]:
-        key, where = ("segments", topic.topic_id, partition), _where(topic, partition)
-        return await self._read_of_topic(key, lambda: read_segments(self._session.metadata, where))
+    async def segments(self, where: TopicIdPartition) -> Reading[list[RemoteLogSegmentMetadata]]:
+        metadata = self._session.metadata
+        return await self._read_of_topic(("segments", where), lambda: metadata.segments(where))
 
-    async def history(
-        self, topic: TopicExtents, partition: int, segment_id: str
-    ) -> Reading[list[Document]]:
+    async def history(self, segment_id: RemoteLogSegmentId) -> Reading[list[Document]]:
         async def read() -> list[Document]:
-            named = RemoteLogSegmentId(topic_id_partition=_where(topic, partition), id=segment_id)
-            answer = await self._session.metadata.get_segment_history(segment_id=named)
-            return list(map(documents.segment_event, answer.events))
+            events = await self._session.metadata.segment_history(segment_id)
+            return list(map(documents.segment_event, events))
 
-        return await self._read_of_topic(("history", topic.topic_id, partition, segment_id), read)
+        return await self._read_of_topic(("history", segment_id), read)
 
     async def why(
-        self, topic: TopicExtents, partition: int, offset: int | None
+        self, cluster: ClusterView, where: TopicIdPartition, offset: int | None
     ) -> Reading[list[Explanation]]:
-        key, where = ("why", topic.topic_id, partition, offset), _where(topic, partition)
-        if (of_kafka := topic.of_kafka) is not None:
-            logs = logs_of(of_kafka, partition)
-            return await self._read_of_topic(
-                key, lambda: explain_apache(self._session, of_kafka, logs, offset=offset)
-            )
-        return await self._read_of_topic(
-            key, lambda: read_explanations(self._session, [where], offset=offset)
-        )
+        key = ("why", where, offset)
+        return await self._read_of_topic(key, lambda: cluster.explain(where, offset))
 
     @property
     def _wait_s(self) -> float:
@@ -192,13 +164,12 @@ class Queries:
             moves=await read_moves(self._session, snapshot),
         )
 
-    async def _wal(self) -> Wal:
+    async def _wal(self) -> list[Pin]:
+        """Returns the partitions that keep WAL files, the oldest first."""
         pins = await leader_pins(self._session)
-        if (shards := await read_shards(self._session)) is not None and shards.shards:
+        if (shards := await self._session.metadata.shards()) is not None and shards.shards:
             pins += await coordinated_pins(self._session)
-        return Wal(
-            pins=sorted(pins, key=lambda pin: -pin.oldest_age_ms),
-        )
+        return sorted(pins, key=lambda pin: -pin.oldest_age_ms)
 
     async def _usage(self) -> Usage:
         extents = await read_extents(self._session)
@@ -220,7 +191,3 @@ def _usage(extents: Extents, prices: Prices) -> Usage:
         wal_bytes=total([topic.wal_bytes for topic in extents.topics]),
         disk_bytes=total([topic.disk_bytes for topic in extents.topics]),
     )
-
-
-def _where(topic: TopicExtents, partition: int) -> TopicIdPartition:
-    return TopicIdPartition(topic_id=topic.topic_id, topic=topic.name, partition=partition)

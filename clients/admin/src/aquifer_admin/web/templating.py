@@ -9,7 +9,7 @@ from aquifer_core.text.amounts import as_bytes, as_duration
 from aquifer_core.text.escaping import escaped
 from aquifer_core.text.redaction import without_url_passwords
 
-from aquifer_admin.output.values import as_count, as_money, as_text
+from aquifer_admin.output.values import as_count, as_money, as_text, counted
 
 
 def load_templates() -> jinja2.Environment:
@@ -46,11 +46,6 @@ def url(*path: object, **parameters: object) -> str:
     """A link within the console. Parameters that are None are left out."""
     query = urlencode({key: value for key, value in parameters.items() if value is not None})
     return "/" + "/".join(quote(str(part), safe="") for part in path) + (query and f"?{query}")
-
-
-def counted(count: int, noun: str) -> str:
-    """`1 topic`, `1,200 topics`."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def _printable(value: Any) -> Any:

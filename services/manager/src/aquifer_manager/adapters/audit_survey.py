@@ -23,6 +23,7 @@ from aquifer_rpc.audit_evidence import default_findings, evidence_from_pb, gaps_
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
+from aquifer_rpc.convert.cluster import default_from_pb
 from aquifer_rpc.convert.health import finding_from_pb
 from aquifer_rpc.errors import is_unimplemented
 
@@ -56,7 +57,8 @@ class Surveyor:
         known = await self._bounds.known(name)
         cluster = await self._cluster()
         topics = [topic for topic in cluster.snapshot.topics if name in ("", topic.name)]
-        findings = [] if name else list(default_findings(cluster.snapshot))
+        defaults = list(map(default_from_pb, cluster.snapshot.defaults))
+        findings = [] if name else list(default_findings(defaults, topics))
         led: dict[_Key, LedOffsets] = {}
         request = ListLedOffsetsRequest(topic=name, cluster_version=cluster.version)
         brokers = [

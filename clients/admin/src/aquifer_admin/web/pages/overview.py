@@ -9,7 +9,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from aquifer_admin.health.processes import State, without_nodes
-from aquifer_admin.moves.load import BrokerLoad, apache_broker_loads
+from aquifer_admin.moves.load import BrokerLoad
 from aquifer_admin.services.peer import Role
 from aquifer_admin.web.attention import findings
 from aquifer_admin.web.pages.replica import replica_page
@@ -26,7 +26,7 @@ async def read(queries: Queries) -> dict[str, Any]:
         queries.services(), queries.health(), queries.brokers(), queries.wal(), queries.usage()
     )
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
-    clusters = usage.value.extents.apache.clusters if usage.value else ()
+    clusters = usage.value.extents.clusters.of_kafka if usage.value else ()
     if services.value and await queries.replica():
         own = [service for service in services.value if service.role is Role.METADATA]
         services = replace(services, value=own)
@@ -34,9 +34,8 @@ async def read(queries: Queries) -> dict[str, Any]:
         rows = without_nodes(services.value)
         shown = [row for row in rows if not clusters or row.state is not State.NOT_NEEDED]
         services = replace(services, value=shown)
-    of_kafka = {
-        cluster.cluster_id: apache_broker_loads(cluster) for cluster in clusters if cluster.brokers
-    }
+    with_brokers = (view for view in clusters if view.snapshot.brokers)
+    of_kafka = {view.kafka_cluster_id: await view.broker_loads() for view in with_brokers}
     loads = brokers.value.loads if brokers.value else ()
     return {
         "zones": _by_zone(loads),

@@ -8,7 +8,7 @@ from typing import Any, Final
 from aiohttp import web
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.errors import RemoteResourceNotFoundError
-from aquifer_core.ids import KafkaUuid
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 
 from aquifer_admin.costs.extents import Kind, PartitionExtents, TopicExtents
 from aquifer_admin.output import documents
@@ -76,26 +76,28 @@ async def _partitions(
     page = page_of(request, topic.partitions, _BARS_PER_PAGE, showing=index or 0)
     selected = page.rows[0] if index is None else topic.partitions[index]
     number, offset = selected.partition, _number(request, "offset")
-    if segment_id := request.query.get("segment"):
-        KafkaUuid.parse(segment_id)
-    known = topic.known
+    segment_id = KafkaUuid.parse(text) if (text := request.query.get("segment")) else None
+    where = TopicIdPartition(KafkaUuid.parse(topic.topic_id), topic.name, number)
+    cluster, info = topic.cluster, topic.layout
     conversion, positions, why, segments, history = await asyncio.gather(
-        queries.conversion(known) if known and conversion_of(known.configs) else _not_asked(),
-        queries.positions(topic) if topic.has_settings else _not_asked(),
-        queries.why(topic, number, offset) if topic.layout and _is_tiered(topic) else _not_asked(),
-        queries.segments(topic, number),
-        queries.history(topic, number, segment_id) if segment_id else _not_asked(),
+        queries.conversion(info) if info and conversion_of(info.configs) else _not_asked(),
+        queries.positions(cluster, info)
+        if cluster and info and topic.has_settings
+        else _not_asked(),
+        queries.why(cluster, where, offset) if cluster and _is_tiered(topic) else _not_asked(),
+        queries.segments(where),
+        queries.history(RemoteLogSegmentId(where, segment_id)) if segment_id else _not_asked(),
     )
     by_partition = defaultdict(list)
     for position in (positions and positions.value) or ():
         by_partition[position.partition].append(position)
     listed = page_of(request, (segments.value or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page")
-    replicas = topic.layout.partitions if topic.layout else ()
+
     return {
         "page": page,
         "bars": [bar_of(row, by_partition[row.partition]) for row in page.rows],
         "selected": bar_of(selected, by_partition[number]),
-        "replicas": next((replica for replica in replicas if replica.partition == number), None),
+        "replicas": info.partition(number) if info else None,
         "conversion": conversion,
         "positions": positions,
         "why": why,

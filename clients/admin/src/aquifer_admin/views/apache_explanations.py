@@ -1,11 +1,9 @@
 """Explains the segments of Apache Kafka's partitions, with the reasons that a manager gives for the broker nodes."""
 
-import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from aquifer.common.v1 import segment_pb2
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb2
 from aquifer_core.errors import (
@@ -15,10 +13,11 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.amounts import as_bytes, as_duration
 
-from aquifer_admin.apache.view import ApacheLog, ApacheTopic
-from aquifer_admin.cluster.lookup import in_parallel, read_segments
+from aquifer_admin.apache.model import ApacheLog, ApacheTopic
 from aquifer_admin.cluster.retention import Limit
 from aquifer_admin.output.values import counted
 from aquifer_admin.segments.each_segment import is_of_another_plugin
@@ -26,10 +25,8 @@ from aquifer_admin.segments.explanations import Explanation, explanation
 from aquifer_admin.segments.lookup import FINISHED, find_manifest
 from aquifer_admin.services.connection import Session
 
-_Segment = segment_pb2.RemoteLogSegmentMetadata
-
-_COPYING: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
-_MOST_UNFINISHED: Final = 10
+_COPYING: Final = RemoteLogSegmentState.COPY_SEGMENT_STARTED
+_MAX_UNFINISHED: Final = 10
 _NO_SETTINGS: Final = "--bootstrap adds the topic's settings"
 
 
@@ -38,13 +35,13 @@ class _Evidence:
     topic: ApacheTopic
     log: ApacheLog
     offsets: kafka_pb2.ReportedLog
-    segments: Sequence[_Segment]
+    segments: Sequence[RemoteLogSegmentMetadata]
     now_ms: int
 
     def answer(
         self, question: str, reason: str, text: str, offsets: range, task: int = 0
     ) -> Explanation:
-        """With the failures of a `KafkaTask`, if one is given."""
+        """Builds an explanation, and adds the failures of a `KafkaTask` if one is given."""
         message = manager_pb2.Explanation(
             question=manager_pb2.WhyQuestion.Value(f"WHY_QUESTION_{question}"),
             reason=manager_pb2.WhyReason.Value(f"WHY_REASON_{reason}"),
@@ -61,70 +58,51 @@ class _Evidence:
         return explanation(self.log.where.partition, message)
 
     def failure(self, task: int) -> kafka_pb2.ReportedFailure | None:
-        failures = self.log.reported.state.failures if self.log.reported else ()
-        return next((failure for failure in failures if failure.task == task), None)
+        replica = self.log.reported
+        return replica.failure(kafka_pb2.KafkaTask.ValueType(task)) if replica else None
 
-    def holding(self, offset: int) -> list[_Segment]:
-        return [
-            segment
-            for segment in self.segments
-            if segment.start_offset <= offset <= segment.end_offset
-        ]
+    def holding(self, offset: int) -> list[RemoteLogSegmentMetadata]:
+        return [held for held in self.segments if held.start_offset <= offset <= held.end_offset]
 
 
-async def explain_apache(
-    session: Session,
-    topic: ApacheTopic,
-    logs: Sequence[ApacheLog],
-    *,
-    offset: int | None = None,
-    segment: str | None = None,
+async def explain_log(
+    session: Session, topic: ApacheTopic, log: ApacheLog, offset: int | None, segment_id: str | None
 ) -> list[Explanation]:
-    """Explains an offset, a remote segment, or each part of the local log and the oldest remote segment.
-
-    Raises:
-        RemoteResourceNotFoundError: metadata does not have the segment.
-    """
-    answers = await in_parallel(_explain(session, topic, log, offset, segment) for log in logs)
-    return [one for answer in answers for one in answer]
-
-
-async def _explain(
-    session: Session, topic: ApacheTopic, log: ApacheLog, offset: int | None, segment: str | None
-) -> list[Explanation]:
-    segments = await read_segments(session.metadata, log.where)
+    """Explains an offset, a remote segment, or else each part of the local log and the oldest remote segment."""
+    segments = await session.metadata.segments(log.where)
     offsets = log.offsets or kafka_pb2.ReportedLog()
     facts = _Evidence(
         topic=topic, log=log, offsets=offsets, segments=segments, now_ms=SystemClock().now_ms()
     )
-    if segment is not None:
-        chosen = [listed for listed in segments if listed.segment_id.id == segment]
+    if segment_id is not None:
+        chosen = [segment for segment in segments if str(segment.segment_id.id) == segment_id]
         if not chosen:
             raise RemoteResourceNotFoundError(
-                f"metadata has no segment {segment} of {topic.name}-{log.where.partition}",
+                f"metadata has no segment {segment_id} of {topic.name}-{log.where.partition}",
                 reason=ErrorReason.SEGMENT_NOT_FOUND,
             )
         offset = min(max(chosen[0].start_offset, offsets.log_start_offset), chosen[0].end_offset)
     elif offset is not None:
         chosen = facts.holding(offset)
     else:
-        chosen = [segment for segment in segments if segment.state != FINISHED][:_MOST_UNFINISHED]
+        chosen = [segment for segment in segments if segment.state != FINISHED][:_MAX_UNFINISHED]
         chosen += [segment for segment in segments if segment.state == FINISHED][:1]
-    remote = [
-        replace(_not_deleted(facts, segment), segment_id=segment.segment_id.id)
-        for segment in chosen
-    ]
+    remote = [_about(segment, _not_deleted(facts, segment)) for segment in chosen]
     if log.offsets is None:
         text = "no broker reports that it leads the partition; see `aquifer status`"
         return [facts.answer("STILL_LOCAL", "LEADER_UNKNOWN", text, range(0)), *remote]
     local = [
-        segment
-        for segment in _still_local(facts)
-        if offset is None or segment.start_offset <= offset <= (segment.end_offset or 0)
+        part
+        for part in _still_local(facts)
+        if offset is None or part.start_offset <= offset <= (part.end_offset or 0)
     ]
     if offset is None and offsets.log_start_offset < offsets.local_log_start_offset:
         offset = offsets.log_start_offset
     return [*local, *remote, *([] if offset is None else [await _reading(session, facts, offset)])]
+
+
+def _about(segment: RemoteLogSegmentMetadata, answer: Explanation) -> Explanation:
+    return replace(answer, segment_id=str(segment.segment_id.id))
 
 
 def _still_local(facts: _Evidence) -> Iterator[Explanation]:
@@ -154,10 +132,8 @@ def _still_local(facts: _Evidence) -> Iterator[Explanation]:
 
 def _copied(facts: _Evidence, offset: int) -> tuple[str, str]:
     if facts.topic.settings is None:
-        return (
-            "LOCAL_RETENTION_NOT_REACHED",
-            f"it is remote, and stays until its local retention ends; {_NO_SETTINGS}",
-        )
+        text = f"it is remote, and stays until its local retention ends; {_NO_SETTINGS}"
+        return "LOCAL_RETENTION_NOT_REACHED", text
     limit, local_bytes = facts.topic.settings.local, facts.log.sizes.get(facts.log.leader, 0)
     if any(_is_due(facts, segment, limit, local_bytes) for segment in facts.holding(offset)):
         text = "it is past local retention; the broker's next check deletes it (log.retention.check.interval.ms)"
@@ -173,17 +149,13 @@ def _rolled(facts: _Evidence, offset: int) -> tuple[str, str]:
     if facts.failure(kafka_pb2.KAFKA_TASK_COPY):
         return "COPY_FAILING", f"the copy of {waits} fails."
     if reported and reported.state.loading_ms:
-        return (
-            "METADATA_UNREACHABLE",
-            "the plugin is still loading the partition's segment metadata",
-        )
+        text = "the plugin is still loading the partition's segment metadata"
+        return "METADATA_UNREACHABLE", text
     if any(segment.state == _COPYING for segment in facts.holding(offset)):
         return "COPYING", f"the first of {waits} is being uploaded"
     if log.last_stable_offset < log.active_offset:
-        return (
-            "NOT_STABLE",
-            f"the last stable offset is {log.last_stable_offset}, and only segments below it are copied",
-        )
+        text = f"the last stable offset is {log.last_stable_offset}, and only segments below it are copied"
+        return "NOT_STABLE", text
     text = f"the next run of Kafka's copy task takes {waits} (remote.log.manager.task.interval.ms)"
     if facts.topic.is_copy_delayed:
         text += ", once they have reached remote.copy.lag.ms or remote.copy.lag.bytes"
@@ -192,7 +164,7 @@ def _rolled(facts: _Evidence, offset: int) -> tuple[str, str]:
     return "WAITING_FOR_NEXT_RUN", text
 
 
-def _not_deleted(facts: _Evidence, segment: _Segment) -> Explanation:
+def _not_deleted(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     offsets = range(segment.start_offset, segment.end_offset + 1)
     if facts.topic.is_left or not facts.topic.is_tiered:
         text = "Kafka no longer tiers the topic; see `aquifer status`"
@@ -218,22 +190,16 @@ def _not_deleted(facts: _Evidence, segment: _Segment) -> Explanation:
         return facts.answer("NOT_DELETED", reason, text, offsets, task)
     if settings is not None and limit == Limit():
         return facts.answer("NOT_DELETED", "RETENTION_UNLIMITED", "retention is unlimited", offsets)
-    text = f"its newest record is {as_duration(max(0, _age_ms(facts, segment)))} old; "
+    text = f"its newest record is {as_duration(max(0, facts.now_ms - segment.age_mark_ms))} old; "
     text += f"retention is {limit.text}" if settings else _NO_SETTINGS
     return facts.answer("NOT_DELETED", "RETENTION_NOT_REACHED", text, offsets)
 
 
-def _is_due(facts: _Evidence, segment: _Segment, limit: Limit, log_bytes: int) -> bool:
-    is_too_large = (
-        math.isfinite(limit.size_bytes)
-        and log_bytes - segment.segment_size_bytes >= limit.size_bytes
-    )
-    return is_too_large or _age_ms(facts, segment) > limit.age_ms
-
-
-def _age_ms(facts: _Evidence, segment: _Segment) -> int:
-    newest_ms = segment.max_timestamp_ms
-    return facts.now_ms - (newest_ms if newest_ms >= 0 else segment.event_timestamp_ms)
+def _is_due(
+    facts: _Evidence, segment: RemoteLogSegmentMetadata, limit: Limit, log_bytes: int
+) -> bool:
+    is_too_large = log_bytes - segment.segment_size_bytes >= limit.size_bytes
+    return is_too_large or facts.now_ms - segment.age_mark_ms > limit.age_ms
 
 
 async def _reading(session: Session, facts: _Evidence, offset: int) -> Explanation:
@@ -246,17 +212,17 @@ async def _reading(session: Session, facts: _Evidence, offset: int) -> Explanati
     elif offset >= log.local_log_start_offset:
         reason, text = "READ_LOCALLY", "it is read from the broker's disk"
     elif not held:
-        reason, text = (
-            "NO_SEGMENT",
-            "the metadata service has no finished segment with it; see `aquifer status`",
-        )
+        reason = "NO_SEGMENT"
+        text = "the metadata service has no finished segment with it; see `aquifer status`"
     else:
         found = facts.answer("UNREADABLE", *await _stored(session, facts, held[-1]), at)
-        return replace(found, segment_id=held[-1].segment_id.id)
+        return _about(held[-1], found)
     return facts.answer("UNREADABLE", reason, text, at)
 
 
-async def _stored(session: Session, facts: _Evidence, segment: _Segment) -> tuple[str, str]:
+async def _stored(
+    session: Session, facts: _Evidence, segment: RemoteLogSegmentMetadata
+) -> tuple[str, str]:
     failure = facts.failure(kafka_pb2.KAFKA_TASK_READ)
     try:
         manifest = await find_manifest(session, segment)
@@ -267,11 +233,7 @@ async def _stored(session: Session, facts: _Evidence, segment: _Segment) -> tupl
     except AquiferError as error:
         return "STORE_UNREACHABLE", error.message
     if failure and failure.offset == segment.end_offset:
-        return (
-            "OBJECTS_CORRUPT" if manifest else "OBJECTS_MISSING",
-            f"the broker cannot read it: {failure.error}",
-        )
-    return (
-        "READABLE",
-        "its objects are in the store" if manifest else "the previous storage plugin serves it",
-    )
+        reason = "OBJECTS_CORRUPT" if manifest else "OBJECTS_MISSING"
+        return reason, f"the broker cannot read it: {failure.error}"
+    text = "its objects are in the store" if manifest else "the previous storage plugin serves it"
+    return "READABLE", text

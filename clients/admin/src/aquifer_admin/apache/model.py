@@ -1,17 +1,18 @@
-"""Apache Kafka's clusters, in the messages that describe the broker nodes."""
+"""What is known of Apache Kafka's clusters, topics and logs."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from aquifer.broker.v1.broker_log_service_pb2 import LogGrowth
-from aquifer.common.v1.partition_pb2 import TopicIdPartition
-from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ReportedLog
+from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.errors import AquiferError
+from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.kafka_reports import Replica, ReportedBroker
 
 from aquifer_admin.cluster.retention import Retention
+from aquifer_admin.services.metadata import Snapshot
 
 METADATA_MANAGER = "remote.log.metadata.manager.class.name"
 OUR_METADATA_MANAGER = "io.aquifer.kafka.GrpcRemoteLogMetadataManager"
@@ -19,15 +20,17 @@ OUR_METADATA_MANAGER = "io.aquifer.kafka.GrpcRemoteLogMetadataManager"
 
 @dataclass(slots=True, kw_only=True)
 class Asked:
-    """What a cluster has answered. What its user may not describe, or no leader tells, is missing.
+    """The answers of a cluster's admin API. Whatever the user may not describe, or no leader has reported, is missing.
 
     Attributes:
         snapshot: the live brokers, and the topics with their explicit configs.
         settings: the effective configs, by topic name.
+        offsets: the offsets of each log, with its log end offset.
         sizes: local bytes by broker.
     """
 
-    snapshot: cluster_pb2.ClusterSnapshot
+    cluster_id: str
+    snapshot: Snapshot
     settings: dict[str, dict[str, str]] = field(default_factory=dict)
     broker_configs: dict[int, dict[str, str]] = field(default_factory=dict)
     offsets: dict[tuple[str, int], tuple[ReportedLog, int]] = field(default_factory=dict)
@@ -56,19 +59,19 @@ class ApacheLog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApacheTopic:
-    """A topic.
+    """A topic of Apache Kafka.
 
     Attributes:
         cluster_id: empty if no cluster has claimed it.
-        known: without `settings`, its replicas are the brokers that report it, and its in-sync replicas are unknown.
-        settings: the effective ones; None unless Kafka was asked.
+        info: without `settings`, its replicas are the brokers that report it, and its in-sync replicas are unknown.
+        settings: the effective configs; None unless Kafka was asked.
         logs: by partition number.
         is_left: its cluster no longer tiers it, and no broker is deleting its segments.
         is_restored: it has come from the trash, and only read replicas have it.
     """
 
     cluster_id: str
-    known: cluster_pb2.Topic
+    info: TopicInfo
     logs: Sequence[ApacheLog]
     settings: Retention | None = None
     is_left: bool = False
@@ -76,27 +79,26 @@ class ApacheTopic:
 
     @property
     def name(self) -> str:
-        """Its name."""
-        return self.known.name
+        return self.info.name
 
     @property
     def topic_id(self) -> str:
-        """Its id."""
-        return self.known.topic_id
+        """The topic id as text, as reports and options give it."""
+        return str(self.info.topic_id)
 
     @property
     def is_tiered(self) -> bool:
         """Whether it has `remote.storage.enable=true`."""
-        return is_true(self.known.configs, REMOTE_STORAGE_ENABLE)
+        return is_true(self.info.configs, REMOTE_STORAGE_ENABLE)
 
     @property
     def is_gone(self) -> bool:
-        """Whether nothing but its segments is known."""
+        """Whether nothing but its segments is info."""
         return self.is_left and self.settings is None
 
     @property
     def is_copy_disabled(self) -> bool:
-        """False if that is unknown."""
+        """Whether the topic is tiered, but copying is known to be off."""
         return self.is_tiered and self.settings is not None and not self.settings.is_copied
 
     @property
@@ -108,28 +110,20 @@ class ApacheTopic:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApacheCluster:
-    """A cluster.
+    """An Apache Kafka cluster.
 
     Attributes:
-        is_asked: it is the one at `--bootstrap`. Of another, only the tiered topics are known.
+        is_asked: it is the one at `--bootstrap`. Of another, only the tiered topics are info.
         brokers: by id. A broker is alive if Kafka says so, or else if it reports.
         configs: those of the live brokers that Kafka was asked about. The value of an unknown key is hidden.
     """
 
     cluster_id: str
     is_asked: bool = False
-    brokers: Sequence[cluster_pb2.Broker] = ()
+    brokers: Sequence[BrokerInfo] = ()
     reports: Sequence[ReportedBroker] = ()
     topics: Sequence[ApacheTopic] = ()
     configs: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
-
-    @property
-    def snapshot(self) -> cluster_pb2.ClusterSnapshot:
-        """Its brokers and existing topics."""
-        topics = (topic.known for topic in self.topics if not topic.is_gone)
-        return cluster_pb2.ClusterSnapshot(
-            cluster_id=self.cluster_id, brokers=self.brokers, topics=topics
-        )
 
     def uses_metadata_service(self, log: ApacheLog) -> bool:
         """Whether the partition's leader is known to keep its segments with Aquifer's metadata manager."""
@@ -139,7 +133,7 @@ class ApacheCluster:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Apache:
-    """All clusters by id. The one with an empty id has the topics whose owner is unknown.
+    """All Apache Kafka clusters, ordered by id. The one with an empty id has the topics whose owner is unknown.
 
     Attributes:
         problem: why `--bootstrap` could not be asked.
@@ -150,7 +144,7 @@ class Apache:
 
     @property
     def topics(self) -> Iterator[ApacheTopic]:
-        """Of all clusters."""
+        """The topics of all clusters."""
         return (topic for cluster in self.clusters for topic in cluster.topics)
 
     @property
@@ -161,23 +155,13 @@ class Apache:
     @property
     def failure_notices(self) -> list[str]:
         """The `problem` as a sentence, if there is one."""
-        return (
-            [f"The cluster at --bootstrap could not be asked: {self.problem.message}."]
-            if self.problem
-            else []
-        )
+        if self.problem is None:
+            return []
+        return [f"The cluster at --bootstrap could not be asked: {self.problem.message}."]
 
     @property
-    def notices(self) -> list[str]:
-        """What is missing from the view, and why; one sentence each."""
-        texts = self.failure_notices
-        if unasked := [
-            cluster.cluster_id
-            for cluster in self.clusters
-            if cluster.reports and not cluster.is_asked
-        ]:
-            texts.append(
-                f"Of Apache Kafka cluster {', '.join(unasked)}, only tiered topics are known, without their settings;"
-                " --bootstrap adds the rest."
-            )
-        return texts
+    def unasked_notices(self) -> list[str]:
+        """A sentence about the clusters that are known only from their reports, if there are any."""
+        ids = [kafka.cluster_id for kafka in self.clusters if kafka.reports and not kafka.is_asked]
+        text = f"Of Apache Kafka cluster {', '.join(ids)}, only tiered topics are known, without their settings;"
+        return [f"{text} --bootstrap adds the rest."] if ids else []

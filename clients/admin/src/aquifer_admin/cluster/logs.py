@@ -1,0 +1,45 @@
+"""Asks the broker nodes about their local logs."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+
+from aquifer_core.cluster_metadata.topology import BrokerInfo
+from aquifer_core.errors import AquiferError
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
+
+
+async def describe_logs(
+    session: Session,
+    snapshot: Snapshot,
+    queries: Iterable[tuple[int, LogQuery]],
+    *,
+    logs_per_request: int,
+    retry: bool = True,
+) -> list[tuple[int, LogDescription]]:
+    """Sends each query to the broker whose id it is paired with, and returns the answers with the broker ids.
+
+    A log is left out if its broker does not host it, is down or fails, or has no log service because it runs without remote storage.
+    """
+    by_broker = defaultdict(list)
+    for broker_id, query in queries:
+        by_broker[broker_id].append(query)
+
+    async def ask(broker: BrokerInfo) -> list[tuple[int, LogDescription]]:
+        own, logs = by_broker[broker.broker_id], []
+        with suppress(AquiferError):
+            for start in range(0, len(own), logs_per_request):
+                client = session.broker(broker.broker_log_address)
+                logs += await client.describe_logs(
+                    own[start : start + logs_per_request], retry=retry
+                )
+        return [(broker.broker_id, log) for log in logs]
+
+    reachable = (
+        broker for broker in snapshot.brokers if broker.alive and broker.broker_log_address
+    )
+    return [log for logs in await in_parallel(map(ask, reachable)) for log in logs]

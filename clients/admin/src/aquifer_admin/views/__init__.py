@@ -1,0 +1,1 @@
+"""One view of a cluster, whether its brokers are broker nodes or Apache Kafka's."""

@@ -1,0 +1,60 @@
+"""Reads the clusters that share the services, and chooses the view of a topic."""
+
+from aquifer_core.cluster_metadata.topology import TopicInfo
+
+from aquifer_admin.apache.lookup import find_apache_topic
+from aquifer_admin.apache.model import Apache
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.cluster.lookup import find_topic
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.views.apache_kafka import ApacheView
+from aquifer_admin.views.cluster_view import ClusterView
+from aquifer_admin.views.nodes import NodeView
+
+
+class Clusters:
+    """The broker nodes and all Apache Kafka clusters.
+
+    Attributes:
+        apache: what was read of Apache Kafka, for the checks that apply only to it.
+        notices: what is missing from the views, and why; one sentence each.
+    """
+
+    def __init__(self, session: Session, snapshot: Snapshot, apache: Apache | None = None) -> None:
+        self.apache = apache or Apache()
+        self.nodes = NodeView(session, snapshot)
+        self.of_kafka = [ApacheView(session, cluster) for cluster in self.apache.clusters]
+        self.views: list[ClusterView] = [self.nodes, *self.of_kafka]
+        self.notices = [*self.apache.failure_notices, *self.apache.unasked_notices]
+
+
+async def read_clusters(
+    session: Session,
+    topic: str | None = None,
+    snapshot: Snapshot | None = None,
+    *,
+    logs: bool = True,
+) -> Clusters:
+    """Reads all clusters, unless the caller has the broker nodes' `snapshot`. See `read_apache` for the other arguments."""
+    snapshot = snapshot or await session.metadata.snapshot()
+    return Clusters(session, snapshot, await read_apache(session, snapshot, topic, logs=logs))
+
+
+async def find_view(
+    session: Session, name: str, topic_id: str | None
+) -> tuple[TopicInfo, ClusterView, Clusters]:
+    """Finds a topic in any cluster, and returns it with its cluster's view and the clusters that were read.
+
+    Raises:
+        RemoteResourceNotFoundError: there is no such topic.
+        InvalidRequestError: several topics have the name, and neither `topic_id` nor `--bootstrap` chooses one.
+    """
+    snapshot = await session.metadata.snapshot()
+    found, apache = await find_apache_topic(session, snapshot, name, topic_id)
+    clusters = Clusters(session, snapshot, apache)
+    if found is None:
+        topic = await find_topic(session.metadata, name, topic_id, snapshot=snapshot)
+        return topic, clusters.nodes, clusters
+    view = next(view for view in clusters.of_kafka if view.kafka_cluster_id == found.cluster_id)
+    return found.info, view, clusters
