@@ -13,6 +13,7 @@ from aquifer_admin.metadata_topic.moving import (
     FINISHED,
     STARTED,
     Action,
+    PartitionKey,
     fold,
     merged,
     plan,
@@ -33,7 +34,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 TOPIC_ID = str(KafkaUuid(bytes(range(16))))
-ORDERS = ("orders", TOPIC_ID, 3)
+ORDERS = PartitionKey("orders", TOPIC_ID, 3)
 INT64 = st.integers(-(2**63), 2**63 - 1)
 OFFSET = st.integers(0, 2**63 - 1)
 INT32 = st.integers(0, 2**31 - 1)

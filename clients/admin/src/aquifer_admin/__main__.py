@@ -27,7 +27,7 @@ def main() -> None:
 
 
 def _configure_logging() -> None:
-    """Unconfigured, the libraries would log to standard output, and without escapes."""
+    """Configures logging. Otherwise the libraries would log to standard output, and without escapes."""
     from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings
     from aquifer_rpc.telemetry.log_setup import configure_logging
 

@@ -35,7 +35,7 @@ COMMANDS: Final = {
     "keys": "Find and retire encryption keys.",
     "metadata": "Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
 }
-"""The first paragraph of each one's help. Its module in `commands` has `add_to`, or `app` if it is a group."""
+"""The first paragraph of each one's help. Its module in `commands` has an `app`, which has a help text only if it is a group."""
 _ELSEWHERE: Final = {"console": "serve_console"}
 
 
@@ -59,10 +59,10 @@ def build_app(loaded: tuple[str, ...]) -> typer.Typer:
         module = importlib.import_module(
             f"aquifer_admin.{_ELSEWHERE.get(name, f'commands.{name}')}"
         )
-        if hasattr(module, "app"):
+        if module.app.info.help:
             app.add_typer(module.app, name=name)
         else:
-            module.add_to(app)
+            app.registered_commands += module.app.registered_commands
     return app
 
 

@@ -21,12 +21,10 @@ from aquifer_admin.web.settings import (
     parse_viewer,
 )
 
-
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "console", asks_kafka=True, on_read_replica=True)(console)
+app = typer.Typer()
 
 
+@command(app, "console", asks_kafka=True, on_read_replica=True)
 async def console(
     session: Session,
     context: typer.Context,

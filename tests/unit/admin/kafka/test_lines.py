@@ -8,8 +8,8 @@ from aquifer_admin.kafka.lines import RAW, LineFormat, LineParser
 LINES = ["größe:1", "", "上海:\t2 ", "k:a:b"]
 
 
-def parse(data, *, piece=1 << 20, most_bytes=100, **layout):
-    parser = LineParser(LineFormat(**layout), most_bytes)
+def parse(data, *, piece=1 << 20, max_bytes=100, **layout):
+    parser = LineParser(LineFormat(**layout), max_bytes)
     pieces = [data[at : at + piece] for at in range(0, len(data), piece)]
     return [record for each in (*pieces, b"") for record in parser.feed(each)]
 

@@ -117,6 +117,7 @@ async def test_a_gap_is_closed_by_records_but_not_by_a_segment_that_only_spans_i
     async def describe(request):
         if request.metadata.start_offset not in batches:
             raise RemoteResourceNotFoundError("its log is not in the store")
+        return {"segment": {"metadata": request.metadata}}
 
     async def fetch(request):
         return [{"data": batches[request.metadata.start_offset]}]

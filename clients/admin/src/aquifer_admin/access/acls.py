@@ -18,7 +18,7 @@ _AT_ONCE: Final = 500
 
 
 async def read_acls(cluster: KafkaCluster) -> list[Acl]:
-    """All ACLs, in order."""
+    """Lists all ACLs, sorted."""
     response = await cluster.ask_any("describe_acls", **_filter(_EVERY_ACL))
     check(response, "list ACLs", "describe")
     return sorted(
@@ -27,7 +27,7 @@ async def read_acls(cluster: KafkaCluster) -> list[Acl]:
 
 
 async def create_acls(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
-    """Idempotent. After a failure, some may exist."""
+    """Creates ACLs. Idempotent; after a failure, some of them may exist."""
     for start in range(0, len(acls), _AT_ONCE):
         creations = [acl._asdict() for acl in acls[start : start + _AT_ONCE]]
         for creation in creations:

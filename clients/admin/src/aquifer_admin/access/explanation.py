@@ -27,7 +27,7 @@ _ONLY_ON_NODES: Final = "aquifer.authentication.timeout.ms"
 
 
 class Ground(StrEnum):
-    """What decides."""
+    """The rule that decides a verdict."""
 
     SUPER_USER = "super_user"
     SUSPENDED = "suspended"
@@ -50,7 +50,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Authorizer:
-    """What decides beside the ACLs. None stands for unknown.
+    """The broker settings that decide beside the ACLs. None stands for unknown.
 
     Attributes:
         why_unknown: completes "... is unknown, because".
@@ -66,7 +66,7 @@ class Authorizer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
-    """A verdict.
+    """Whether an operation is allowed, and why.
 
     Attributes:
         allowed: None if it depends on `allow.everyone.if.no.acl.found`, and that is unknown.
@@ -126,7 +126,7 @@ def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> 
 
 
 def _authorizer(configs: Mapping[str, str]) -> Authorizer:
-    """Apache Kafka lists these two keys only if they are set, and then hides their values."""
+    """Reads the authorizer's settings from a broker's configs. Apache Kafka lists the two keys only if they are set, and then hides their values."""
     on_nodes = bool(configs.get(_ONLY_ON_NODES))
     users, everyone = configs.get(_SUPER_USERS), configs.get(_ALLOW_EVERYONE, "false")
     listed = frozenset(filter(None, map(str.strip, (users or "").split(";"))))
@@ -186,7 +186,7 @@ def _reservations(question: Question, found: Explanation, authorizer: Authorizer
 
 
 def _other_ways(question: Question, found: Explanation, index: AclIndex) -> Iterator[str]:
-    """Brokers accept a second permission for some requests."""
+    """Names the second permission that brokers accept for some requests, if the principal has it."""
     operation = question.operation
     if found.allowed or found.ground in (Ground.SUSPENDED, Ground.PROTECTED_TOPIC):
         return

@@ -21,13 +21,15 @@ class Quota:
 
 
 async def read_quotas(cluster: KafkaCluster) -> list[Quota]:
-    """All quotas, by entity and key."""
+    """Lists all quotas, sorted by entity and key."""
     response = await cluster.ask_any("describe_client_quotas", components=[], strict=False)
     check(response, "list quotas", "describe-configs")
     found = [
         Quota(
             entity=dict(
-                sorted(((p.entity_type, p.entity_name) for p in entry.entity), reverse=True)
+                sorted(
+                    ((part.entity_type, part.entity_name) for part in entry.entity), reverse=True
+                )
             ),
             key=value.key,
             value=value.value,

@@ -75,7 +75,7 @@ class Selection:
         )
 
     def among(self, acls: Iterable[Acl], *, applying: bool = False) -> list[Acl]:
-        """Those that agree with every given option.
+        """Returns the ACLs that agree with every given option.
 
         Args:
             applying: a resource also selects the wildcard and the prefixes that cover it, and a user `User:*`.
@@ -183,12 +183,12 @@ def check_operation(kind: ResourceType, operation: Operation) -> None:
 
 
 def principal_of(text: str) -> str:
-    """A name without a type is a user's."""
+    """Completes a principal: a name without a type is a user's."""
     return text if ":" in text else f"User:{text}"
 
 
 def operation_of(text: str) -> Operation:
-    """From `describe-configs`, `DESCRIBE_CONFIGS` or `DescribeConfigs`; raises `UsageError`."""
+    """Parses `describe-configs`, `DESCRIBE_CONFIGS` or `DescribeConfigs`; raises `UsageError`."""
     wanted = text.upper().replace("-", "").replace("_", "")
     for operation in Operation:
         if operation.name.replace("_", "") == wanted:

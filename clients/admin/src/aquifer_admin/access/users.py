@@ -33,7 +33,7 @@ class Credential:
 
 
 async def read_credentials(cluster: KafkaCluster) -> list[Credential]:
-    """All stored ones, by user and mechanism."""
+    """Lists all stored credentials, sorted by user and mechanism."""
     # Null also means all users, but Apache Kafka then sends no response to a client that it denies.
     response = await cluster.ask_any("describe_user_scram_credentials", users=[])
     for outcome in (response, *response.results):
@@ -61,11 +61,7 @@ def plan_credentials(
     Raises:
         InvalidRequestError: one exists, and `replace` is not set.
     """
-    own = {
-        credential.mechanism: credential.iterations
-        for credential in stored
-        if credential.user == user
-    }
+    own = {known.mechanism: known.iterations for known in stored if known.user == user}
     wanted = sorted(set(mechanisms or own or [DEFAULT_MECHANISM]))
     if not replace and (taken := own.keys() & wanted):
         raise InvalidRequestError(
@@ -84,7 +80,7 @@ def plan_credentials(
 def select_credentials(
     stored: Sequence[Credential], users: Sequence[str], mechanisms: Sequence[str] = ()
 ) -> list[Credential]:
-    """Those of some users; without `mechanisms`, all of theirs.
+    """Returns the credentials of some users; all of theirs if `mechanisms` is empty.
 
     Raises:
         InvalidRequestError: a user has none.
@@ -105,7 +101,7 @@ def select_credentials(
 async def set_password(
     cluster: KafkaCluster, credentials: Sequence[Credential], password: str
 ) -> None:
-    """Sends only salted hashes."""
+    """Stores a password for each credential. Only salted hashes are sent."""
     upsertions = []
     for credential in credentials:
         salt = secrets.token_bytes(_SALT_BYTES)
@@ -120,12 +116,12 @@ async def set_password(
 
 
 async def delete_credentials(cluster: KafkaCluster, credentials: Sequence[Credential]) -> None:
-    """Idempotent."""
+    """Deletes credentials. Idempotent."""
     await _alter(cluster, "deletions", list(map(_key, credentials)))
 
 
 async def _alter(cluster: KafkaCluster, field: str, changes: Sequence[dict[str, Any]]) -> None:
-    """A request may name a user only once, so each change is one request."""
+    """Sends one request for each change, because a request may name a user only once."""
     for done, change in enumerate(changes):
         fields = {"deletions": [], "upsertions": [], field: [change]}
         try:

@@ -47,7 +47,7 @@ async def find_apache_topic(
 
 
 def logs_of(topic: ApacheTopic, partition: int | None) -> list[ApacheLog]:
-    """All logs of a topic, or the one asked for.
+    """Returns all logs of a topic, or the one asked for.
 
     Raises:
         RemoteResourceNotFoundError: the topic has no such partition.

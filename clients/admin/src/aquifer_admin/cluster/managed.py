@@ -29,7 +29,7 @@ class ManagedPartition(NamedTuple):
 
     @property
     def name(self) -> tuple[str, int]:
-        """Topic and partition."""
+        """The topic name and partition number."""
         where = self.state.topic_id_partition
         return where.topic, where.partition
 

@@ -35,7 +35,7 @@ class Limit:
 
     @property
     def text(self) -> str:
-        """`7d0h or 1.0 GiB a partition`."""
+        """The limit in words, such as `7d0h or 1.0 GiB a partition`."""
         parts = []
         if math.isfinite(self.age_ms):
             parts.append(as_duration(int(self.age_ms)))
@@ -55,12 +55,12 @@ class Retention:
 
     @property
     def is_compacted(self) -> bool:
-        """Whether its keys decide its size."""
+        """Whether `cleanup.policy` includes compaction."""
         return "compact" in self["cleanup.policy"]
 
     @property
     def can_be_tiered(self) -> bool:
-        """False for a compacted topic that is not coordinated, and for the metadata topic."""
+        """Whether tiering is possible. It is not for a compacted topic that is not coordinated, nor for the metadata topic."""
         is_coordinated = self[DISKLESS_MODE] == "coordinator"
         return (is_coordinated or not self.is_compacted) and STATE_CONFIG not in self.values
 
@@ -71,7 +71,7 @@ class Retention:
 
     @property
     def total(self) -> Limit:
-        """When records are deleted for good."""
+        """The limit at which records are deleted for good."""
         if "delete" not in self["cleanup.policy"]:
             return Limit()
         age_ms, size_bytes = self["retention.ms"], self["retention.bytes"]
@@ -82,7 +82,7 @@ class Retention:
 
     @property
     def local(self) -> Limit:
-        """When records leave the disks."""
+        """The limit at which records leave the brokers' disks."""
         total = self.total
         if not self.is_copied:
             return total
@@ -97,7 +97,7 @@ class Retention:
         return not self[DISKLESS_ENABLE] and self.local == self.total
 
     def changed(self, changes: Mapping[str, Any]) -> "Retention":
-        """With some parsed configs replaced."""
+        """Returns these settings with some parsed configs replaced."""
         return Retention({**self.values, **changes})
 
     def changes_to_tier(self) -> dict[str, Any]:
@@ -115,7 +115,7 @@ class Retention:
         return {key: value for key, value in changes.items() if value != self[key]}
 
     def advice(self, topic: str, *, is_apache_kafka: bool = False) -> str | None:
-        """One line on how to free the topic's disks, or on why tiering cannot; None if it does already."""
+        """Returns a line on how to free the topic's disks, or on why tiering cannot; None if tiering frees them already."""
         if not self.keeps_all_on_disk:
             return None
         if not self.can_be_tiered:
@@ -147,7 +147,7 @@ def kafka_configs_command(topic: str, changes: Mapping[str, object]) -> str:
 
 
 def retention_of(configs: Mapping[str, str], defaults: Mapping[str, Any]) -> Retention:
-    """From a topic's explicit configs and the answer of `read_topic_defaults`."""
+    """Combines a topic's explicit configs with the answer of `read_topic_defaults`."""
     return Retention({**defaults, **_parsed(configs)})
 
 

@@ -66,8 +66,7 @@ _GROUNDS: Final = {
 
 _Names = list[str] | None
 Principals = Annotated[
-    _Names,
-    typer.Option("--principal", metavar="User:NAME", help="Repeatable; User:* is everyone."),
+    _Names, typer.Option("--principal", metavar="User:NAME", help="Repeatable; User:* is everyone.")
 ]
 Topics = Annotated[_Names, typer.Option("--topic", metavar="NAME", help="A topic, or '*'.")]
 Groups = Annotated[_Names, typer.Option("--group", metavar="ID", help="A group, or '*'.")]
@@ -172,8 +171,9 @@ async def create(
             # Also those that are listed: the broker's copy can be behind a deletion.
             await create_acls(kafka, acls)
     new = _rows(acl for acl in acls if acl not in stored)
+    existing = [acl for acl in acls if acl in stored]
     report = change_report("created", "ACL", _COLUMNS, new, dry_run=dry_run)
-    return _with_others(report, "existing", "Already there", [e for e in acls if e in stored])
+    return _with_others(report, "existing", "Already there", existing)
 
 
 @command(app, "delete", talks_kafka=True)
@@ -217,7 +217,9 @@ async def delete(
     named = set() if every else set(exact.exact())
     async with connect(session, admin_settings(session)) as kafka:
         stored = await read_acls(kafka)
-        found = given.among(stored) if every else [e for e in stored if _respelled(e) in named]
+        found = (
+            given.among(stored) if every else [acl for acl in stored if _respelled(acl) in named]
+        )
         if not found:
             raise InvalidRequestError(
                 "no ACL matches, so nothing was deleted; compare the pattern, host and permission with `aquifer acls list`"

@@ -27,12 +27,10 @@ from aquifer_admin.terminal.moments import moment_ms
 from aquifer_admin.terminal.records import RecordFormat, RecordPrinter
 from aquifer_admin.terminal.render import Report, progress_by_count
 
-
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "consume")(consume)
+app = typer.Typer()
 
 
+@command(app, "consume")
 async def consume(
     session: Session,
     context: typer.Context,
@@ -129,12 +127,12 @@ async def consume(
 async def _copy(
     reader: Reader, printer: RecordPrinter, commits: Commits, count: int | None, total: int | None
 ) -> None:
-    """The bar counts records, of which `total`, the number of offsets, is an upper bound."""
+    """Prints and commits records. The progress bar counts records, of which `total`, the number of offsets, is an upper bound."""
     with progress_by_count() as progress:
         if not printer.is_file:
             progress.stop()
-        most = min((limit for limit in (count, total) if limit is not None), default=None)
-        bar = progress.add_task("consuming", total=most)
+        expected = min((limit for limit in (count, total) if limit is not None), default=None)
+        bar = progress.add_task("consuming", total=expected)
         try:
             while not reader.is_done and count != 0:
                 batch = await reader.read(count)

@@ -21,15 +21,15 @@ from aquifer_admin.costs.trash import read_trash_costs
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_count, as_money
 from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.columns import TOPIC
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, sentences, stacked, table
 
 _MAX_ASSUMED: Final = 10_000
 _MAX_ADVISED: Final = 3
 
-_TOPIC: Final = Column(key="topic", header="TOPIC")
 _MEASURED: Final = (
-    _TOPIC,
+    TOPIC,
     Column(key="kind", header="KIND"),
     Column(key="disk_bytes", header="ON DISKS", show=as_bytes, justify="right"),
     Column(key="wal_bytes", header="IN WAL FILES", show=as_bytes, justify="right"),
@@ -37,19 +37,19 @@ _MEASURED: Final = (
     Column(key="remote_segments", header="SEGMENTS", show=as_count, justify="right"),
 )
 _PENDING: Final = (
-    _TOPIC,
+    TOPIC,
     Column(key="unmerged_segments", header="UNMERGED SEGMENTS", show=as_count, justify="right"),
     Column(key="uncompacted_bytes", header="UNCOMPACTED", show=as_bytes, justify="right"),
     Column(key="replaced_bytes", header="REPLACED, NOT DELETED", show=as_bytes, justify="right"),
 )
 _TRASH: Final = (
-    _TOPIC,
+    TOPIC,
     Column(key="segments", header="SEGMENTS", show=as_count, justify="right"),
     Column(key="store_bytes", header="IN THE BUCKET", show=as_bytes, justify="right"),
     Column(key="store_cost", header="COST", show=as_money, justify="right"),
 )
 _ESTIMATED: Final = (
-    _TOPIC,
+    TOPIC,
     Column(
         key="write_bytes_per_s",
         header="WRITE RATE",
@@ -62,7 +62,7 @@ _ESTIMATED: Final = (
     Column(key="cross_zone_bytes", header="BETWEEN ZONES", show=as_bytes, justify="right"),
 )
 _STORED: Final = (
-    _TOPIC,
+    TOPIC,
     Column(key="retention", header="RETENTION", justify="right"),
     Column(key="local_retention", header="LOCAL IF TIERED", justify="right"),
     Column(key="disk_bytes", header="ON DISKS", show=as_bytes, justify="right"),
@@ -77,7 +77,7 @@ _PRICED: Final = {
 }
 _ALTERNATIVES: Final = ("untiered", "tiered", "diskless")
 _COSTS: Final = (
-    _TOPIC,
+    TOPIC,
     *(
         Column(key=key, header=header, show=as_money, justify="right")
         for key, header in (
@@ -85,13 +85,10 @@ _COSTS: Final = (
         ).items()
     ),
 )
+app = typer.Typer()
 
 
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "cost", asks_kafka=True)(cost)
-
-
+@command(app, "cost", asks_kafka=True)
 async def cost(
     session: Session,
     topics: Annotated[
@@ -176,7 +173,7 @@ def _body(costs: Costs, advice: Sequence[str], price_file: Path | None) -> Rende
 
 
 def _advice(costs: Costs) -> list[str]:
-    """For the most expensive topics that pay for both disks and bucket, or would be cheaper tiered."""
+    """Advises on the most expensive topics that pay for both disks and bucket, or would be cheaper tiered."""
     texts = []
     for costed in costs.topics:
         topic, priced = costed.extents, costed.estimate
@@ -222,7 +219,7 @@ def _estimated(estimate: Estimate) -> Document:
 
 
 def _limit(limit: Limit | None) -> Document | None:
-    """Unlimited is -1, as in the configs."""
+    """Converts a limit for the JSON output. Unlimited is -1, as in the configs."""
     if limit is None:
         return None
     return {key: -1 if math.isinf(value) else value for key, value in asdict(limit).items()}
@@ -235,7 +232,7 @@ def _bill(bill: Bill | None) -> Document | None:
 
 
 def _rounded(amount: float | None) -> float | None:
-    """To nine significant digits, which hides the noise of floating point and keeps tiny amounts."""
+    """Rounds to nine significant digits, which hides the noise of floating point and keeps tiny amounts."""
     return None if amount is None else float(f"{amount:.9g}")
 
 
@@ -259,7 +256,7 @@ def _row(name: str, estimate: Estimate) -> Document:
 
 
 def _total(rows: Sequence[Document], costs: Costs) -> Document:
-    """A topic that cannot have a kind counts as it is."""
+    """Sums the rows. For a kind that a topic cannot have, its current cost counts."""
     name = "(all)" if len(rows) == len(costs.topics) else f"({len(rows)} of {len(costs.topics)})"
     return {"topic": name, "diskless": costs.all_diskless_cost} | {
         key: sum(row["total_cost"] if row[key] is None else row[key] for row in rows)

@@ -34,11 +34,12 @@ from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
+from aquifer_admin.terminal.columns import PARTITION
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.kafka_options import at_most_one
 from aquifer_admin.terminal.kafka_settings import admin_settings
 from aquifer_admin.terminal.moments import moment_ms
-from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
+from aquifer_admin.terminal.render import Column, Report, stacked, stages, table
 
 app = typer.Typer(
     help="List and describe groups, and reset or copy their offsets.", no_args_is_help=True
@@ -56,7 +57,7 @@ _GROUP: Final = (
 )
 _PLACE: Final = (
     Column(key="topic", header="TOPIC", wraps=True),
-    Column(key="partition", header="PARTITION", justify="right"),
+    PARTITION,
     Column(key="offset", header="OFFSET", justify="right"),
 )
 _LOG: Final = (
@@ -78,6 +79,12 @@ _MEMBER: Final = (
 _RESET: Final = (*_PLACE, Column(key="new_offset", header="NEW OFFSET", justify="right"), *_LOG)
 
 GroupArgument = Annotated[str, typer.Argument(metavar="GROUP", help="The group id.")]
+_Topics = Annotated[
+    list[str] | None,
+    typer.Option(help="Repeatable. Default: the topics in which the group has offsets."),
+]
+_Apply = Annotated[bool, typer.Option("--apply", help="Change the offsets.")]
+_DryRun = Annotated[bool, typer.Option("--dry-run", help="Only show the new offsets; the default.")]
 
 
 @command(app, "list", talks_kafka=True)
@@ -92,23 +99,20 @@ async def list_groups(
     async with connect(session, admin_settings(session)) as cluster:
         if topic is not None:
             await cluster.topic(topic)
-        with progress_by_count() as bars:
-            groups, failures = await read_all_groups(cluster, as_bars(bars))
+        with stages() as progress:
+            groups, failures = await read_all_groups(cluster, progress)
             lags = await measure_lag(cluster, groups, topic)
     rows = [
         _summary(group, lags[group.group_id])
         for group in groups
         if topic is None or lags[group.group_id]
     ]
-    errors = _messages([*failures, *(of_topic.error for lag in lags.values() for of_topic in lag)])
+    errors = _messages([*failures, *(lag.error for own in lags.values() for lag in own)])
     return _report({"groups": rows}, table("Groups", _GROUP, rows), errors)
 
 
 @command(app, "describe", talks_kafka=True)
-async def describe_group(
-    session: Session,
-    group_id: GroupArgument,
-) -> Report:
+async def describe_group(session: Session, group_id: GroupArgument) -> Report:
     """Show a group's members, offsets and lag. Exits with 1 if a lag cannot be read."""
     async with connect(session, admin_settings(session)) as cluster:
         group = whole(await read_groups(cluster, [group_id]))[group_id]
@@ -136,10 +140,7 @@ async def reset_group(
     session: Session,
     group_id: GroupArgument,
     *,
-    topic: Annotated[
-        list[str] | None,
-        typer.Option(help="Repeatable. Default: the topics in which the group has offsets."),
-    ] = None,
+    topic: _Topics = None,
     partition: Annotated[
         list[int] | None, typer.Option(min=0, max=MAX_INT32, help="Repeatable. Default: all.")
     ] = None,
@@ -163,10 +164,8 @@ async def reset_group(
     create: Annotated[
         NewGroup | None, typer.Option(help="Create the group if it does not exist.")
     ] = None,
-    write: Annotated[bool, typer.Option("--apply", help="Change the offsets.")] = False,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show the new offsets; the default.")
-    ] = False,
+    write: _Apply = False,
+    dry_run: _DryRun = False,
 ) -> Report:
     """Move the offsets of a group that has no members. Nothing changes without --apply."""
     at_most_one({"--apply": write, "--dry-run": dry_run})
@@ -203,18 +202,13 @@ async def copy_group(
         Path | None,
         typer.Option(metavar="FILE", help="The login at the source. Default: that at the replica."),
     ] = None,
-    topic: Annotated[
-        list[str] | None,
-        typer.Option(help="Repeatable. Default: the topics in which the group has offsets."),
-    ] = None,
+    topic: _Topics = None,
     rewind: Annotated[
         bool,
         typer.Option("--rewind", help="Also move offsets back that are further at the source."),
     ] = False,
-    write: Annotated[bool, typer.Option("--apply", help="Change the offsets.")] = False,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show the new offsets; the default.")
-    ] = False,
+    write: _Apply = False,
+    dry_run: _DryRun = False,
 ) -> Report:
     """Copy a stopped group's offsets from a read replica to its source. Nothing changes without --apply."""
     at_most_one({"--apply": write, "--dry-run": dry_run})

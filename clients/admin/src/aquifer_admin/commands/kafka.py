@@ -10,6 +10,7 @@ from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_count, counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.columns import TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
 from aquifer_admin.terminal.render import Column, Report, stacked, table
@@ -25,13 +26,13 @@ _COUNTS = {
     "unchecked_segments": "UNCHECKED",
 }
 _TOPIC = (
-    Column(key="topic", header="TOPIC"),
+    TOPIC,
     *(
         Column(key=key, header=heading, show=as_count, justify="right")
         for key, heading in _COUNTS.items()
     ),
     Column(key="cluster_id", header="CLUSTER"),
-    Column(key="topic_id", header="TOPIC ID"),
+    TOPIC_ID,
 )
 _UNCHECKED = "An earlier release imported the unchecked segments; `aquifer scrub TOPIC --shallow` counts the other plugin's among them."
 

@@ -8,7 +8,7 @@ import typer
 from aquifer_admin.services.connection import Session
 from aquifer_admin.store.keys import read_key_usage, rewrap_key, rewrap_trash
 from aquifer_admin.terminal.command import command
-from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
+from aquifer_admin.terminal.render import Column, Report, stacked, stages, table
 from aquifer_admin.terminal.segment_reports import rewrapped_report
 
 app = typer.Typer(help="Find and retire encryption keys.", no_args_is_help=True)
@@ -32,8 +32,8 @@ async def usage(
 
     A key that is active on any service in --storage counts as needed.
     """
-    with progress_by_count() as bars:
-        found = await read_key_usage(session, as_bars(bars))
+    with stages() as progress:
+        found = await read_key_usage(session, progress)
     rows = list(map(asdict, found.references))
     needed = None if key is None else found.needs(key)
     verdict = f"Active: {', '.join(found.active) or 'none'}."
@@ -52,8 +52,8 @@ async def rewrap(
     key: Annotated[str, typer.Argument(metavar="KEY", help="Id of the key to retire.")],
 ) -> Report:
     """Rewrap every segment, WAL file and mirror object that needs KEY with the active key, including segments in the trash or unknown to metadata."""
-    with progress_by_count() as bars:
-        outcomes, files, mirrored = await rewrap_key(session, key, as_bars(bars))
+    with stages() as progress:
+        outcomes, files, mirrored = await rewrap_key(session, key, progress)
     trashed = await rewrap_trash(session, key)
     report = rewrapped_report(outcomes)
     return Report(

@@ -11,6 +11,7 @@ from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.commands import metadata_topic
+from aquifer_admin.commands.metadata_topic import REFUSED_COLUMNS
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_time
 from aquifer_admin.recovery import expiration, procedure
@@ -19,18 +20,11 @@ from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.rebuild_plan import Action, PartitionKey, PlannedSegment, find_gaps
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.columns import END, ERROR, PARTITION, START, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
 from aquifer_admin.terminal.prompts import YesOption, confirm_loss
-from aquifer_admin.terminal.render import (
-    Column,
-    Report,
-    as_bars,
-    details,
-    progress_by_count,
-    stacked,
-    table,
-)
+from aquifer_admin.terminal.render import Column, Report, details, stacked, stages, table
 
 app = typer.Typer(
     help="Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
@@ -38,12 +32,12 @@ app = typer.Typer(
 )
 metadata_topic.add_to(app)
 
+_GAPS = Column(key="gaps", header="GAPS", wraps=True, bad=bool)
+_IDENTITY = (TOPIC, TOPIC_ID, PARTITION)
 _PARTITION = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="topic_id", header="TOPIC ID"),
-    Column(key="partition", header="PARTITION", justify="right"),
-    Column(key="start_offset", header="START", justify="right"),
-    Column(key="end_offset", header="END", justify="right"),
+    *_IDENTITY,
+    START,
+    END,
     Column(key="add", header="ADD", justify="right"),
     Column(key="finish", header="FINISH", justify="right"),
     Column(key="known", header="KNOWN", justify="right"),
@@ -52,42 +46,44 @@ _PARTITION = (
     Column(key="incomplete", header="INCOMPLETE", justify="right", bad=bool),
     Column(key="add_bytes", header="BYTES TO ADD", show=as_bytes, justify="right"),
     Column(key="past_retention", header="PAST RETENTION", justify="right", bad=bool),
-    Column(key="gaps", header="GAPS", wraps=True, bad=bool),
+    _GAPS,
 )
 _JOURNAL = (
-    *_PARTITION[:4],
+    *_IDENTITY,
+    START,
     Column(key="untiered_from", header="UNTIERED FROM", justify="right"),
     Column(key="reordered_from", header="REORDERED FROM", justify="right"),
     Column(key="next_offset", header="NEXT", justify="right"),
     Column(key="left_out", header="LEFT OUT", justify="right"),
     Column(key="open_transactions", header="OPEN TRANSACTIONS", justify="right", bad=bool),
-    _PARTITION[-1],
+    _GAPS,
 )
 _REACH = (
-    _PARTITION[0],
-    _PARTITION[2],
+    TOPIC,
+    PARTITION,
     Column(key="readable_until_offset", header="READABLE UNTIL", justify="right"),
     Column(key="readable_until_ms", header="ITS TIME", show=as_time),
     Column(key="newest_ms", header="NEWEST RECORD", show=as_time),
-    _PARTITION[-1],
+    _GAPS,
 )
 _UNUSED = (
-    _PARTITION[0],
-    _PARTITION[2],
+    TOPIC,
+    PARTITION,
     Column(key="offsets", header="OFFSETS"),
     Column(key="action", header="ACTION"),
     Column(key="cause", header="CAUSE", wraps=True, bad=bool),
 )
 _UNUSED_CAPTION = "What has not arrived may still do so; see docs/operate/lost-region.md."
-_STALE = (_PARTITION[0], _PARTITION[2], Column(key="stale_files", header="WAL FILES", wraps=True))
+_STALE = (TOPIC, PARTITION, Column(key="stale_files", header="WAL FILES", wraps=True))
 _STALE_CAPTION = "Their brokers appear to have failed before the commit, and they would undo later writes of their keys. To append them anyway, repeat with --keep-stale before you start a broker."
 _OVERTAKEN = (
-    *_STALE[:2],
+    TOPIC,
+    PARTITION,
     Column(key="overtaken", header="OFFSETS", wraps=True),
     Column(key="overwriting", header="UNDO LATER WRITES", wraps=True, bad=bool),
 )
 _OVERTAKEN_CAPTION = "They follow records that were written later, and may never have been acknowledged. Where they undo later writes, read them, and write or erase those keys again."
-_DAMAGE = (Column(key="error", header="ERROR", wraps=True, bad=bool),)
+_DAMAGE = (ERROR,)
 _DAMAGE_CAPTION = "Restore the objects and repeat before you start a broker, or go on and accept the loss with `aquifer scrub --accept-loss TOPIC`."
 _CLUSTER = (
     Column(key="cluster_id", header="CLUSTER ID"),
@@ -100,21 +96,17 @@ _CLUSTER = (
     Column(key="group_offsets", header="GROUP OFFSETS"),
     Column(key="read_only", header="READ-ONLY STORE"),
 )
-_OTHER = (*_PARTITION[:2], Column(key="ownership", header="OWNERSHIP"))
+_OTHER = (TOPIC, TOPIC_ID, Column(key="ownership", header="OWNERSHIP"))
 _OTHER_CAPTION = "Not recovered, except an unproven topic whose log is on a broker."
 _EXPIRING = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="partition", header="PARTITION", justify="right"),
+    TOPIC,
+    PARTITION,
     Column(key="retention_ms", header="RETENTION.MS", justify="right"),
     Column(key="retention_bytes", header="RETENTION.BYTES", justify="right"),
     Column(key="segments", header="SEGMENTS", justify="right", bad=bool),
     Column(key="bytes", header="BYTES", show=as_bytes, justify="right"),
     Column(key="end_offset", header="THROUGH OFFSET", justify="right"),
-    Column(key="error", header="ERROR", wraps=True, bad=bool),
-)
-_REFUSED = (
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="error", header="ERROR", wraps=True, bad=bool),
+    ERROR,
 )
 
 
@@ -161,8 +153,7 @@ async def rebuild(
     Refused while the cluster runs on another database; other clusters' topics are left alone. A cluster that used the metadata topic continues on PostgreSQL.
     """
     clients = Clients.of(session)
-    with progress_by_count() as bars:
-        progress = as_bars(bars)
+    with stages() as progress:
         plan = await procedure.plan(
             clients,
             topic=topic,
@@ -225,9 +216,7 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         }
         for partition in (journal.partitions if journal else ())
     ]
-    reach = [
-        asdict(reach) | {"gaps": list(map(offsets_text, reach.gaps))} for reach in outcome.reach
-    ]
+    reach = [asdict(row) | {"gaps": list(map(offsets_text, row.gaps))} for row in outcome.reach]
     unused = [
         _unused_row(key, segment)
         for key, segments in planned.items()
@@ -259,28 +248,19 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         "findings": finding_documents(findings),
     }
     title = "Rebuilt" if applied else "To rebuild; nothing is written without --apply"
+    unless_empty = (
+        ("Damage to the journal", _DAMAGE, damage, _DAMAGE_CAPTION),
+        ("Stale batches left out", _STALE, stale, _STALE_CAPTION),
+        ("Stale batches appended", _OVERTAKEN, overtaken, _OVERTAKEN_CAPTION),
+        ("Unusable segments", _UNUSED, unused, _UNUSED_CAPTION),
+        ("How far the store reaches", _REACH, reach, None),
+        ("Refused", REFUSED_COLUMNS, refusals, None),
+        ("Other topics", _OTHER, others, _OTHER_CAPTION),
+    )
     body = stacked(
         table(title, _PARTITION, rows, caption=holdings.damage),
         *([table("Coordinated partitions", _JOURNAL, logs)] if journal else []),
-        *(
-            [table("Damage to the journal", _DAMAGE, damage, caption=_DAMAGE_CAPTION)]
-            if damage
-            else []
-        ),
-        *(
-            [table("Stale batches left out", _STALE, stale, caption=_STALE_CAPTION)]
-            if stale
-            else []
-        ),
-        *(
-            [table("Stale batches appended", _OVERTAKEN, overtaken, caption=_OVERTAKEN_CAPTION)]
-            if overtaken
-            else []
-        ),
-        *([table("Unusable segments", _UNUSED, unused, caption=_UNUSED_CAPTION)] if unused else []),
-        *([table("How far the store reaches", _REACH, reach)] if reach else []),
-        *([table("Refused", _REFUSED, refusals)] if refusals else []),
-        *([table("Other topics", _OTHER, others, caption=_OTHER_CAPTION)] if others else []),
+        *(table(name, shown, own, caption=text) for name, shown, own, text in unless_empty if own),
         *([details("Cluster", _CLUSTER, cluster)] if cluster else []),
         *finding_lines(findings),
         _next_step(restore, applied=applied),
@@ -317,9 +297,10 @@ def _cluster_row(restore: ClusterRestore) -> Document:
 
 def _unused_row(key: PartitionKey, segment: PlannedSegment) -> Document:
     missing = list(segment.stored.missing_keys)
+    topic, _, partition = key
     return {
-        "topic": key[0],
-        "partition": key[2],
+        "topic": topic,
+        "partition": partition,
         "segment_id": segment.metadata.segment_id.id,
         "offsets": offsets_text(segment.offsets),
         "action": str(segment.action),

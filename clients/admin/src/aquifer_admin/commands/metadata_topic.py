@@ -24,6 +24,7 @@ from aquifer_admin.output.errors import UsageError
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.terminal.bounds import MAX_REPLICAS
+from aquifer_admin.terminal.columns import ERROR, PARTITION, SEGMENT_ID, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import with_audit
 from aquifer_admin.terminal.kafka_options import (
@@ -31,25 +32,19 @@ from aquifer_admin.terminal.kafka_options import (
     PropertyOption,
     RequiredBootstrapOption,
 )
-from aquifer_admin.terminal.render import Column, Report, as_bars, progress_by_count, stacked, table
+from aquifer_admin.terminal.render import Column, Report, stacked, stages, table
 
 if TYPE_CHECKING:
     from aquifer_admin.metadata_topic.node_cluster import ClusterMove
 
 _PARTITION = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="topic_id", header="TOPIC ID"),
-    Column(key="partition", header="PARTITION", justify="right"),
+    TOPIC,
+    TOPIC_ID,
+    PARTITION,
     *(Column(key=str(action), header=str(action).upper(), justify="right") for action in Action),
 )
-_REFUSED = (
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="error", header="ERROR", wraps=True, bad=bool),
-)
-_UNSAFE = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="error", header="ERROR", wraps=True, bad=bool),
-)
+REFUSED_COLUMNS = (SEGMENT_ID, ERROR)
+_UNSAFE = (TOPIC, ERROR)
 
 TopicOption = Annotated[
     str | None, typer.Option("--topic", help="Only segments of topics with this name.")
@@ -88,9 +83,9 @@ async def import_topic(
     if nodes := await _node_cluster(metadata, kafka, topic, {}):
         report = _move_report("import", await nodes.to_postgresql(write=write), written=write)
         return with_audit(report, await audit_database(metadata, "") if write else [])
-    with progress_by_count() as bars:
+    with stages() as progress:
         imported = await import_segments(
-            metadata, kafka, topic, as_bars(bars), write=write, storage=session.storage
+            metadata, kafka, topic, progress, write=write, storage=session.storage
         )
     report = _report("import", _rows(imported.moves), written=write, refused=imported.refused)
     return with_audit(report, await audit_database(metadata, topic or "") if write else [])
@@ -137,14 +132,9 @@ async def export_topic(
         return _move_report("export", await nodes.to_topic(write=write), written=write)
     if (metadata_topic, partitions) != (None, None):
         raise typer.BadParameter("--metadata-topic and --partitions apply only to broker nodes")
-    with progress_by_count() as bars:
+    with stages() as progress:
         exported = await export_segments(
-            metadata,
-            kafka,
-            topic,
-            as_bars(bars),
-            replication_factor=replication_factor,
-            write=write,
+            metadata, kafka, topic, progress, replication_factor=replication_factor, write=write
         )
     notes = []
     if topic is not None:
@@ -183,7 +173,7 @@ def _topic(
 
 
 def _with_ports(bootstrap: str) -> str:
-    """These commands also take librdkafka's list, in which the port is optional."""
+    """Adds Kafka's default port, because these commands also take librdkafka's list, in which it is optional."""
     hosts = bootstrap.replace(",", " ").split()
     return ",".join(host if re.search(r":\d+$", host) else f"{host}:9092" for host in hosts)
 
@@ -191,7 +181,7 @@ def _with_ports(bootstrap: str) -> str:
 async def _node_cluster(
     metadata: Metadata, kafka: MetadataTopic, topic: str | None, settings: Mapping[str, object]
 ) -> "ClusterMove | None":
-    """None if the brokers are not this metadata service's broker nodes."""
+    """Prepares the move of the broker nodes; None if the brokers are not this metadata service's broker nodes."""
     if not (addresses := await broker_node_addresses(metadata, kafka)):
         return None
     if topic is not None:
@@ -205,7 +195,8 @@ async def _node_cluster(
 
 def _move_report(verb: str, counts: Mapping[TopicIdPartition, int], *, written: bool) -> Report:
     rows = [
-        _row((tip.topic, str(tip.topic_id), tip.partition), ()) | {str(Action.ADD): count}
+        _row(PartitionKey(tip.topic, str(tip.topic_id), tip.partition), ())
+        | {str(Action.ADD): count}
         for tip, count in sorted(counts.items())
     ]
     report = _report(verb, rows, written=written, refused={})
@@ -215,11 +206,7 @@ def _move_report(verb: str, counts: Mapping[TopicIdPartition, int], *, written: 
 
 
 def _report(
-    verb: str,
-    rows: list[Document],
-    *,
-    written: bool,
-    refused: Mapping[str, str],
+    verb: str, rows: list[Document], *, written: bool, refused: Mapping[str, str]
 ) -> Report:
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     document: Document = {
@@ -234,7 +221,7 @@ def _report(
     )
     parts = [table(title, _PARTITION, rows)]
     if refusals:
-        parts.append(table("Refused", _REFUSED, refusals))
+        parts.append(table("Refused", REFUSED_COLUMNS, refusals))
     return Report(document=document, body=stacked(*parts), exit_code=int(bool(refusals)))
 
 
@@ -243,7 +230,5 @@ def _rows(planned: Mapping[PartitionKey, Sequence[Move]]) -> list[Document]:
 
 
 def _row(key: PartitionKey, moves: Sequence[Move]) -> Document:
-    topic, topic_id, partition = key
-    counts = Counter(str(move.action) for move in moves)
-    named = {"topic": topic, "topic_id": topic_id, "partition": partition}
-    return {**named, **{str(action): counts[action] for action in Action}}
+    counts = Counter(move.action for move in moves)
+    return key._asdict() | {str(action): counts[action] for action in Action}

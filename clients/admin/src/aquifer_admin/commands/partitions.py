@@ -15,6 +15,7 @@ from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.columns import END, PARTITION, SEGMENT_ID, SIZE, START, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.kafka_options import TopicArgument
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table, with_notices
@@ -37,8 +38,8 @@ _LAG = (
 )
 _NEXT_RUN = Column(key="next_run_in_ms", header="NEXT RUN", show=as_duration, justify="right")
 _PARTITION = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="partition", header="PARTITION", justify="right"),
+    TOPIC,
+    PARTITION,
     Column(key="leader_broker_id", header="LEADER", justify="right"),
     Column(key="leader_epoch", header="EPOCH", justify="right"),
     *_OFFSETS,
@@ -55,7 +56,7 @@ _LISTED = tuple(
 _DESCRIBED = (
     *_PARTITION,
     Column(key="last_error", header="ERROR TEXT", wraps=True),
-    Column(key="topic_id", header="TOPIC ID"),
+    TOPIC_ID,
     Column(key="manager", header="MANAGER"),
     Column(key="leader", header="MANAGES LEADER"),
     Column(key="copied_segments", header="COPIED SEGMENTS"),
@@ -77,10 +78,10 @@ _TASK = (
 _ACTION = (
     Column(key="action", header="ACTION"),
     Column(key="reason", header="REASON"),
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="start_offset", header="START", justify="right"),
-    Column(key="end_offset", header="END", justify="right"),
-    Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
+    SEGMENT_ID,
+    START,
+    END,
+    SIZE,
 )
 
 # A run copies or reads whole segments before it responds.

@@ -12,29 +12,26 @@ from aquifer_admin.output.values import as_time
 from aquifer_admin.segments.pauses import Switched, pause_tasks, resume_tasks
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.columns import FAILURE, PARTITION, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.kafka_options import TopicArgument
 from aquifer_admin.terminal.render import Column, Report, stacked, table
 
 _SWITCHED = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="partition", header="PARTITION", justify="right"),
+    TOPIC,
+    PARTITION,
     Column(key="paused", header="PAUSED"),
     Column(key="manager", header="MANAGER"),
 )
 PAUSE_COLUMNS = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="partition", header="PARTITION", justify="right"),
+    TOPIC,
+    PARTITION,
     Column(key="since_ms", header="SINCE", show=as_time),
     Column(key="paused_by", header="BY"),
     Column(key="reason", header="REASON", wraps=True),
-    Column(key="topic_id", header="TOPIC ID"),
+    TOPIC_ID,
 )
-_UNTOLD = (
-    Column(key="manager", header="MANAGER"),
-    Column(key="error_reason", header="ERROR", bad=bool),
-    Column(key="error", header="TEXT", wraps=True),
-)
+_UNTOLD = (Column(key="manager", header="MANAGER"), *FAILURE)
 _IN_MEMORY = (
     "NOT DURABLE: the metadata plugin of a manager does not store pauses. This change is"
     " lost when these managers restart or others take over"
@@ -83,8 +80,7 @@ async def list_pauses(session: Session) -> Report:
     """List pauses with their start time, author and reason."""
     rows = [documents.task_pause(pause) for pause in await session.metadata.pauses()]
     return Report(
-        document={"pauses": rows},
-        body=table("Paused", PAUSE_COLUMNS, rows, caption=_WHOLE_TOPICS),
+        document={"pauses": rows}, body=table("Paused", PAUSE_COLUMNS, rows, caption=_WHOLE_TOPICS)
     )
 
 
@@ -119,7 +115,7 @@ def _report(topic: str, partition: int | None, switched: Switched) -> Report:
 
 
 def _who() -> str:
-    """Human-readable identity of the user running the command."""
+    """Returns `user@host` of whoever runs the command."""
     try:
         user = getpass.getuser()
     except (OSError, KeyError):  # the uid has no user name, as in some containers

@@ -25,6 +25,7 @@ from aquifer_admin.output.documents import Document
 from aquifer_admin.services.blocking import in_thread
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.columns import PARTITION
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.errors import print_error
 from aquifer_admin.terminal.kafka_options import (
@@ -40,7 +41,7 @@ from aquifer_admin.terminal.render import Column, Report, progress_by_bytes, sta
 _CHUNK_BYTES: Final = 256 << 10
 _CHECK_S: Final = 0.2
 _PARTITION: Final = (
-    Column(key="partition", header="PARTITION", justify="right"),
+    PARTITION,
     Column(key="records", header="RECORDS", justify="right"),
     Column(key="first_offset", header="FIRST OFFSET", justify="right"),
     Column(key="last_offset", header="LAST OFFSET", justify="right"),
@@ -71,11 +72,10 @@ class _Input:
             reading.cancel()
 
 
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "produce")(produce)
+app = typer.Typer()
 
 
+@command(app, "produce")
 async def produce(
     session: Session,
     topic: TopicArgument,
@@ -175,7 +175,7 @@ async def _produce(source: _Input, layout: LineFormat, sender: Sender) -> int:
             bar = progress.add_task(
                 "checking" if is_check else "producing", total=source.size_bytes
             )
-            parser, read_bytes, data = LineParser(layout, sender.most_bytes), 0, None
+            parser, read_bytes, data = LineParser(layout, sender.max_bytes), 0, None
             while data != b"":
                 data = await source.read(sender.check)
                 for line in parser.feed(data):

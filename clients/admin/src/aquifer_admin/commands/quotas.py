@@ -152,7 +152,7 @@ async def delete(
 
 
 def _entity(*parts: tuple[Sequence[str] | None, bool]) -> Entity:
-    """From the names and the default flag of the user, the client id and the address."""
+    """Builds an entity from the names and the default flag of the user, the client id and the address."""
     entity = {}
     for kind, (names, default) in zip(("user", "client-id", "ip"), parts, strict=True):
         if names and (names[1:] or not names[0]):
@@ -169,7 +169,7 @@ def _given(entity: Entity) -> Entity:
 
 
 def _check_effective(entity: Entity) -> None:
-    """Brokers would store these, and apply them to nobody."""
+    """Refuses entities that brokers would store, but apply to nobody."""
     for kind, name in entity.items():
         if name in ("*", "<default>"):
             raise UsageError(f"--{kind} takes no wildcard; use --default-{kind}")

@@ -14,12 +14,10 @@ from aquifer_admin.terminal.move_options import Apply, NoWait, Throttle
 from aquifer_admin.terminal.move_reports import cancellation_report, moves_report, progress_of_moves
 from aquifer_admin.terminal.render import Report
 
-
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "rebalance", nodes_only=True, kafka_tool="kafka-reassign-partitions.sh")(rebalance)
+app = typer.Typer()
 
 
+@command(app, "rebalance", nodes_only=True, kafka_tool="kafka-reassign-partitions.sh")
 async def rebalance(
     session: Session,
     *,

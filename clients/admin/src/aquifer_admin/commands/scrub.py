@@ -7,46 +7,39 @@ from typing import Annotated
 import typer
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.health.audit import accept_command
-from aquifer_core.text.amounts import as_bytes
 
 from aquifer_admin.output import documents
 from aquifer_admin.output.values import counted
 from aquifer_admin.recovery.scrub import scrub_topic
 from aquifer_admin.recovery.scrub_results import Scrubbed, ScrubOptions
 from aquifer_admin.services.connection import Session
-from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.columns import END, FAILURE, PARTITION, SEGMENT_ID, SIZE, START
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
+from aquifer_admin.terminal.kafka_options import PartitionsArgument, TopicArgument
 from aquifer_admin.terminal.prompts import YesOption, confirm_loss, is_interactive
 from aquifer_admin.terminal.render import Column, Report, stacked, table
 from aquifer_admin.terminal.segment_reports import other_plugin_text
 from aquifer_admin.terminal.units import seconds
 
 _FINDING = (
-    Column(key="partition", header="PARTITION", justify="right"),
+    PARTITION,
     Column(key="action", header="FINDING", bad=bool),
     Column(key="reason", header="REASON"),
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="start_offset", header="START", justify="right"),
-    Column(key="end_offset", header="END", justify="right"),
-    Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
+    SEGMENT_ID,
+    START,
+    END,
+    SIZE,
     Column(key="remedy", header="REMEDY"),
     Column(key="healed", header="HEALED"),
     Column(key="detail", header="DETAIL", wraps=True),
 )
-_ERROR = (
-    Column(key="partition", header="PARTITION", justify="right"),
-    Column(key="error_reason", header="ERROR", bad=bool),
-    Column(key="error", header="TEXT", wraps=True),
-)
-_WAL_FINDING = (
-    Column(key="partition", header="PARTITION", justify="right"),
-    Column(key="problem", header="FINDING", bad=bool),
-    Column(key="file", header="WAL FILE"),
-    Column(key="offsets", header="OFFSETS", wraps=True),
-)
+_ERROR = (PARTITION, *FAILURE)
+_OFFSETS = Column(key="offsets", header="OFFSETS", wraps=True)
+_PROBLEM = Column(key="problem", header="FINDING", bad=bool)
+_WAL_FINDING = (PARTITION, _PROBLEM, Column(key="file", header="WAL FILE"), _OFFSETS)
 _MIRROR_FINDING = (
-    Column(key="problem", header="FINDING", bad=bool),
+    _PROBLEM,
     Column(key="name", header="OBJECT"),
     Column(key="detail", header="DETAIL", wraps=True),
 )
@@ -54,24 +47,16 @@ _MIRROR_REMEDY = (
     "No record is lost, but a rebuild without the database would have gaps. Restore the mirror's objects or keys,"
     " or back up the database now. The findings end when the records of that time are tiered."
 )
-_GAP = (_WAL_FINDING[0], _WAL_FINDING[-1])
+_GAP = (PARTITION, _OFFSETS)
 _RUN_TIMEOUT_S = 600.0
+app = typer.Typer()
 
 
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "scrub", asks_kafka=True)(scrub)
-
-
+@command(app, "scrub", asks_kafka=True)
 async def scrub(
     session: Session,
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
-    partition: Annotated[
-        int | None,
-        typer.Argument(
-            metavar="[PARTITION]", min=0, max=MAX_INT32, help="Default: all partitions."
-        ),
-    ] = None,
+    topic: TopicArgument,
+    partition: PartitionsArgument = None,
     *,
     heal: Annotated[
         bool,
@@ -179,7 +164,7 @@ def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -
 
 
 def _left(partitions: Sequence[int]) -> str | None:
-    """Advice for partitions whose findings were truncated."""
+    """Returns advice for the partitions whose findings were truncated."""
     if not partitions:
         return None
     numbers = ", ".join(map(str, partitions))

@@ -23,16 +23,17 @@ from aquifer_admin.segments.verification import verify_segments
 from aquifer_admin.segments.warming import warm_segments
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.columns import END, PARTITION, SEGMENT_ID, SIZE, START, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
+from aquifer_admin.terminal.kafka_options import TopicArgument
 from aquifer_admin.terminal.moments import moment_ms
 from aquifer_admin.terminal.render import (
     Column,
     Report,
-    as_bars,
     details,
     progress_by_bytes,
-    progress_by_count,
     stacked,
+    stages,
     table,
     with_notices,
 )
@@ -47,17 +48,17 @@ _EPOCHS = Column(
     show=lambda epochs: " ".join(f"{epoch['epoch']}@{epoch['start_offset']}" for epoch in epochs),
 )
 _SEGMENT = (
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="partition", header="PARTITION", justify="right"),
-    Column(key="start_offset", header="START", justify="right"),
-    Column(key="end_offset", header="END", justify="right"),
-    Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
+    SEGMENT_ID,
+    PARTITION,
+    START,
+    END,
+    SIZE,
     Column(key="state", header="STATE"),
     Column(key="max_timestamp_ms", header="NEWEST RECORD", show=as_time),
 )
 _DESCRIBED = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="topic_id", header="TOPIC ID"),
+    TOPIC,
+    TOPIC_ID,
     *_SEGMENT,
     Column(key="broker_id", header="BROKER"),
     _EPOCHS,
@@ -99,7 +100,7 @@ PartitionOption = Annotated[
 @command(app, "list")
 async def list_segments(
     session: Session,
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
+    topic: TopicArgument,
     partition: PartitionOption = None,
     topic_id: TopicIdOption = None,
     at_ms: Annotated[
@@ -119,7 +120,7 @@ async def list_segments(
     ids = sorted({row["topic_id"] for row in rows} or {str(where.topic_id) for where in found})
     only_id = ids[0] if len(ids) == 1 else None
     document = {"topic": topic, "topic_id": only_id, "topic_ids": ids, "segments": rows}
-    columns = _SEGMENT if only_id else (Column(key="topic_id", header="TOPIC ID"), *_SEGMENT)
+    columns = _SEGMENT if only_id else (TOPIC_ID, *_SEGMENT)
     return Report(document=document, body=table(f"Segments of {topic}", columns, rows))
 
 
@@ -153,8 +154,7 @@ async def history(
     *,
     topic: TopicOption = None,
     topic_id: Annotated[
-        str | None,
-        typer.Option(help="Id of a deleted topic; requires --topic and --partition."),
+        str | None, typer.Option(help="Id of a deleted topic; requires --topic and --partition.")
     ] = None,
     partition: PartitionOption = None,
 ) -> Report:
@@ -203,14 +203,14 @@ async def verify(
 @command(app, "rewrap", hidden=True)
 async def rewrap(
     session: Session,
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
+    topic: TopicArgument,
     partition: PartitionOption = None,
     topic_id: TopicIdOption = None,
 ) -> Report:
     """Rewrap the data keys of a topic's finished segments with the active key. That is not enough to retire a key; use `aquifer keys rewrap KEY` for that."""
     chosen = await finished_segments(session, topic, partition, topic_id)
-    with progress_by_count() as bars:
-        outcomes = await rewrap_segments(session, chosen, as_bars(bars))
+    with stages() as progress:
+        outcomes = await rewrap_segments(session, chosen, progress)
     return rewrapped_report(outcomes)
 
 
@@ -240,6 +240,6 @@ async def warm(
     chosen = [
         await find_segment(session, segment_id, topic, partition) for segment_id in segment_ids
     ]
-    with progress_by_bytes() as bars:
-        outcomes = await warm_segments(session, chosen, start_position, end_position, as_bars(bars))
+    with stages(progress_by_bytes()) as progress:
+        outcomes = await warm_segments(session, chosen, start_position, end_position, progress)
     return warmed_report(outcomes)

@@ -9,11 +9,12 @@ from aquifer_core.text.amounts import as_bytes, as_duration
 from rich.console import RenderableType
 
 from aquifer_admin.health.processes import ServiceState, State
-from aquifer_admin.health.read_replica import ReplicaState
+from aquifer_admin.health.read_replica import ReadReplicaState
 from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_time
 from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.columns import PARTITION, TOPIC
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
 from aquifer_admin.terminal.move_tables import as_throttle, moving_tables
@@ -23,13 +24,15 @@ from aquifer_admin.views.apache_kafka import ApacheView
 _STATE = Column(
     key="state", header="STATE", bad=lambda state: state not in (State.SERVING, State.NOT_NEEDED)
 )
+_ADDRESS = Column(key="address", header="ADDRESS")
+_ERROR = Column(key="error", header="ERROR", wraps=True)
 _SERVICE = (
     Column(key="service", header="SERVICE"),
-    Column(key="address", header="ADDRESS"),
+    _ADDRESS,
     _STATE,
     Column(key="version", header="VERSION"),
     Column(key="capabilities", header="CAPABILITIES", wraps=True),
-    Column(key="error", header="ERROR", wraps=True),
+    _ERROR,
 )
 _BROKER = (
     Column(key="broker_id", header="BROKER", justify="right"),
@@ -40,17 +43,17 @@ _BROKER = (
     Column(
         key="log_service_state", header="STATE", bad=lambda state: state not in (None, "serving")
     ),
-    Column(key="error", header="ERROR", wraps=True),
+    _ERROR,
 )
 _KAFKA_BROKER = (
-    _BROKER[0],
+    Column(key="broker_id", header="BROKER", justify="right"),
     Column(key="state", header="STATE", bad=lambda state: state != "up"),
-    Column(key="address", header="ADDRESS"),
+    _ADDRESS,
     Column(key="replicas", header="REPLICAS", justify="right"),
     Column(key="leaders", header="LEADERS", justify="right"),
     Column(key="reported_ago_ms", header="LAST REPORT", show=as_duration, justify="right"),
 )
-_COORDINATOR = (_SERVICE[1], Column(key="role", header="ROLE"), _STATE, _SERVICE[-1])
+_COORDINATOR = (_ADDRESS, Column(key="role", header="ROLE"), _STATE, _ERROR)
 _SHARD = (
     Column(key="shard", header="SHARD", justify="right"),
     Column(key="owner", header="OWNER", bad=lambda owner: owner is None),
@@ -78,8 +81,8 @@ _IN_OTHER_FIELDS = _ONLY_DOWN | {
 }
 _MAX_ROWS = 20
 _UNHEALTHY = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="partition", header="PARTITION", justify="right"),
+    TOPIC,
+    PARTITION,
     _STATE,
     Column(key="replicas", header="REPLICAS"),
     Column(key="isr", header="ISR"),
@@ -106,22 +109,18 @@ _PARTITIONS = (
     Column(key="copy_lag_segments", header="LAG SEGMENTS"),
     Column(key="copy_lag_ms", header="OLDEST LAG", show=as_duration),
 )
+app = typer.Typer()
 
 
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "status", asks_kafka=True, on_read_replica=True)(status)
-
-
+@command(app, "status", asks_kafka=True, on_read_replica=True)
 async def status(session: Session) -> Report:
     """Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error."""
     health = await read_health(session)
     texts = [finding for finding in health.findings if finding.code not in _IN_OTHER_FIELDS]
+    down = (finding.subject for finding in health.findings if finding.code in _DOWN)
     document: Document = {
         "ok": not any(finding.is_error for finding in health.findings),
-        "down": list(
-            dict.fromkeys(finding.subject for finding in health.findings if finding.code in _DOWN)
-        ),
+        "down": list(dict.fromkeys(down)),
         "errors": [finding.text for finding in texts if finding.is_error],
         "warnings": [finding.text for finding in texts if not finding.is_error],
         "findings": finding_documents(health.findings),
@@ -134,7 +133,7 @@ async def status(session: Session) -> Report:
         "partitions": health.partitions and asdict(health.partitions) | asdict(health.tiering),
         "unhealthy_partitions": list(map(asdict, health.unhealthy)),
         "moves": list(map(asdict, health.moves)),
-        "read_replica": health.replica and _replica_document(health.replica),
+        "read_replica": health.read_replica and _read_replica_document(health.read_replica),
         "trash": health.trash and asdict(health.trash),
     }
     verdict = (
@@ -155,11 +154,11 @@ async def _cluster_document(view: ApacheView) -> Document:
     return {"cluster_id": view.kafka_cluster_id, "asked": view.is_asked, "brokers": brokers}
 
 
-def _replica_document(replica: ReplicaState) -> Document:
+def _read_replica_document(replica: ReadReplicaState) -> Document:
     return {key: value for key, value in asdict(replica).items() if key != "findings"}
 
 
-def _replica_tables(replica: ReplicaState) -> Iterator[RenderableType]:
+def _read_replica_tables(replica: ReadReplicaState) -> Iterator[RenderableType]:
     lags = [*replica.topics[:_MAX_ROWS], *filter(None, [replica.total])]
     rows = [asdict(lag) | {"topic": lag.topic or "(all)"} for lag in lags]
     yield table("Behind the source", _REPLICA_LAG, rows)
@@ -204,8 +203,8 @@ def _tables(health: Health, document: Document) -> Iterator[RenderableType]:
     if health.journal.shards:
         yield table("Coordinators", _COORDINATOR, document["coordinators"])
         yield table("Journal", _SHARD, document["shards"])
-    if health.replica is not None:
-        yield from _replica_tables(health.replica)
+    if health.read_replica is not None:
+        yield from _read_replica_tables(health.read_replica)
     elif health.partitions is not None:
         yield details("Partitions", _PARTITIONS, document["partitions"])
     if health.unhealthy:

@@ -29,8 +29,7 @@ _CHECK = (
 async def adopt(
     session: Session,
     location: Annotated[
-        str,
-        typer.Argument(help="Such as s3://BUCKET/PREFIX, as the storage service printed it."),
+        str, typer.Argument(help="Such as s3://BUCKET/PREFIX, as the storage service printed it.")
     ],
     *,
     force: Annotated[

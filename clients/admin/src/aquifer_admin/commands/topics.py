@@ -33,6 +33,7 @@ from aquifer_admin.output.values import as_configs
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_REPLICAS
+from aquifer_admin.terminal.columns import PARTITION, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
 from aquifer_admin.terminal.kafka_options import ConfigOption, TopicArgument
@@ -61,15 +62,15 @@ _SIZES = (
     Column(key="wal_bytes", header="WAL BYTES", show=as_bytes, justify="right"),
 )
 _TOPIC = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="topic_id", header="TOPIC ID"),
+    TOPIC,
+    TOPIC_ID,
     Column(key="partition_count", header="PARTITIONS", justify="right"),
     Column(key="replication_factor", header="REPLICAS", justify="right"),
     Column(key="leaderless_partitions", header="LEADERLESS", justify="right", bad=bool),
     Column(key="tiered", header="TIERED"),
 )
 _PARTITION = (
-    Column(key="partition", header="PARTITION", justify="right"),
+    PARTITION,
     Column(key="leader", header="LEADER", justify="right", bad=lambda leader: leader is None),
     Column(key="leader_epoch", header="EPOCH", justify="right"),
     Column(key="replicas", header="REPLICAS"),
@@ -78,7 +79,7 @@ _PARTITION = (
 _DISKLESS = Column(key="diskless_mode", header="DISKLESS")
 _CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
-_OUTCOME = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
+_OUTCOME = (TOPIC, TOPIC_ID)
 _SHAPE = (*(column for column in _TOPIC[2:] if column.key != "leaderless_partitions"), _DISKLESS)
 
 CheckOnly = Annotated[
@@ -302,7 +303,7 @@ async def alter(
 
 def _settings(topic: str, configs: Mapping[str, str], omitted: int) -> Report:
     row: Document = {"topic": topic, "configs": dict(sorted(configs.items()))}
-    columns = [Column(key="topic", header="TOPIC"), _CONFIGS]
+    columns = [TOPIC, _CONFIGS]
     if omitted:
         row["omitted_configs"] = omitted
         columns.append(Column(key="omitted_configs", header="SETTINGS NOT SHOWN"))
@@ -350,7 +351,7 @@ async def _read_sizes(session: Session, clusters: Clusters, name: str | None) ->
 
 
 def _topic_sizes(topic: TopicInfo, measured: TopicExtents) -> Document:
-    """Only a topic that is or was diskless has `wal_bytes`."""
+    """Returns a topic's sizes. Only a topic that is or was diskless has `wal_bytes`."""
     sizes = {"remote_segments": measured.remote_segments, "remote_bytes": measured.remote_bytes}
     return sizes | (
         {"wal_bytes": measured.wal_bytes} if may_have_placeholders(topic.configs) else {}

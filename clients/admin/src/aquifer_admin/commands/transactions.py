@@ -7,17 +7,15 @@ import typer
 from aquifer_admin.recovery.transactions import end_hanging
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
+from aquifer_admin.terminal.columns import PARTITION, TOPIC
 from aquifer_admin.terminal.command import command
-from aquifer_admin.terminal.render import Column, Report, stacked, table
+from aquifer_admin.terminal.render import Report, stacked, table
 
 app = typer.Typer(
     help="End the hanging transactions that `aquifer status` reports.", no_args_is_help=True
 )
 
-_ENDED = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="partition", header="PARTITION", justify="right"),
-)
+_ENDED = (TOPIC, PARTITION)
 
 ProducerId = Annotated[
     int, typer.Argument(metavar="PRODUCER_ID", min=0, max=2**63 - 1, help="As in the finding.")

@@ -15,6 +15,7 @@ from aquifer_admin.output.values import as_count, as_time, counted
 from aquifer_admin.recovery.from_trash import choose_topic, restore_segments, restore_topic
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.columns import END, PARTITION, SIZE, START, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
 from aquifer_admin.terminal.kafka_options import TopicArgument
@@ -22,10 +23,9 @@ from aquifer_admin.terminal.prompts import YesOption, confirm, confirm_loss
 from aquifer_admin.terminal.render import (
     Column,
     Report,
-    as_bars,
     details,
-    progress_by_count,
     stacked,
+    stages,
     table,
     with_notices,
 )
@@ -35,14 +35,10 @@ from aquifer_admin.trash.losses import loss_by_deletion
 
 app = typer.Typer(help="List, restore and erase deleted topics and segments.", no_args_is_help=True)
 
-_NAMED: Final = (Column(key="topic", header="TOPIC"), Column(key="topic_id", header="TOPIC ID"))
+_NAMED: Final = (TOPIC, TOPIC_ID)
 _COUNT: Final = Column(key="segments", header="SEGMENTS", show=as_count, justify="right")
 _UNTIL: Final = Column(key="kept_until_ms", header="KEPT UNTIL", show=as_time)
-_PARTITION: Final = Column(key="partition", header="PARTITION", justify="right")
-_RANGE: Final = (
-    Column(key="start_offset", header="START", justify="right"),
-    Column(key="end_offset", header="END", justify="right"),
-)
+_RANGE: Final = (START, END)
 _SHAPE: Final = (
     *_NAMED,
     Column(key="partitions", header="PARTITIONS", justify="right"),
@@ -51,7 +47,7 @@ _SHAPE: Final = (
 _TOPICS: Final = (
     *_SHAPE,
     _COUNT,
-    Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
+    SIZE,
     Column(key="deleted_ms", header="DELETED", show=as_time),
     _UNTIL,
 )
@@ -64,8 +60,8 @@ _SEGMENTS: Final = (
     _UNTIL,
 )
 _OWN: Final = Column(key="is_own", header="THIS CLUSTER")
-_RESTORED: Final = (_PARTITION, _COUNT, *_RANGE, Column(key="gaps", header="GAPS", wraps=True))
-_MOST_FAILURES: Final = 20
+_RESTORED: Final = (PARTITION, _COUNT, *_RANGE, Column(key="gaps", header="GAPS", wraps=True))
+_MAX_FAILURES: Final = 20
 
 AnyTopic = Annotated[str | None, typer.Argument(metavar="[TOPIC]", help="Default: all topics.")]
 
@@ -140,10 +136,7 @@ async def restore(
 
 @command(app, "empty")
 async def empty(
-    session: Session,
-    topic: AnyTopic = None,
-    topic_id: TopicIdOption = None,
-    yes: YesOption = False,
+    session: Session, topic: AnyTopic = None, topic_id: TopicIdOption = None, yes: YesOption = False
 ) -> Report:
     """Erase deleted topics and segments now. That cannot be undone."""
     await session.metadata.snapshot()  # refuses a read replica
@@ -174,7 +167,7 @@ async def empty(
 
 def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
     segments = trash.segments if by_partition else trash.segments_by_topic
-    columns = [*_NAMED, *((_PARTITION, *_RANGE) if by_partition else ()), *_SEGMENTS]
+    columns = [*_NAMED, *((PARTITION, *_RANGE) if by_partition else ()), *_SEGMENTS]
     if not all(row.is_own for row in segments):
         columns.append(_OWN)
     return stacked(
@@ -203,21 +196,15 @@ async def _restore_segments(
     new_name: str,
     reasons: list[TrashReason],
 ) -> Report:
-    with progress_by_count() as bars:
+    with stages() as progress:
         done = await restore_segments(
-            session,
-            trash,
-            topic,
-            topic_id,
-            new_name=new_name,
-            reasons=reasons,
-            progress=as_bars(bars),
+            session, trash, topic, topic_id, new_name=new_name, reasons=reasons, progress=progress
         )
     rows = [
         asdict(partition) | {"gaps": list(map(offsets_text, partition.gaps))}
         for partition in done.partitions
     ]
-    errors = [f"not restored: {failure}" for failure in done.failures[:_MOST_FAILURES]]
+    errors = [f"not restored: {failure}" for failure in done.failures[:_MAX_FAILURES]]
     report = Report(
         document={
             "topic": new_name,

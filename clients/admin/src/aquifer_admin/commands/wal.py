@@ -4,11 +4,12 @@ from dataclasses import asdict, fields
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.text.amounts import as_bytes, as_duration
+from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_text
 from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.columns import PARTITION, SIZE, TOPIC
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, details, stacked, table
 from aquifer_admin.wal.epochs import DELETABLE, PINNED, Epoch
@@ -27,45 +28,41 @@ _EPOCH_WAITING_FOR: Final = WAITING_FOR | {
     PINNED: "its partitions; see their pins",
     DELETABLE: "a manager to delete it",
 }
-_SIZE: Final = Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right")
 _OLDEST: Final = Column(key="oldest_age_ms", header="OLDEST", show=as_duration, justify="right")
 _PINNED_BY: Final = Column(key="pinned_by", header="PINNED BY", show=_abbreviated, wraps=True)
 _SUMMARY: Final = (
     Column(key="file_count", header="FILES"),
-    _SIZE,
+    SIZE,
     _OLDEST,
     Column(key="epoch", header="EPOCH"),
     Column(key="floor", header="FLOOR"),
     Column(key="suspended", header="DELETION SUSPENDED", bad=bool),
 )
 _PINS: Final = (
-    Column(key="topic", header="TOPIC"),
-    Column(key="partition", header="PARTITION", justify="right"),
+    TOPIC,
+    PARTITION,
     Column(key="files", header="FILES", justify="right"),
     _OLDEST,
     Column(key="waiting_for", header="WAITING FOR", wraps=True),
 )
 _FILES: Final = (
     Column(key="file", header="FILE"),
-    _SIZE,
+    SIZE,
     Column(key="age_ms", header="AGE", show=as_duration, justify="right"),
     _PINNED_BY,
 )
 _EPOCHS: Final = (
     Column(key="epoch", header="EPOCH"),
     Column(key="files", header="FILES", justify="right"),
-    _SIZE,
+    SIZE,
     _OLDEST,
     _PINNED_BY,
     Column(key="waiting_for", header="WAITING FOR", wraps=True),
 )
+app = typer.Typer()
 
 
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "wal", nodes_only=True)(wal)
-
-
+@command(app, "wal", nodes_only=True)
 async def wal(
     session: Session,
     *,

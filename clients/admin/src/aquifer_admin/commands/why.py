@@ -11,60 +11,46 @@ from aquifer_core.text.amounts import as_duration
 from aquifer_admin.cluster.lookup import in_parallel, partitions_of
 from aquifer_admin.output.documents import Document
 from aquifer_admin.services.connection import Session
-from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
+from aquifer_admin.terminal.bounds import MAX_INT64
+from aquifer_admin.terminal.columns import END, PARTITION, SEGMENT_ID, START
 from aquifer_admin.terminal.command import TopicIdOption, command
-from aquifer_admin.terminal.render import (
-    Column,
-    Report,
-    as_bars,
-    progress_by_count,
-    stacked,
-    table,
-    with_notices,
-)
+from aquifer_admin.terminal.kafka_options import PartitionsArgument, TopicArgument
+from aquifer_admin.terminal.render import Column, Report, stacked, stages, table, with_notices
 from aquifer_admin.topics.conversion import read_conversion
 from aquifer_admin.views.lookup import find_view
 from aquifer_admin.wal.pins import coordinated_pins
 
 _EXPLANATION = (
-    Column(key="partition", header="PARTITION", justify="right"),
+    PARTITION,
     Column(key="finding", header="FINDING", bad=lambda finding: finding == "unreadable"),
-    Column(key="start_offset", header="START", justify="right"),
-    Column(key="end_offset", header="END", justify="right"),
+    START,
+    END,
     Column(key="reason", header="REASON"),
     Column(key="for_ms", header="FOR", show=as_duration, justify="right"),
-    Column(key="segment_id", header="SEGMENT ID"),
+    SEGMENT_ID,
     Column(key="last_error_reason", header="LAST ERROR", bad=bool),
     Column(key="text", header="TEXT", wraps=True),
 )
 _PIN = (
-    Column(key="partition", header="PARTITION", justify="right"),
+    PARTITION,
     Column(key="reason", header="REASON"),
     Column(key="oldest_age_ms", header="FOR", show=as_duration, justify="right"),
     Column(key="waiting_for", header="WAITING FOR", wraps=True),
 )
 _PENDING = (
-    Column(key="partition", header="PARTITION", justify="right"),
+    PARTITION,
     Column(key="reason", header="REASON"),
     Column(key="for_ms", header="FOR", show=as_duration, justify="right"),
     Column(key="text", header="TEXT", wraps=True),
 )
+app = typer.Typer()
 
 
-def add_to(app: typer.Typer) -> None:
-    """Registers the command."""
-    command(app, "why", asks_kafka=True)(why)
-
-
+@command(app, "why", asks_kafka=True)
 async def why(
     session: Session,
-    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")],
-    partition: Annotated[
-        int | None,
-        typer.Argument(
-            metavar="[PARTITION]", min=0, max=MAX_INT32, help="Default: all partitions."
-        ),
-    ] = None,
+    topic: TopicArgument,
+    partition: PartitionsArgument = None,
     *,
     topic_id: TopicIdOption = None,
     offset: Annotated[
@@ -82,8 +68,8 @@ async def why(
         raise typer.BadParameter("pass --offset or --segment, not both")
     found, view, clusters = await find_view(session, topic, topic_id)
     partitions = partitions_of(found, partition)
-    with progress_by_count() as bars:
-        advance = as_bars(bars)("explaining", len(partitions))
+    with stages() as progress:
+        advance = progress("explaining", len(partitions))
 
         async def explain(where: TopicIdPartition) -> list[Document]:
             explanations = await view.explain(where, offset, segment)

@@ -70,7 +70,7 @@ class Pending(NamedTuple):
 
 
 class PartitionExtents(NamedTuple):
-    """One partition. None means unknown; an extent that holds nothing has equal offsets.
+    """Where one partition's records are. None means unknown; an extent that holds nothing has equal offsets.
 
     Extents overlap where records are in several places.
 
@@ -103,7 +103,7 @@ class PartitionExtents(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicExtents:
-    """One topic. A total counts the partitions where it is known, and is None if there are none.
+    """Where one topic's records are. A total counts the partitions where it is known, and is None if there are none.
 
     Attributes:
         cluster, layout: its cluster, and its leaders and replicas. None for a topic of Apache Kafka of which only the segments are visible.
@@ -131,7 +131,7 @@ class TopicExtents:
 
     @property
     def advice(self) -> str | None:
-        """See `Retention.advice`."""
+        """The result of `Retention.advice`, if the topic's settings are known."""
         if not self.has_settings:
             return None
         return self.retention.advice(self.name, is_apache_kafka=self.is_apache_kafka)
@@ -143,27 +143,27 @@ class TopicExtents:
 
     @property
     def disk_bytes(self) -> int | None:
-        """On all brokers."""
+        """The bytes on the disks of all brokers."""
         return _total(partition.disk.size_bytes for partition in self.partitions if partition.disk)
 
     @property
     def wal_bytes(self) -> int | None:
-        """Waiting in WAL files."""
+        """The bytes that wait in WAL files to be tiered."""
         return _total(partition.wal.size_bytes for partition in self.partitions if partition.wal)
 
     @property
     def remote_bytes(self) -> int | None:
-        """In finished segments."""
+        """The bytes in finished segments."""
         return _total(part.bucket.size_bytes for part in self.partitions if part.bucket)
 
     @property
     def remote_segments(self) -> int | None:
-        """Finished segments."""
+        """The number of finished segments."""
         return _total(partition.segments for partition in self.partitions)
 
     @property
     def pending(self) -> Pending | None:
-        """None unless it is diskless."""
+        """The work that merging and compaction have left; None unless the topic is diskless."""
         if self.kind not in (Kind.DISKLESS, Kind.COORDINATED):
             return None
         total = Pending(*map(sum, zip(*(part.pending for part in self.partitions), strict=True)))
@@ -195,7 +195,7 @@ async def read_extents(
     clusters: Clusters | None = None,
     ask_brokers: bool = True,
 ) -> Extents:
-    """All topics, or those with a name, of the broker nodes and of Apache Kafka clusters.
+    """Finds where the records are, for all topics or those with a name, of the broker nodes and of Apache Kafka.
 
     Makes a few calls to the metadata service and one to each broker node, whatever the number of partitions.
     A broker that does not answer becomes a notice.
@@ -291,7 +291,7 @@ def _topic(
     remote: Mapping[int, RemoteUsage] | None,
     logs: Sequence[Mapping[int, LogUsage]],
 ) -> TopicExtents:
-    """`logs` has the usage of each partition by broker. `remote` is None if the segments are unknown."""
+    """Joins a topic's sizes. `logs` has the usage of each partition by broker, and `remote` is None if the segments are unknown."""
     has_wal, partitions = may_have_placeholders(topic.configs), []
     for info, usage in zip(topic.partitions, logs, strict=True):
         tiered = None if remote is None else remote.get(info.partition, _NO_SEGMENTS)
@@ -363,7 +363,7 @@ def _partition(
 
 
 def _untiered_bytes(log: LogUsage, tiered_end: int) -> int:
-    """A broker learns of copies late, above all after a restart; those are taken off in proportion."""
+    """Estimates the bytes that are in no segment. A broker learns of copies late, above all after a restart, so those are taken off in proportion."""
     first = max(log.highest_remote_offset + 1, log.local_log_start_offset)
     if tiered_end <= first:
         return log.local_only_bytes
@@ -374,7 +374,7 @@ def _untiered_bytes(log: LogUsage, tiered_end: int) -> int:
 def _growth(
     remote: RemoteUsage | None, log: LogUsage | None, end_offset: int, untiered_bytes: int
 ) -> Growth | None:
-    """From the first segment or the local log, whichever reaches further back."""
+    """Measures the growth since the first segment or the start of the local log, whichever reaches further back."""
     local = log.growth if log is not None and log.HasField("growth") else None
     if remote and remote.segments and (not local or remote.first_end_offset < local.start_offset):
         size_bytes = remote.size_bytes - remote.first_size_bytes + untiered_bytes

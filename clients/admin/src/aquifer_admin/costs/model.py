@@ -30,7 +30,7 @@ _DISKLESS: Final = (Kind.DISKLESS, Kind.COORDINATED)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assumptions:
-    """What the cluster cannot tell.
+    """The inputs of an estimate that cannot be read from the cluster.
 
     Attributes:
         consumers: how many times each record is read, soon after it is written.
@@ -57,7 +57,7 @@ class Bill:
 
     @property
     def total_cost(self) -> float:
-        """In the currency of the prices."""
+        """The monthly cost, in the currency of the prices."""
         return self.disk_cost + self.store_cost + self.request_cost + self.traffic_cost
 
 
@@ -184,8 +184,7 @@ def estimate_costs(
 
     return Costs(
         prices=prices,
-        topics=[TopicCost(extents=load.topic, estimate=estimate) for load, estimate in estimates]
-        + omitted,
+        topics=[TopicCost(extents=load.topic, estimate=own) for load, own in estimates] + omitted,
         notices=extents.notices,
         assumed=_assumed_storage(loads) + cluster.assumed(loads) if loads else [],
         total_cost=total(estimate.current for _, estimate in estimates),
@@ -361,7 +360,7 @@ class _Cluster:
         )
 
     def _segment(self, load: _Load, kind: Kind) -> Limit:
-        """When a segment rolls."""
+        """Returns the age and size at which a segment rolls."""
         settings = load.tiered_settings if kind is Kind.TIERED else load.settings
         age_ms = min(
             settings["segment.ms"], self.limits.segment_ms if kind in _DISKLESS else math.inf

@@ -19,7 +19,7 @@ class NoEstimate(StrEnum):
 
     @property
     def text(self) -> str:
-        """For people."""
+        """The reason in words."""
         if self is NoEstimate.NOT_REPORTED:
             return "no broker reports its size"
         return "too little data; a write rate needs an hour of records"
@@ -61,10 +61,8 @@ def write_rate(topic: TopicExtents, now_ms: int) -> WriteRate | NoEstimate:
                 longest_ms = max(longest_ms, age_ms)
             window_s = max(age_ms, needed_ms) / 1000
             bytes_per_s = growth.size_bytes / window_s
-            batches = growth.records / max(
-                1, partition.log.records_per_batch if partition.log else 1
-            )
-            batches_per_s += batches / window_s
+            records_per_batch = partition.log.records_per_batch if partition.log else 1
+            batches_per_s += growth.records / max(1, records_per_batch) / window_s
         partitions.append(PartitionRate(bytes_per_s, partition.retained_bytes))
     if not longest_ms and any(partition.retained_bytes for partition in partitions):
         return NoEstimate.TOO_LITTLE_DATA
@@ -77,6 +75,6 @@ def write_rate(topic: TopicExtents, now_ms: int) -> WriteRate | NoEstimate:
 
 
 def _needed_ms(partition: PartitionExtents) -> int:
-    """Once retention deletes the records that show the rate, waiting does not lengthen the window."""
+    """Returns the shortest window that gives a rate. Once retention deletes the oldest records, waiting does not lengthen the window."""
     visible = partition.disk if partition.segments is None and partition.disk else partition
     return _SHORTEST_WINDOW_MS if visible.start_offset else RELIABLE_WINDOW_MS

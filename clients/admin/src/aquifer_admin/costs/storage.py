@@ -10,7 +10,7 @@ HORIZON_S: Final = 365 * 86_400
 
 
 def projected_bytes(rate: WriteRate, limit: Limit, segment: Limit | None = None) -> float:
-    """One copy of all partitions, once they have filled `limit`. An idle one stays as it is, if the limit allows.
+    """Returns the size of one replica of all partitions once they have filled `limit`. An idle partition stays as it is, if the limit allows.
 
     Args:
         segment: when segments roll, for a log on disk. It is deleted in whole segments, so on average it holds half

@@ -24,23 +24,19 @@ class TrashCost:
 async def read_trash_costs(
     session: Session, prices: Prices, only: Collection[str] | None = None
 ) -> list[TrashCost] | None:
-    """Returns the largest first; None if the trash cannot be read, which leaves the other costs valid."""
+    """Prices the trash by topic name, the largest first. Returns None if it cannot be read, which leaves the other costs valid."""
     try:
         trash = await read_trash(session)
     except AquiferError:
         return None
     segments: Counter[str] = Counter()
     sizes: Counter[str] = Counter()
-    for name, count, size_bytes in (
-        *((topic.topic, topic.segments, topic.size_bytes) for topic in trash.topics),
-        *(
-            (segment.topic, segment.segments, segment.stored_bytes)
-            for segment in trash.segments
-            if segment.is_own
-        ),
-    ):
-        segments[name] += count
-        sizes[name] += size_bytes
+    for topic in trash.topics:
+        segments[topic.topic] += topic.segments
+        sizes[topic.topic] += topic.size_bytes
+    for row in (row for row in trash.segments if row.is_own):
+        segments[row.topic] += row.segments
+        sizes[row.topic] += row.stored_bytes
     return [
         TrashCost(
             topic=name,

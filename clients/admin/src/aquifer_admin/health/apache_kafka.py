@@ -37,9 +37,8 @@ def apache_findings(apache: Apache, nodes: Snapshot) -> Iterator[Finding]:
             "Apache Kafka", f"the cluster at --bootstrap: {apache.problem.message}", ""
         )
         # The option may be meant for the broker nodes, which are checked without it.
-        is_needed = any(cluster.reports for cluster in apache.clusters) or not has_broker_nodes(
-            nodes
-        )
+        has_reports = any(cluster.reports for cluster in apache.clusters)
+        is_needed = has_reports or not has_broker_nodes(nodes)
         yield finding if is_needed else replace(finding, severity=Severity.WARNING)
     for cluster in apache.clusters:
         yield from _broker_findings(cluster)

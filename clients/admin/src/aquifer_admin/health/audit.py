@@ -24,7 +24,7 @@ _SKIPPED: Final = "audit: offsets are not checked"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Audit:
-    """See `GetAuditReportResponse`. `partitions` and `age_ms` are None if there was no audit."""
+    """The result of an audit of offsets, as in `GetAuditReportResponse`. `partitions` and `age_ms` are None if there was no audit."""
 
     findings: Sequence[Finding] = ()
     gaps: Sequence[Gap] = ()
@@ -44,7 +44,7 @@ def joined(of_nodes: Audit, of_kafka: Audit) -> Audit:
 
 
 async def read_audit(session: Session, topic: str = "") -> Audit:
-    """Asks a manager. A failure is a finding."""
+    """Asks a manager for its audit. A failure becomes a finding."""
     try:
         report = await session.manager.get_audit_report(topic=topic)
     except AquiferError as error:
@@ -61,7 +61,7 @@ async def read_audit(session: Session, topic: str = "") -> Audit:
 
 
 async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:
-    """Errors for coordinated partitions. For the others it warns, because their brokers may have the records."""
+    """Audits offsets from the database alone. Missing ones are errors in coordinated partitions, and warnings in others, whose brokers may have the records."""
     gaps, found = gaps_by_partition(await peer.snapshot()), list[Finding]()
     pages = await if_supported(peer.list_stored_offsets.within(_LISTING_S)(topic=topic))
     if pages is None:

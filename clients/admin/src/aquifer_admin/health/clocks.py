@@ -16,7 +16,7 @@ _REMEDY = "synchronize the clocks"
 
 
 async def clock_findings(session: Session, serving: set[str]) -> list[Finding]:
-    """One for each process whose clock is off. `serving` has the addresses worth asking."""
+    """Returns a finding for each process whose clock is wrong. Only the metadata replicas in `serving` are asked."""
     replicas = [replica for replica in session.metadata_replicas if replica.address in serving]
     lines = [line for lines in await in_parallel(map(_errors, replicas)) for line in lines]
     return list(dict.fromkeys(lines))

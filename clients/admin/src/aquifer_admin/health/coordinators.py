@@ -46,7 +46,7 @@ class ShardState:
 
 @dataclass(slots=True, kw_only=True)
 class CoordinatorStatus:
-    """Without coordinated topics it has no shards and no findings."""
+    """The coordinators and shards, with their findings. All are empty without coordinated topics."""
 
     coordinators: Sequence[CoordinatorState] = ()
     shards: Sequence[ShardState] = ()

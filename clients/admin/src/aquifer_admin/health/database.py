@@ -26,7 +26,7 @@ async def database_findings(session: Session, snapshot: Snapshot) -> list[Findin
     described = await in_parallel(map(_describe, session.metadata_replicas))
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
     found = [outdated(f"database: {error}", "") for error, _ in described if error]
-    if recovery is not None and recovery.outdated and not found:  # an older metadata service
+    if recovery is not None and recovery.outdated and not found:  # a metadata service before 0.3.0
         found.append(
             outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
         )

@@ -62,7 +62,7 @@ _RANGES: Final = {
 
 
 class _Problem(NamedTuple):
-    """What some brokers have in common. `cause` follows their names."""
+    """A wrong setting that several brokers may share. In the finding, `cause` follows their ids."""
 
     key: str
     cause: str
@@ -122,7 +122,7 @@ async def check_kafka(session: Session) -> Checked:
 def broker_findings(
     cluster: ApacheCluster, configs: Mapping[int, Mapping[str, str]]
 ) -> Iterator[Finding]:
-    """One for each problem, with all brokers that have it."""
+    """Yields a finding for each wrong setting, which names all brokers that have it."""
     reporting = {
         broker.report.broker_id for broker in cluster.reports if reports.is_reporting(broker)
     }
@@ -143,7 +143,7 @@ def broker_findings(
 def topic_findings(
     topics: Sequence[ApacheTopic], max_segment_bytes: int | None
 ) -> Iterator[Finding]:
-    """Settings under which a tiered topic is not copied, or frees no disk."""
+    """Finds the settings under which a tiered topic is not copied, or frees no disk."""
     if not any(topic.is_tiered and not topic.is_gone for topic in topics):
         command = kafka_configs_command(
             "TOPIC", {"remote.storage.enable": True, "local.retention.ms": 3_600_000}
@@ -202,7 +202,7 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
 
 
 async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list[Finding]:
-    """Segments of a previous plugin, on brokers that no longer have it."""
+    """Finds the segments of a previous plugin on brokers that no longer have that plugin."""
     unable = {
         topic.topic_id
         for broker in cluster.reports

@@ -87,13 +87,13 @@ async def probe(peer: Peer, service: str = "", deadline_s: float | None = None) 
 
 
 async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceState:
-    """A replica of a service, from its health check alone."""
+    """Describes a replica of a service from its health check alone."""
     state, error = await probe(peer, deadline_s=deadline_s)
     return ServiceState(role=Role(peer.name), address=peer.address, state=state, error=error)
 
 
 async def service_row(session: Session, peer: Peer) -> ServiceState:
-    """A replica of a service, with a storage service's capabilities."""
+    """Describes a replica of a service, and adds a storage service's capabilities."""
     found = await probe_service(peer)
     if not isinstance(peer, Storage) or found.state is State.UNREACHABLE:
         return found
@@ -108,7 +108,7 @@ async def service_row(session: Session, peer: Peer) -> ServiceState:
 
 
 async def _sample_store(session: Session, storage: Storage) -> str | None:
-    """An error text if a storage service that does not verify its store has none of the newest segments."""
+    """Returns an error text if a storage service that does not verify its store has none of the newest segments."""
     try:
         sample = await session.metadata.sample_segments()
         for segment in sample.segments:
@@ -156,7 +156,7 @@ async def kafka_address(broker: BrokerInfo, timeout_s: float) -> tuple[str | Non
 
 
 async def connect_error(host: str, port: int, timeout_s: float) -> str | None:
-    """None when a TCP connection can be made."""
+    """Tries a TCP connection, and returns why it failed; None if it succeeded."""
     try:
         async with asyncio.timeout(timeout_s):
             _, writer = await asyncio.open_connection(host, port)
@@ -171,7 +171,7 @@ async def connect_error(host: str, port: int, timeout_s: float) -> str | None:
 
 
 def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
-    """The same rows for a deployment that has no broker nodes. Apache Kafka does a manager's work itself."""
+    """Marks stopped managers as not needed, for a deployment without broker nodes. Apache Kafka does a manager's work itself."""
     return [
         replace(row, state=State.NOT_NEEDED, error=None)
         if row.role is Role.MANAGER and not row.is_serving
@@ -181,7 +181,7 @@ def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
 
 
 def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
-    """One for each replica that is down or refuses its store."""
+    """Yields a finding for each replica that is down or refuses its store."""
     serving = {row.role for row in rows if row.is_serving}
     for row in rows:
         role, address = row.role, row.address
@@ -200,7 +200,7 @@ def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
 
 
 def broker_findings(rows: Sequence[BrokerState]) -> Iterator[Finding]:
-    """One for each broker that is down or does not answer."""
+    """Yields a finding for each broker that is down or does not answer."""
     for row in rows:
         number = row.broker_id
         name = f"broker {number}"
@@ -221,7 +221,7 @@ def broker_findings(rows: Sequence[BrokerState]) -> Iterator[Finding]:
 
 
 def failed_check(what: str, role: Role, error: AquiferError) -> Finding:
-    """The subject is the service that was asked."""
+    """Returns the finding for a check that failed. Its subject is the service that was asked."""
     is_mismatch = error.reason is ErrorReason.CLUSTER_MISMATCH
     code = FindingCode.CLUSTER_MISMATCH if is_mismatch else FindingCode.CHECK_FAILED
     return code.found(role.value, f"{what}: {error.message}", "")

@@ -13,7 +13,7 @@ from aquifer_admin.services.peer import if_supported
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaLag:
-    """See the message of this name. None is unknown, or for `tiered_until_ms`, not behind."""
+    """How far a read replica is behind in one topic, or in all. None means unknown, or for `tiered_until_ms`, not behind."""
 
     topic: str | None
     partitions: int
@@ -23,7 +23,7 @@ class ReplicaLag:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReplicaState:
+class ReadReplicaState:
     """The brokers' last report. `total` is None before the first."""
 
     source_cluster_id: str
@@ -34,13 +34,13 @@ class ReplicaState:
     findings: Sequence[Finding]
 
 
-async def read_replica_state(metadata: Metadata) -> ReplicaState | None:
-    """None unless the cluster is a read replica."""
+async def read_replica_state(metadata: Metadata) -> ReadReplicaState | None:
+    """Describes the read replica; None if the cluster is not one."""
     state = await if_supported(metadata.describe_read_replica())
     if state is None or not state.source_cluster_id:
         return None
     report = state.report
-    return ReplicaState(
+    return ReadReplicaState(
         source_cluster_id=state.source_cluster_id,
         pattern=report.pattern,
         age_ms=state.age_ms,

@@ -15,6 +15,7 @@ from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, is_expir
 from aquifer_admin.cluster.managed import Listing, read_briefly
 from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
 from aquifer_admin.health.audit import Audit, joined, read_audit
+from aquifer_admin.health.clients import producer_findings, sign_in_findings
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
 from aquifer_admin.health.database import database_findings
@@ -29,8 +30,7 @@ from aquifer_admin.health.processes import (
     service_row,
     without_nodes,
 )
-from aquifer_admin.health.producers import producer_findings
-from aquifer_admin.health.read_replica import ReplicaState, read_replica_state
+from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
 from aquifer_admin.health.replicas import (
     UnhealthyPartition,
     count_leaderless,
@@ -40,7 +40,6 @@ from aquifer_admin.health.replicas import (
     unhealthy_partitions,
     withdrawal_findings,
 )
-from aquifer_admin.health.sign_in import sign_in_findings
 from aquifer_admin.health.tiering import (
     TieringTotals,
     read_wal_findings,
@@ -90,21 +89,21 @@ class Health:
     throttle: int | None = None
     kafka_clusters: Sequence[ApacheView] = ()
     notices: Sequence[str] = ()
-    replica: ReplicaState | None = None
+    read_replica: ReadReplicaState | None = None
     trash: TrashSummary | None = None
 
 
 async def read_health(session: Session) -> Health:
-    """Works on an outdated database too. What cannot be read is a finding."""
+    """Runs all checks, even on an outdated database. Whatever cannot be read becomes a finding."""
     replicas = [peer for role in Role for peer in session.replicas(role)]
     with despite_outdated_database():
         services = await in_parallel(service_row(session, peer) for peer in replicas)
         health = Health(services=services, findings=list(service_findings(services)))
         try:
             snapshot = await session.metadata.snapshot()
-            health.replica = await read_replica_state(session.metadata)
-            if health.replica is not None:
-                return await _of_read_replica(session, snapshot, health, health.replica)
+            health.read_replica = await read_replica_state(session.metadata)
+            if health.read_replica is not None:
+                return await _of_read_replica(session, snapshot, health, health.read_replica)
             of_database = await database_findings(session, snapshot)
         except AquiferError as error:
             health.findings.append(failed_check("cluster", Role.METADATA, error))
@@ -149,7 +148,7 @@ async def read_health(session: Session) -> Health:
 
 
 async def _of_read_replica(
-    session: Session, snapshot: Snapshot, health: Health, replica: ReplicaState
+    session: Session, snapshot: Snapshot, health: Health, replica: ReadReplicaState
 ) -> Health:
     """Checks a read replica, which has only a metadata service and brokers. Those check the source's services."""
     health.services = [service for service in health.services if service.role is Role.METADATA]

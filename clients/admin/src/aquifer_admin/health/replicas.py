@@ -24,7 +24,7 @@ class PartitionCondition(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnhealthyPartition:
-    """A coordinated partition waits for no particular broker: any can be its home."""
+    """A partition that is offline, recovering or under-replicated. A coordinated one waits for no particular broker, since any can serve it."""
 
     topic: str
     partition: int
@@ -37,12 +37,12 @@ class UnhealthyPartition:
 
 
 def is_under_replicated(partition: PartitionInfo) -> bool:
-    """Replicas that a reassignment is still adding do not count, as in Kafka."""
+    """Whether a replica is out of sync. Those that a reassignment is still adding do not count, as in Kafka."""
     return len(partition.isr) < partition.replication_factor
 
 
 def unhealthy_partitions(snapshot: Snapshot) -> list[UnhealthyPartition]:
-    """One row per partition, those that serve nothing first."""
+    """Lists the unhealthy partitions, starting with those that serve nothing."""
     able = _able_to_recover(snapshot)
     rows = [
         UnhealthyPartition(
@@ -72,7 +72,7 @@ def count_leaderless(snapshot: Snapshot) -> int:
 
 
 def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Finding]:
-    """One for each state and remedy."""
+    """Yields a finding for each state and remedy."""
     by_state = defaultdict(list)
     for row in unhealthy:
         by_state[row.state, row.coordinated].append(row)
@@ -99,7 +99,7 @@ def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Findin
 
 
 def withdrawal_findings(snapshot: Snapshot) -> Iterator[Finding]:
-    """One for each running broker that has left its diskless partitions to others."""
+    """Yields a finding for each running broker that has left its diskless partitions to others."""
     for broker in snapshot.brokers:
         if broker.alive and broker.is_withdrawn:
             name = f"broker {broker.broker_id}"
@@ -111,7 +111,7 @@ def withdrawal_findings(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def move_findings(moves: Sequence[MoveInProgress]) -> Iterator[Finding]:
-    """One if any is blocked."""
+    """Yields a finding if any move is blocked."""
     if blocked := [move for move in moves if move.blocked_by]:
         yield FindingCode.MOVE_BLOCKED.found(
             "moves",
@@ -122,7 +122,7 @@ def move_findings(moves: Sequence[MoveInProgress]) -> Iterator[Finding]:
 
 
 def _able_to_recover(snapshot: Snapshot) -> set[int]:
-    """Brokers of older releases lead without a recovery."""
+    """Returns the brokers that recover a log before they lead it. Those before 0.3.0 lead without a recovery."""
     brokers = snapshot.brokers
     return {broker.broker_id for broker in brokers if LEADER_RECOVERY_FEATURE in broker.features}
 

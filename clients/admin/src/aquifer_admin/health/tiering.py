@@ -39,7 +39,7 @@ class TieringTotals:
 
 
 def tiering_totals(listing: Listing) -> TieringTotals:
-    """`copy_lag_ms` is the largest."""
+    """Sums the partitions' states. `copy_lag_ms` is the largest lag."""
     states = [row.state for row in listing.rows]
     return TieringTotals(
         managed_partitions=listing.total,
@@ -52,10 +52,8 @@ def tiering_totals(listing: Listing) -> TieringTotals:
 
 
 def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding]:
-    """One each for partitions that fail, cannot be rewritten, are paused and are overdue."""
-    failures = {
-        partition.name: task for partition in partitions if (task := partition.failing_task)
-    }
+    """Yields one finding each for the partitions that fail, cannot be rewritten, are paused and are overdue."""
+    failures = {row.name: task for row in partitions if (task := row.failing_task)}
     if stuck := {name: task for name, task in failures.items() if task.type == TASK_TYPE_REWRITE}:
         (topic, _), first = next(iter(stuck.items()))
         yield FindingCode.REWRITE_STUCK.found(
@@ -83,9 +81,7 @@ def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding
             f"their local logs grow until you run `aquifer partitions resume {target}`",
             names,
         )
-    if names := [
-        partition.name for partition in partitions if partition.state.copy_lag_ms > _OVERDUE_MS
-    ]:
+    if names := [row.name for row in partitions if row.state.copy_lag_ms > _OVERDUE_MS]:
         yield FindingCode.TIERING_OVERDUE.found(
             "tiering",
             f"records that are {as_duration(max(partition.state.copy_lag_ms for partition in partitions))} old wait to be tiered",
@@ -95,7 +91,7 @@ def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding
 
 
 async def read_wal_findings(session: Session) -> list[Finding]:
-    """The pins of coordinated partitions are costly to list, so that is done only if one is overdue."""
+    """Checks what keeps WAL files. The pins of coordinated partitions are costly to list, so that is done only if one is overdue."""
     try:
         pins = await leader_pins(session)
         use = await GrpcJournalStore(session.metadata.connection).epoch_use()
@@ -109,7 +105,7 @@ async def read_wal_findings(session: Session) -> list[Finding]:
 
 
 def wal_findings(pins: Sequence[Pin]) -> Iterator[Finding]:
-    """One for each cause of pins that are overdue, or will not end by themselves."""
+    """Yields a finding for each cause of pins that are overdue, or will not end by themselves."""
     by_cause = defaultdict(list)
     for pin in pins:
         if pin.reason not in _USUAL_PINS or pin.oldest_age_ms > _OVERDUE_MS:

@@ -117,15 +117,15 @@ class KafkaCluster:
         """Asks the broker that answered last; if that fails, the others, a few at a time."""
         first, *others = dict.fromkeys((*self._seeds, *self.brokers.values()))
         # Until one has answered, the first is no better than the others.
-        rounds = [[first]] if self.brokers else []
-        rest = others if rounds else [first, *others]
-        rounds += [rest[at : at + _TRIED_AT_ONCE] for at in range(0, len(rest), _TRIED_AT_ONCE)]
+        waves = [[first]] if self.brokers else []
+        rest = others if waves else [first, *others]
+        waves += [rest[at : at + _TRIED_AT_ONCE] for at in range(0, len(rest), _TRIED_AT_ONCE)]
         failures: list[AquiferError] = []
 
         async def ask(address: Address) -> tuple[Address, Any]:
             return address, await self.ask(address, request, **fields)
 
-        for addresses in rounds:
+        for addresses in waves:
             tasks = [asyncio.create_task(ask(address)) for address in addresses]
             try:
                 for done in asyncio.as_completed(tasks):
@@ -158,11 +158,11 @@ class KafkaCluster:
         return response
 
     async def topics(self, names: Iterable[str]) -> Results[str, Topic]:
-        """See `describe`."""
+        """Describes topics, each with its result or error. Like `describe`, it asks once."""
         return {topic.name: self._topic(topic) for topic in (await self.describe(names)).topics}
 
     async def topic(self, name: str) -> Topic:
-        """One topic.
+        """Describes one topic, and retries while it is unavailable.
 
         Raises:
             RemoteResourceNotFoundError: it does not exist.
@@ -205,21 +205,21 @@ class KafkaCluster:
     async def offsets(
         self, partitions: Collection[PartitionKey], timestamp_ms: int, *, committed: bool = False
     ) -> Results[PartitionKey, int]:
-        """`EARLIEST`, `LATEST`, or the first offset at or after a time, which is -1 if there is none.
+        """Lists the `EARLIEST` or `LATEST` offsets, or the first at or after a time, which is -1 if there is none.
 
         Args:
             committed: the log ends at the last stable offset instead of the high watermark.
         """
         listed = await self.listed_offsets(partitions, timestamp_ms, committed=committed)
         return {
-            key: listed_offset if isinstance(listed_offset, AquiferError) else listed_offset.offset
-            for key, listed_offset in listed.items()
+            key: answer if isinstance(answer, AquiferError) else answer.offset
+            for key, answer in listed.items()
         }
 
     async def listed_offsets(
         self, partitions: Collection[PartitionKey], timestamp_ms: int, *, committed: bool = False
     ) -> Results[PartitionKey, ListedOffset]:
-        """Like `offsets`, with the timestamps."""
+        """Lists offsets like `offsets`, together with their timestamps."""
 
         async def ask(
             leader: Address, led: list[PartitionKey]
@@ -339,16 +339,12 @@ class KafkaCluster:
     async def _coordinators(self, groups: list[str]) -> Results[str, Address]:
         response = await self.ask_any("find_coordinator", coordinator_keys=tuple(groups))
         return {
-            coordinator.key: (
-                refusal(
-                    group_subject(coordinator.key),
-                    coordinator.error_code,
-                    coordinator.error_message,
-                )
-                if coordinator.error_code
-                else (coordinator.host, coordinator.port)
+            answer.key: (
+                refusal(group_subject(answer.key), answer.error_code, answer.error_message)
+                if answer.error_code
+                else (answer.host, answer.port)
             )
-            for coordinator in response.coordinators
+            for answer in response.coordinators
         }
 
     def _topic(self, described: Any) -> Topic | AquiferError:
@@ -360,9 +356,7 @@ class KafkaCluster:
             )
         if described.error_code:
             return refusal(subject, described.error_code)
-        leaders = {
-            partition.partition_index: partition.leader_id for partition in described.partitions
-        }
+        leaders = {row.partition_index: row.leader_id for row in described.partitions}
         return Topic(name=described.name, topic_id=described.topic_id, leaders=leaders)
 
 
@@ -420,7 +414,7 @@ def group_subject(group: str) -> str:
 
 
 async def _for_each(keys: list[K], results: Awaitable[Results[K, V]]) -> Results[K, V]:
-    """The failure of a request is the result of each of its keys."""
+    """Gives every key a result. The failure of a request is the result of each of its keys."""
     try:
         found = await results
     except AquiferError as error:
@@ -441,9 +435,7 @@ def _listeners(snapshot: Snapshot) -> dict[str, list[Address]]:
     found: dict[str, list[Address]] = {}
     internal = set()
     for broker in snapshot.brokers:
-        endpoints = {
-            endpoint.listener: (endpoint.host, endpoint.port) for endpoint in broker.endpoints
-        }
+        endpoints = {end.listener: (end.host, end.port) for end in broker.endpoints}
         inter_broker = endpoints.pop(_INTER_BROKER, None)
         for listener, address in endpoints.items() if broker.alive else ():
             found.setdefault(listener, []).append(address)

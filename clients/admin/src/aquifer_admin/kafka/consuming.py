@@ -97,9 +97,9 @@ async def find_ranges(
     elif start.offset is not None and start.offset < 0:
         wanted = {number: max(firsts[number], end + start.offset) for number, end in ends.items()}
     elif start.offset is not None:
-        if start.offset > (most := max(highest.values())):
+        if start.offset > (log_end := max(highest.values())):
             raise OffsetOutOfRangeError(
-                f"offset {start.offset} is past the end of topic {topic.name!r}; use at most {most}"
+                f"offset {start.offset} is past the end of topic {topic.name!r}; use at most {log_end}"
             )
         wanted = {number: min(start.offset, end) for number, end in highest.items()}
     elif past := [number for number, at in wanted.items() if at > highest[number]]:
@@ -187,7 +187,7 @@ class Reader:
         """Whether every range has been read."""
         return not self._next
 
-    async def read(self, most: int | None) -> Batch:
+    async def read(self, max_records: int | None) -> Batch:
         """Waits for records or the end of a partition. When following, it can return nothing.
 
         Raises:
@@ -197,7 +197,7 @@ class Reader:
         deadline, seen = time.monotonic() + patience_s, None
         while True:
             await self._watch()
-            batch = await self._poll(min(most or _RECORDS_AT_ONCE, _RECORDS_AT_ONCE))
+            batch = await self._poll(min(max_records or _RECORDS_AT_ONCE, _RECORDS_AT_ONCE))
             if batch.positions:
                 return batch
             await asyncio.sleep(IDLE_S)
@@ -220,10 +220,10 @@ class Reader:
                     )
                 deadline, seen = time.monotonic() + patience_s, now
 
-    async def _poll(self, most: int) -> Batch:
+    async def _poll(self, max_records: int) -> Batch:
         batch = Batch([], {})
         try:
-            messages = self._consumer.consume(most, 0)
+            messages = self._consumer.consume(max_records, 0)
         except KafkaException as error:
             raise client_failure(f"topic {self._topic.name!r}", error.args[0]) from error
         for message in messages:

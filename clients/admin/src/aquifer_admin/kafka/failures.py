@@ -22,14 +22,15 @@ if TYPE_CHECKING:
 K = TypeVar("K")
 V = TypeVar("V")
 
-_Kind = tuple[type[AquiferError], ErrorReason | None, str]
+ErrorKind = tuple[type[AquiferError], ErrorReason | None, str]
+"""The class, reason and remedy of an error."""
 
-_DENIED: Final[_Kind] = (PermissionDeniedError, None, "grant this user an ACL that allows it")
-_ACTIVE: Final[_Kind] = (InvalidRequestError, None, "the group has members; stop them first")
-_TOO_LARGE: Final[_Kind] = (InvalidRequestError, None, "raise the topic's max.message.bytes")
-_LOGIN: Final[_Kind] = (UnauthenticatedError, None, "check the login in --command-config")
-_RETRIABLE: Final[_Kind] = (UnavailableError, None, "see `aquifer status`")
-_KINDS: Final[Mapping[int, _Kind]] = {
+_DENIED: Final[ErrorKind] = (PermissionDeniedError, None, "grant this user an ACL that allows it")
+_ACTIVE: Final[ErrorKind] = (InvalidRequestError, None, "the group has members; stop them first")
+_TOO_LARGE: Final[ErrorKind] = (InvalidRequestError, None, "raise the topic's max.message.bytes")
+_LOGIN: Final[ErrorKind] = (UnauthenticatedError, None, "check the login in --command-config")
+_RETRIABLE: Final[ErrorKind] = (UnavailableError, None, "see `aquifer status`")
+_KINDS: Final[Mapping[int, ErrorKind]] = {
     KafkaError.TOPIC_AUTHORIZATION_FAILED: _DENIED,
     KafkaError.GROUP_AUTHORIZATION_FAILED: _DENIED,
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: _DENIED,
@@ -72,27 +73,27 @@ class UnsupportedError(InvalidRequestError):
 
 
 def refusal(subject: str, code: "ErrorCode", message: str | None = None) -> AquiferError:
-    """For an error code in a response about a subject such as `group 'billing'`."""
+    """Returns the error for a code in a response about a subject such as `group 'billing'`."""
     text = f"{subject}: {code.name.upper()}" + (f" ({message})" if message else "")
     other = _RETRIABLE if code.retriable else (InvalidRequestError, None, "see the broker's log")
-    return _error(text, _KINDS.get(code, other))
+    return error_of(text, _KINDS.get(code, other))
 
 
 def client_failure(subject: str, error: KafkaError) -> AquiferError:
-    """For an error of librdkafka."""
+    """Converts an error of librdkafka."""
     if error.code() == KafkaError.CLUSTER_AUTHORIZATION_FAILED:
         # This is how a broker refuses a producer id to a user who may write to no topic.
-        return _error(f"{subject}: this user may not write to the topic", _DENIED)
-    return _error(f"{subject}: {error.str()}", _KINDS.get(error.code(), _RETRIABLE))
+        return error_of(f"{subject}: this user may not write to the topic", _DENIED)
+    return error_of(f"{subject}: {error.str()}", _KINDS.get(error.code(), _RETRIABLE))
 
 
 def extended(error: AquiferError, text: str) -> AquiferError:
-    """The same error with a clause appended."""
+    """Returns the same error with a clause appended."""
     return type(error)(f"{error.message}; {text}", reason=error.reason, metadata=error.metadata)
 
 
 def whole(results: Mapping[K, V | AquiferError]) -> dict[K, V]:
-    """The results, or raises the first that is an error."""
+    """Returns the results, or raises the first that is an error."""
     found: dict[K, V] = {}
     for key, result in results.items():
         if isinstance(result, AquiferError):
@@ -101,6 +102,7 @@ def whole(results: Mapping[K, V | AquiferError]) -> dict[K, V]:
     return found
 
 
-def _error(text: str, kind: _Kind) -> AquiferError:
+def error_of(text: str, kind: ErrorKind) -> AquiferError:
+    """Builds an error whose message ends with the remedy."""
     error, reason, remedy = kind
     return error(f"{text}; {remedy}", reason=reason)

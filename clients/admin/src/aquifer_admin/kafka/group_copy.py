@@ -55,7 +55,7 @@ async def plan_copy(
     topics: list[str] | None,
     rewind: bool,
 ) -> GroupCopy:
-    """Changes nothing.
+    """Plans the copy of a group's offsets, and changes nothing.
 
     Raises:
         InvalidRequestError: the group would skip or repeat records, or the topics are not the same ones.
@@ -89,12 +89,11 @@ async def plan_copy(
         )
         for key in keys
     ]
-    epochs = {
-        k: e.leader_epoch for k, e in group.details.items() if k in ends and e.leader_epoch >= 0
-    }
+    details = {key: detail for key, detail in group.details.items() if key in ends}
+    epochs = {key: own.leader_epoch for key, own in details.items() if own.leader_epoch >= 0}
     kept = whole(await target.epoch_ends(epochs))
-    for reset in plan:
-        _check(reset, kept.get((reset.topic, reset.partition), -1), rewind=rewind)
+    for change in plan:
+        _check(change, kept.get((change.topic, change.partition), -1), rewind=rewind)
     return GroupCopy(origin=group, target=there, offsets=plan)
 
 

@@ -54,7 +54,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Group:
-    """A group.
+    """A group with its members and offsets.
 
     Attributes:
         kind: `classic`, `consumer` or `share`, or another type of Apache Kafka.
@@ -74,7 +74,7 @@ class Group:
 
     @property
     def partitions(self) -> list[PartitionKey]:
-        """Those with an offset or a member, in order."""
+        """The partitions that have an offset or a member, in order."""
         held = (key for member in self.members or () for key in member.partitions)
         return sorted({*self.offsets, *held})
 
@@ -127,7 +127,7 @@ async def list_group_ids(cluster: KafkaCluster) -> list[str]:
 async def read_groups(
     cluster: KafkaCluster, group_ids: Collection[str], advance: Callable[[int], None] | None = None
 ) -> Results[str, Group]:
-    """Each group, or its error: `RemoteResourceNotFoundError` if it does not exist.
+    """Reads groups. Each has its result or its error, which is `RemoteResourceNotFoundError` if it does not exist.
 
     Args:
         advance: called with the number of groups that were just read.
@@ -149,20 +149,17 @@ async def read_all_groups(
     ids = await list_group_ids(cluster)
     results = (await read_groups(cluster, ids, progress("reading groups", len(ids)))).values()
     # A group can be deleted after it was listed.
-    errors = [
-        result for result in results if not isinstance(result, Group | RemoteResourceNotFoundError)
-    ]
+    failed = (result for result in results if not isinstance(result, Group))
+    errors = [error for error in failed if not isinstance(error, RemoteResourceNotFoundError)]
     return [result for result in results if isinstance(result, Group)], errors
 
 
 async def measure_lag(
     cluster: KafkaCluster, groups: Collection[Group], topic: str | None = None
 ) -> dict[str, list[PartitionLag]]:
-    """By group id, its partitions in one topic or in all. One without a leader has an error and no lag."""
+    """Measures the lag of each group, in one topic or in all. A partition without a leader has an error and no lag."""
     keys = {key for group in groups for key in group.partitions if topic in (None, key[0])}
-    starts, ends = await in_parallel(
-        cluster.offsets(keys, timestamp) for timestamp in (EARLIEST, LATEST)
-    )
+    starts, ends = await in_parallel(cluster.offsets(keys, end) for end in (EARLIEST, LATEST))
 
     def measured(group: Group, key: PartitionKey) -> PartitionLag:
         offset, start, end = group.offsets.get(key), starts[key], ends[key]
@@ -188,7 +185,7 @@ async def measure_lag(
 
 
 def total_lag(partitions: Collection[PartitionLag]) -> int | None:
-    """None if the group has no offset, or the lag of one is unknown."""
+    """Sums a group's lag; None if it has no offset, or the lag of one is unknown."""
     lags = [partition.lag for partition in partitions if partition.offset is not None]
     return None if not lags or None in lags else sum(filter(None, lags))
 
@@ -293,7 +290,7 @@ async def _read(cluster: KafkaCluster, coordinator: Address, ids: list[str]) -> 
 async def _describe(
     cluster: KafkaCluster, coordinator: Address, ids: list[str]
 ) -> Results[str, Group]:
-    """Each type has its own request, which answers "not found" for the other types."""
+    """Describes groups. Each type has its own request, which answers "not found" for the other types."""
     results: Results[str, Group] = {}
     for kind, request, name in _DESCRIPTIONS:
         if not (left := tuple(group_id for group_id in ids if group_id not in results)):

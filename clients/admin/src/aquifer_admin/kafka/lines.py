@@ -30,19 +30,19 @@ class LineFormat:
 
 
 class LineParser:
-    """Takes the input in pieces, and holds no more than one line.
+    """Splits input that arrives in pieces into records. It holds no more than one line.
 
     Args:
-        most_bytes: of a key and value together.
+        max_bytes: of a key and value together.
 
     Attributes:
         skipped: blank lines that were left out because they have no key.
     """
 
-    def __init__(self, layout: LineFormat, most_bytes: int) -> None:
+    def __init__(self, layout: LineFormat, max_bytes: int) -> None:
         self.skipped = 0
         self._layout = layout
-        self._most_bytes = most_bytes
+        self._max_bytes = max_bytes
         self._text = None if layout.encoding == RAW else Utf8Stream(layout.encoding)
         self._pending = bytearray()
         self._number = 0
@@ -58,16 +58,16 @@ class LineParser:
         if self._text:
             data = self._text.feed(data, final=final)
         self._pending += data
-        most = self._most_bytes + len(self._layout.key_separator or b"") + len(b"\r")
+        max_length = self._max_bytes + len(self._layout.key_separator or b"") + len(b"\r")
         if self._line_end not in data:
-            if not final and len(self._pending) <= most:
+            if not final and len(self._pending) <= max_length:
                 return
             # CR ends lines only where no LF does, as in Excel's "CSV (Macintosh)".
             if self._text and self._number == 0:
                 self._line_end = b"\r"
         *lines, rest = bytes(self._pending).split(self._line_end)
         self._pending = bytearray(rest)
-        if rest and (final or len(rest) > most):
+        if rest and (final or len(rest) > max_length):
             lines.append(rest)
         for number, line in enumerate(lines, start=self._number + 1):
             self._number = number
@@ -76,9 +76,9 @@ class LineParser:
 
     def _record(self, number: int, line: bytes) -> Line | None:
         key, value, separator = self._layout.key, line, self._layout.key_separator
-        if len(line) + len(key or b"") - len(separator or b"") > self._most_bytes:
+        if len(line) + len(key or b"") - len(separator or b"") > self._max_bytes:
             raise ValueError(
-                f"line {number} is longer than the {self._most_bytes:,} bytes that fit into a record;"
+                f"line {number} is longer than the {self._max_bytes:,} bytes that fit into a record;"
                 " split it, or raise the topic's max.message.bytes"
             )
         if self._text:

@@ -42,7 +42,7 @@ class Sender:
         partition: None lets the key choose, as in Kafka's Java client.
 
     Attributes:
-        most_bytes: of a record's key and value together.
+        max_bytes: of a record's key and value together.
         stored: by partition.
         size_bytes: of the stored keys and values.
     """
@@ -59,7 +59,7 @@ class Sender:
     ) -> None:
         batch_bytes = min(batch_bytes, _LARGEST_REQUEST_BYTES - 1_000)
         overhead = sum(_HEADER_OVERHEAD_BYTES + len(k.encode()) + len(v) for k, v in headers)
-        self.most_bytes = max(0, batch_bytes - _RECORD_OVERHEAD_BYTES - overhead)
+        self.max_bytes = max(0, batch_bytes - _RECORD_OVERHEAD_BYTES - overhead)
         self.stored: dict[int, Stored] = {}
         self.size_bytes = 0
         self._topic = topic
@@ -93,7 +93,7 @@ class Sender:
 
     @property
     def records(self) -> int:
-        """How many are stored."""
+        """The number of stored records."""
         return sum(stored.records for stored in self.stored.values())
 
     async def send(self, line: Line) -> None:
@@ -120,7 +120,7 @@ class Sender:
         self._unconfirmed.add(number)
 
     def check(self) -> None:
-        """Takes in acknowledgements.
+        """Processes the acknowledgements that have arrived.
 
         Raises:
             AquiferError: a record was refused, or none has been acknowledged for too long.
@@ -148,7 +148,7 @@ class Sender:
         self._producer.purge(in_queue=True, in_flight=False, blocking=False)
 
     def account(self) -> str:
-        """What a user needs to resume after a failure."""
+        """Says what is stored, which a user needs to resume after a failure."""
         if not self._unconfirmed:
             return f"records produced: {self.records:,}"
         return (

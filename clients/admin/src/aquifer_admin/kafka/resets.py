@@ -27,7 +27,7 @@ class NewGroup(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """Where to go. Exactly one field is set.
+    """The place to which a reset moves the offsets. Exactly one field is set.
 
     Attributes:
         timestamp_ms: a time, `EARLIEST` or `LATEST`.
@@ -78,7 +78,7 @@ async def group_to_reset(cluster: KafkaCluster, group_id: str, create: NewGroup 
 async def partitions_to_reset(
     cluster: KafkaCluster, group: Group, topics: list[str] | None, numbers: list[int] | None
 ) -> list[PartitionKey]:
-    """By default, all partitions of the topics in which the group has offsets."""
+    """Returns the chosen partitions; by default, all of the topics in which the group has offsets."""
     names = set(topics or by_topic(group.offsets))
     if not names:
         raise InvalidRequestError(f"{group_subject(group.group_id)} has no offsets; add --topic")
@@ -89,7 +89,7 @@ async def partitions_to_reset(
 async def plan_reset(
     cluster: KafkaCluster, group: Group, partitions: Collection[PartitionKey], target: Target
 ) -> list[Reset]:
-    """Changes nothing.
+    """Works out the new offsets, and changes nothing.
 
     Raises:
         AquiferError: the offsets of a partition are unavailable.
@@ -138,5 +138,9 @@ async def apply_reset(cluster: KafkaCluster, group: Group, plan: Sequence[Reset]
         raise InvalidRequestError(
             f"{group_subject(group.group_id)} has members, so nothing was changed; stop them first"
         )
-    offsets = {(e.topic, e.partition): e.new_offset for e in plan if e.new_offset is not None}
+    offsets = {
+        (reset.topic, reset.partition): reset.new_offset
+        for reset in plan
+        if reset.new_offset is not None
+    }
     await write_offsets(cluster, group, offsets)

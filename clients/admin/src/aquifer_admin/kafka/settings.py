@@ -53,7 +53,7 @@ class ClientSettings:
         file: Path | None = None,
         properties: Sequence[str] | None = None,
     ) -> Self:
-        """From the values of `--bootstrap`, `--command-config` and `--property`.
+        """Reads the values of `--bootstrap`, `--command-config` and `--property`.
 
         Raises:
             InvalidConfigurationError: one is malformed. The message has no secret.
@@ -105,20 +105,20 @@ def security_of(properties: Mapping[str, str]) -> dict[str, str]:
 
 
 def address_text(address: Address) -> str:
-    """`host:port`, with an IPv6 address in brackets."""
+    """Formats `host:port`, with an IPv6 address in brackets."""
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _implied(properties: Mapping[str, str], tls: TlsClientSettings | None, listener: str) -> str:
-    """A password is sent without TLS only if `security.protocol` says so."""
+    """Infers the security protocol. A password is sent without TLS only if `security.protocol` says so."""
     if any(key.startswith("sasl.") for key in properties):
         return "SASL_SSL"
     return "SSL" if properties or (tls and listener != "PLAINTEXT") else "PLAINTEXT"
 
 
 def parse_addresses(text: str) -> tuple[Address, ...]:
-    """From a comma-separated list; raises `InvalidConfigurationError`."""
+    """Parses a comma-separated list; raises `InvalidConfigurationError`."""
     found = []
     for part in [address.strip() for address in text.split(",") if address.strip()] or [""]:
         match = _ADDRESS.fullmatch(part)

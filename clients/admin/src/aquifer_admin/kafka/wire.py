@@ -120,7 +120,7 @@ class Connections:
         return address in self._open and bool(self._open[address].connected())
 
     async def _connection(self, address: Address, token: str | None) -> Any:
-        """aiokafka cannot re-authenticate, so a new token takes a new connection."""
+        """Returns the connection to an address. aiokafka cannot re-authenticate, so a new token takes a new connection."""
         async with self._opening.hold(address):
             if address in self._open and not (
                 self._is_open(address) and self._open[address].token == token
@@ -186,7 +186,7 @@ class Connections:
 
 
 def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
-    """From a classic consumer's assignment; none if it has another format."""
+    """Parses a classic consumer's assignment; empty if it has another format."""
     try:
         # The version comes first, and later versions only append fields.
         parsed, _ = entity_reader(ConsumerProtocolAssignment)(assignment, 2)
@@ -203,7 +203,7 @@ class _Connection(AIOKafkaConnection):  # type: ignore[misc]
 
 
 class _OAuthExchange(OAuthAuthenticator):  # type: ignore[misc]
-    """aiokafka takes a refusal for success. The broker sends its error once that is acknowledged (RFC 7628)."""
+    """The OAUTHBEARER exchange. aiokafka takes a refusal for success; the broker sends its error once that is acknowledged (RFC 7628)."""
 
     async def step(self, payload: bytes | None) -> Any:
         return (b"\x01", True) if payload else await super().step(payload)

@@ -36,7 +36,7 @@ from aquifer_admin.services.storage import Storage
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Imported:
-    """`refused` has the reasons by segment id."""
+    """The result of an import. `refused` has the reasons by segment id."""
 
     moves: Mapping[PartitionKey, Sequence[Move]]
     refused: Mapping[str, str]
@@ -61,11 +61,8 @@ async def broker_node_addresses(metadata: Metadata, kafka: MetadataTopic) -> lis
     cluster_id, addresses = await in_thread(kafka.describe_cluster)
     snapshot = await metadata.snapshot()
     # The id alone is not enough: broker nodes can recover the cluster of an Apache Kafka.
-    known = {
-        f"{endpoint.host}:{endpoint.port}"
-        for node in snapshot.brokers
-        for endpoint in node.endpoints
-    }
+    endpoints = (endpoint for node in snapshot.brokers for endpoint in node.endpoints)
+    known = {f"{endpoint.host}:{endpoint.port}" for endpoint in endpoints}
     return [] if cluster_id != snapshot.cluster_id or known.isdisjoint(addresses) else addresses
 
 
@@ -82,24 +79,21 @@ async def import_segments(
     partitions = await in_thread(kafka.user_partitions)
     # Before the topic is read, so that a segment that expires meanwhile is not refused.
     log_starts = await in_thread(
-        kafka.log_starts, [partition for partition in partitions if topic in (None, partition[0])]
+        kafka.log_starts,
+        [partition for partition in partitions if topic in (None, partition.topic)],
     )
     read = await _read(kafka, topic, progress)
     wanted = read.segments
-    present = await known_segments(
-        metadata, {partition_key(segment) for segment in wanted.values()}
-    )
+    present = await known_segments(metadata, set(map(partition_key, wanted.values())))
     unknown = [segment for key, segment in wanted.items() if key not in present]
     present |= await deleted_segments(metadata, unknown)
     unsafe = unsafe_to_import(
         {key: segment for key, segment in wanted.items() if key not in present}, log_starts
     )
-    existing = {partition[1:] for partition in partitions}
+    existing = {(partition.topic_id, partition.partition) for partition in partitions}
     gone = [peak for peak in peaks_of_gone(wanted, read.finished) if peak.key[:2] in existing]
     peaks = await higher_peaks(metadata, gone)
-    planned = plan(
-        {key: segment for key, segment in wanted.items() if key not in unsafe}, present, peaks
-    )
+    planned = plan({key: wanted[key] for key in wanted if key not in unsafe}, present, peaks)
     refused = await write_moves(metadata, planned, progress, storage) if write else {}
     return Imported(moves=planned, refused=refused | {key[2]: text for key, text in unsafe.items()})
 
@@ -115,10 +109,10 @@ async def export_segments(
 ) -> Exported:
     """Creates the metadata topic if needed, brings it up to date for all topics or one, and checks whether Kafka can rely on it."""
     if write:
-        await in_thread(kafka.make, replication_factor)
+        await in_thread(kafka.create, replication_factor)
     existing = await in_thread(kafka.user_partitions, topic)
     # Before the segments are read, so that these are final for a topic whose copying is off.
-    is_copying = await in_thread(kafka.tiered_topics, {partition[0] for partition in existing})
+    is_copying = await in_thread(kafka.tiered_topics, {partition.topic for partition in existing})
     wanted = await known_segments(metadata, existing)
     try:
         present = (await _read(kafka, topic, progress)).segments
@@ -132,12 +126,12 @@ async def export_segments(
             record for moves in planned.values() for move in moves for record in move.records()
         ]
         await in_thread(kafka.write, records, progress("writing records", len(records)))
-    paused = [partition for partition in existing if is_copying.get(partition[0]) is False]
+    paused = [partition for partition in existing if is_copying.get(partition.topic) is False]
     local_starts = await read_local_starts(kafka.properties, paused, kafka.timeout_s)
     log_starts = await in_thread(kafka.log_starts, paused)
     gaps = unsafe_to_switch(merged(wanted, present), log_starts, local_starts or {})
     unsafe = [(name, COPYING_IS_ON) for name, is_on in is_copying.items() if is_on]
-    unsafe += [(where[0], text) for where, text in gaps.items()]
+    unsafe += [(where.topic, text) for where, text in gaps.items()]
     return Exported(moves=planned, unsafe=unsafe, compared_local_logs=local_starts is not None)
 
 

@@ -16,33 +16,33 @@ from aquifer_core.errors import (
 )
 from confluent_kafka import KafkaError, KafkaException
 
-_Kind = tuple[type[AquiferError], ErrorReason | None, str]
+from aquifer_admin.kafka.failures import ErrorKind, error_of
 
-_NOBODY: Final[_Kind] = (
+_UNREACHABLE: Final[ErrorKind] = (
     UnavailableError,
     ErrorReason.PEER_UNAVAILABLE,
     "start it, or check --bootstrap-server and the connection settings in --command-config or --property",
 )
-_FORBIDDEN: Final[_Kind] = (PermissionDeniedError, None, "grant this user the permission")
-_STRANGER: Final[_Kind] = (
+_FORBIDDEN: Final[ErrorKind] = (PermissionDeniedError, None, "grant this user the permission")
+_UNAUTHENTICATED: Final[ErrorKind] = (
     UnauthenticatedError,
     None,
     "pass credentials with --command-config or --property",
 )
-_LATE: Final[_Kind] = (
+_TIMED_OUT: Final[ErrorKind] = (
     DeadlineExceededError,
     None,
     "start it, check --bootstrap-server, or increase --timeout",
 )
-_KINDS: Final[Mapping[int, _Kind]] = {
-    KafkaError._TRANSPORT: _NOBODY,
-    KafkaError._ALL_BROKERS_DOWN: _NOBODY,
-    KafkaError._RESOLVE: _NOBODY,
-    KafkaError._TIMED_OUT: _LATE,
+_KINDS: Final[Mapping[int, ErrorKind]] = {
+    KafkaError._TRANSPORT: _UNREACHABLE,
+    KafkaError._ALL_BROKERS_DOWN: _UNREACHABLE,
+    KafkaError._RESOLVE: _UNREACHABLE,
+    KafkaError._TIMED_OUT: _TIMED_OUT,
     KafkaError.TOPIC_AUTHORIZATION_FAILED: _FORBIDDEN,
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: _FORBIDDEN,
-    KafkaError._AUTHENTICATION: _STRANGER,
-    KafkaError.SASL_AUTHENTICATION_FAILED: _STRANGER,
+    KafkaError._AUTHENTICATION: _UNAUTHENTICATED,
+    KafkaError.SASL_AUTHENTICATION_FAILED: _UNAUTHENTICATED,
     KafkaError._INVALID_ARG: (
         InvalidConfigurationError,
         None,
@@ -57,7 +57,7 @@ _KINDS: Final[Mapping[int, _Kind]] = {
 
 
 @contextmanager
-def told(bootstrap: str) -> Iterator[None]:
+def translating_errors(bootstrap: str) -> Iterator[None]:
     """Translate client library errors raised in the block."""
     where = f"the Kafka cluster at {bootstrap}"
     try:
@@ -65,7 +65,7 @@ def told(bootstrap: str) -> Iterator[None]:
     except KafkaException as error:
         raise _translated(where, error) from error
     except TimeoutError as error:
-        raise _as(_LATE, f"{where}: timed out") from error
+        raise error_of(f"{where}: timed out", _TIMED_OUT) from error
 
 
 def _translated(where: str, error: KafkaException) -> AquiferError:
@@ -74,9 +74,4 @@ def _translated(where: str, error: KafkaException) -> AquiferError:
         return UnavailableError(f"{where}: {cause}")
     text = f"{where}: {cause.str()}"
     kind = _KINDS.get(cause.code())
-    return UnavailableError(text) if kind is None else _as(kind, text)
-
-
-def _as(kind: _Kind, text: str) -> AquiferError:
-    error, reason, remedy = kind
-    return error(f"{text}; {remedy}", reason=reason)
+    return UnavailableError(text) if kind is None else error_of(text, kind)

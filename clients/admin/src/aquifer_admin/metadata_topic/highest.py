@@ -37,12 +37,12 @@ def peaks_of_gone(
 
 
 def _rank(peak: EpochHighestOffset) -> tuple[int, bool]:
-    """On a tie, prefer the segment that is not deleted."""
+    """Orders highest offsets. On a tie, the segment that is not deleted wins."""
     return peak.highest_offset, peak.segment.state < DELETING
 
 
 def _peaks(key: SegmentKey, segment: Segment) -> list[EpochHighestOffset]:
-    """One for each epoch of a segment; an epoch ends where the next one begins."""
+    """Returns the highest offset of each epoch of a segment; an epoch ends where the next one begins."""
     epochs = sorted(segment.segment_leader_epochs.items())
     ends = [*(offset - 1 for _, offset in epochs[1:]), segment.end_offset]
     return [

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer.common.v1 import segment_pb2
 from aquifer_client.topic_metadata.records import PartitionDelete, Record, Segment, State, Update
@@ -13,9 +13,16 @@ FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 DELETING: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED
 DELETED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED
 
-PartitionKey = tuple[str, str, int]
 SegmentKey = tuple[str, int, str]
 """Topic id, partition, segment id."""
+
+
+class PartitionKey(NamedTuple):
+    """A partition, with its topic id as text."""
+
+    topic: str
+    topic_id: str
+    partition: int
 
 
 class Action(StrEnum):
@@ -56,9 +63,9 @@ class Move:
 
 
 def partition_key(segment: Segment) -> PartitionKey:
-    """Topic, topic id and partition number."""
+    """Returns the partition of a segment."""
     where = segment.segment_id.topic_id_partition
-    return where.topic, where.topic_id, where.partition
+    return PartitionKey(where.topic, where.topic_id, where.partition)
 
 
 def segment_key(segment_id: segment_pb2.RemoteLogSegmentId) -> SegmentKey:

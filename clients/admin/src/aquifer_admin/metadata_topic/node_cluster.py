@@ -30,7 +30,7 @@ from aquifer_admin.services.metadata import Metadata
 
 
 class ClusterMove:
-    """Both directions return the number of segments to move by partition."""
+    """Moves the broker nodes' segment metadata. Both directions return the number of segments to move, by partition."""
 
     def __init__(
         self, metadata: Metadata, client: Mapping[str, str], topic: Mapping[str, object]
@@ -119,16 +119,13 @@ class ClusterMove:
             kind=record_pb.COMMAND_KIND_OFFSETS,
             topic_id_partition=where,
             leader_epoch=leader_epoch,
-            highest_offsets={
-                highest.leader_epoch: highest.offset for highest in summary.highest_offsets
-            },
+            highest_offsets={row.leader_epoch: row.offset for row in summary.highest_offsets},
         )
         if summary.HasField("earliest_log_offset"):
             offsets.earliest_log_offset = summary.earliest_log_offset
         for start in range(0, len(segments), PAGE_SIZE):
-            await log.write(
-                tip, *((restore, segment) for segment in segments[start : start + PAGE_SIZE])
-            )
+            page = segments[start : start + PAGE_SIZE]
+            await log.write(tip, *((restore, segment) for segment in page))
         await log.write(tip, (offsets, None))
         if (await log.read(tip, PartitionView.summary)).segments != summary.segments:
             raise ConcurrentUpdateError(f"{tip} changed during the export; run the command again")
@@ -167,7 +164,7 @@ class ClusterMove:
 
 
 async def _count_segments(log: CommandLog, tip: TopicIdPartition) -> int:
-    """Outlasts the timeout for as long as the replay makes progress."""
+    """Counts a partition's segments in the topic. It outlasts the timeout for as long as the replay makes progress."""
     while True:
         before = log.records_read
         try:

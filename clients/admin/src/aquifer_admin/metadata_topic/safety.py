@@ -60,10 +60,10 @@ def unsafe_to_switch(
     for where, log_start in log_starts.items():
         local_start = local_starts.get(where, 0)
         if log_start is None or local_start is None:
-            found[where] = f"partition {where[2]}: {_NO_LEADER}"
+            found[where] = f"partition {where.partition}: {_NO_LEADER}"
         elif gap := _first_gap(finished[where], log_start, local_start):
             found[where] = (
-                f"partition {where[2]}: no segment holds the tiered offsets {gap[0]} to {gap[-1]};"
+                f"partition {where.partition}: no segment holds the tiered offsets {gap[0]} to {gap[-1]};"
                 " check --metadata, or run `aquifer metadata rebuild --segments-only`, and export again"
             )
     return found
@@ -82,7 +82,7 @@ async def read_local_starts(
         return None
     seeds = parse_addresses(properties["bootstrap.servers"])
     connections = Connections(security, timeout_s)
-    names = {(partition[0], partition[2]): partition for partition in partitions}
+    names = {(key.topic, key.partition): key for key in partitions}
     try:
         cluster = KafkaCluster(connections, seeds, timeout_s, "repeat the command")
         found = await cluster.offsets(names, EARLIEST_LOCAL)

@@ -35,11 +35,9 @@ async def known_segments(
     """The partitions' segments in metadata, excluding deleted ones."""
     listings = await in_parallel(
         metadata.list_remote_log_segments(
-            topic_id_partition=partition_pb2.TopicIdPartition(
-                topic=topic, topic_id=topic_id, partition=number
-            )
+            topic_id_partition=partition_pb2.TopicIdPartition(**key._asdict())
         )
-        for topic, topic_id, number in partitions
+        for key in partitions
     )
     segments = (segment for pages in listings for page in pages for segment in page.segments)
     return {segment_key(segment.segment_id): segment for segment in segments}

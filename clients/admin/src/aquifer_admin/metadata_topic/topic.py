@@ -31,7 +31,7 @@ from confluent_kafka.cimpl import NewTopic
 
 from aquifer_admin.kafka.java_tuning import NOT_IDEMPOTENT
 from aquifer_admin.kafka.settings import security_of
-from aquifer_admin.metadata_topic.failures import told
+from aquifer_admin.metadata_topic.failures import translating_errors
 from aquifer_admin.metadata_topic.moving import PartitionKey
 from aquifer_admin.output.progress import Advance
 
@@ -115,7 +115,7 @@ class MetadataTopic:
         if left:
             raise DeadlineExceededError(f"{NAME}: {left} records were not acknowledged in time")
 
-    def make(self, replication_factor: int) -> None:
+    def create(self, replication_factor: int) -> None:
         """Create the topic with a broker's settings, unless it exists."""
         new = NewTopic(NAME, _PARTITIONS, replication_factor, config=_CONFIG)
         with self._failures():
@@ -127,7 +127,7 @@ class MetadataTopic:
                 if error.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS:
                     raise
 
-    def user_partitions(self, topic: str | None = None) -> list[tuple[str, str, int]]:
+    def user_partitions(self, topic: str | None = None) -> list[PartitionKey]:
         """Topic, topic id and number of every partition of the cluster, or of one topic.
 
         Raises:
@@ -140,9 +140,9 @@ class MetadataTopic:
                 raise _missing(topic)
             names = [topic] if topic is not None else listed
             return [
-                topic
+                key
                 for start in range(0, len(names), _DESCRIBED_AT_ONCE)
-                for topic in self._described(admin, names[start : start + _DESCRIBED_AT_ONCE])
+                for key in self._described(admin, names[start : start + _DESCRIBED_AT_ONCE])
             ]
 
     def tiered_topics(self, names: Collection[str]) -> dict[str, bool]:
@@ -156,11 +156,7 @@ class MetadataTopic:
                 futures = admin.describe_configs(some, request_timeout=self.timeout_s)
                 for resource, future in futures.items():
                     configs = future.result(self.timeout_s)
-                    on = {
-                        key
-                        for key, config in configs.items()
-                        if str(config.value).lower() == "true"
-                    }
+                    on = {key for key in configs if str(configs[key].value).lower() == "true"}
                     if "remote.storage.enable" in on:
                         found[resource.name] = "remote.log.copy.disable" not in on
         return found
@@ -177,7 +173,7 @@ class MetadataTopic:
                 for number, partition in topic.partitions.items()
                 if partition.leader >= 0
             }
-            keys = {(partition[0], partition[2]): partition for partition in partitions}
+            keys = {(key.topic, key.partition): key for key in partitions}
             earliest = OffsetSpec.earliest()  # type: ignore[no-untyped-call]
             asked = {TopicPartition(*key): earliest for key in keys.keys() & led}
             futures = admin.list_offsets(asked, request_timeout=self.timeout_s) if asked else {}
@@ -189,13 +185,13 @@ class MetadataTopic:
     def _failures(self) -> AbstractContextManager[None]:
         if tokens := self._config.get("oauth_cb"):
             tokens(timeout_s=self.timeout_s)  # librdkafka would hide why there is no token
-        return told(str(self._config["bootstrap.servers"]))
+        return translating_errors(str(self._config["bootstrap.servers"]))
 
-    def _described(self, admin: AdminClient, names: list[str]) -> list[tuple[str, str, int]]:
+    def _described(self, admin: AdminClient, names: list[str]) -> list[PartitionKey]:
         futures = admin.describe_topics(TopicCollection(names), request_timeout=self.timeout_s)
         found = [future.result(self.timeout_s) for future in futures.values()]
         return [
-            (topic.name, topic_id_text(topic.topic_id), partition.id)
+            PartitionKey(topic.name, topic_id_text(topic.topic_id), partition.id)
             for topic in found
             for partition in topic.partitions
         ]
@@ -210,16 +206,14 @@ class MetadataTopic:
 
     def _read_all(self, consumer: Consumer, advance: Advance) -> list[Record]:
         waiting = set(self._partitions(AdminClient(self._config)))
-        consumer.assign(
-            [TopicPartition(NAME, partition, OFFSET_BEGINNING) for partition in waiting]
-        )
+        consumer.assign([TopicPartition(NAME, number, OFFSET_BEGINNING) for number in waiting])
         values: dict[int, list[Record]] = {partition: [] for partition in waiting}
-        news = time.monotonic()
+        progress_at = time.monotonic()
         while waiting:
             messages = consumer.consume(_MESSAGES_AT_ONCE, timeout=_POLL_S)
             if messages:
-                news = time.monotonic()
-            elif time.monotonic() - news > self.timeout_s:
+                progress_at = time.monotonic()
+            elif time.monotonic() - progress_at > self.timeout_s:
                 raise DeadlineExceededError(
                     f"{NAME}: did not reach the end of partitions {sorted(waiting)}"
                 )

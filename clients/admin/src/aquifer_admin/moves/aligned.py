@@ -70,7 +70,7 @@ def _team(
 
 
 class _Leaders(Shares):
-    """Any broker can lead, since the followers are chosen afterwards."""
+    """Balances leaders. Any broker can lead, since the followers are chosen afterwards."""
 
     def allows(self, draft: Draft, giver: int, taker: int) -> bool:
         return draft.is_balanced or self.is_free(draft, giver, taker)

@@ -123,14 +123,11 @@ class _Replicas(Shares):
 
     def _best_addition(self, draft: Draft) -> int:
         per_rack = self._per_rack(draft)
-        return min(
-            (broker_id for broker_id in self._usable if broker_id not in draft.replicas),
-            key=lambda broker_id: (
-                per_rack[self._racks[broker_id]],
-                self.weight(draft.topic, broker_id),
-                broker_id,
-            ),
-        )
+
+        def rank(broker_id: int) -> tuple[int, tuple[int, int], int]:
+            return per_rack[self._racks[broker_id]], self.weight(draft.topic, broker_id), broker_id
+
+        return min(set(self._usable).difference(draft.replicas), key=rank)
 
 
 class _Leaders(Shares):

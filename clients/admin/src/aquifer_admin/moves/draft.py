@@ -25,7 +25,7 @@ class Draft:
 
     @property
     def before(self) -> tuple[int, ...]:
-        """Its replicas without this plan, once a move in progress has ended."""
+        """The partition's replicas without this plan, once a move in progress has ended."""
         return self.info.target_replicas or self.info.replicas
 
     @property

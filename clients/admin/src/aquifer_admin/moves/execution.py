@@ -25,9 +25,7 @@ async def set_throttle(metadata: Metadata, bytes_per_s: int) -> None:
 async def lift_unused_throttle(metadata: Metadata) -> None:
     """Removes the limit, unless a partition is moving."""
     snapshot = await metadata.snapshot()
-    is_moving = any(
-        partition.target_replicas for topic in snapshot.topics for partition in topic.partitions
-    )
+    is_moving = any(info.target_replicas for topic in snapshot.topics for info in topic.partitions)
     if throttle_of(snapshot) is not None and not is_moving:
         await metadata.set_broker_config("", THROTTLE_CONFIG, None)
 
@@ -85,7 +83,7 @@ async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartitio
 
 
 def named(partitions: Sequence[TopicPartition | MoveInProgress]) -> str:
-    """`orders-0`, or `orders-0 and 11 more`."""
+    """Names partitions as `orders-0`, or `orders-0 and 11 more`."""
     first = f"{partitions[0].topic}-{partitions[0].partition}"
     return first if len(partitions) == 1 else f"{first} and {len(partitions) - 1:,} more"
 

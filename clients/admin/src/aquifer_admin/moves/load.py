@@ -24,7 +24,7 @@ class BrokerLoad:
         state: `down` without a lease. After `aquifer brokers drain` a running broker is `draining`
             until it has no replicas, then `drained`.
         replicas, leaders: of classic and leader-based topics.
-        homes: the coordinated partitions whose home it is.
+        homes: the coordinated partitions whose home it is, which means that it is named as their leader.
         log_bytes: the local logs of its classic topics; None if unknown.
     """
 

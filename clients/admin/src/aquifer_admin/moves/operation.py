@@ -45,7 +45,7 @@ class Cancellation:
 
 
 async def preview(session: Session, snapshot: Snapshot, proposal: Proposal) -> Outcome:
-    """Changes nothing."""
+    """Reports the moves of a proposal that are already in progress, and changes nothing."""
     moving = [move for move in await read_moves(session, snapshot) if move.name in proposal.targets]
     return Outcome(applied=False, moving=moving, errors=_left_out(proposal))
 
@@ -78,11 +78,7 @@ async def carry_out(session: Session, proposal: Proposal, watcher: Watcher | Non
 
 
 async def cancel_moves(
-    session: Session,
-    snapshot: Snapshot,
-    is_meant: Callable[[MoveInProgress], bool],
-    *,
-    apply: bool,
+    session: Session, snapshot: Snapshot, is_meant: Callable[[MoveInProgress], bool], *, apply: bool
 ) -> Cancellation:
     """Returns moving partitions to their original replicas. Moves that have ended stay."""
     metadata = session.metadata
@@ -104,7 +100,7 @@ def _left_out(proposal: Proposal) -> list[str]:
 
 
 def _overruled(snapshot: Snapshot, proposal: Proposal) -> list[str]:
-    """Another client may have cancelled or replaced a move meanwhile."""
+    """Returns an error if another client has cancelled or replaced a move meanwhile."""
     changed = [
         name
         for topic in snapshot.topics

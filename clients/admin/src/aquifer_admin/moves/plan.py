@@ -80,7 +80,7 @@ class Plan:
 
 
 def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal: Goal) -> Plan:
-    """Coordinated topics have no replicas and are left out.
+    """Plans the moves that reach a goal. Coordinated topics have no replicas and are left out.
 
     Only running brokers with a disk get replicas. A partition that is moving, or has a replica on a
     stopped broker or a failed disk, changes only if it must.
@@ -103,9 +103,7 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
                 leaderless.append(TopicPartition(topic=topic.name, partition=info.partition))
                 draft.is_forced = False
             elif draft.is_forced:
-                draft.replicas = [
-                    broker_id for broker_id in draft.replicas if broker_id not in goal.drained
-                ]
+                draft.replicas = [kept for kept in draft.replicas if kept not in goal.drained]
                 _check_enough(draft, usable_ids)
             can_align = diskless_mode(topic.configs) is not None and draft.factor <= len(usable)
             (aligned if can_align else classic).append(draft)

@@ -80,22 +80,17 @@ def _out_of_sync(partition: PartitionInfo) -> list[int]:
 
 
 def _obstacle(partition: PartitionInfo, behind: list[int], live: set[int]) -> str | None:
-    """A replica that stays need not be in sync, unless the move would otherwise leave fewer that are."""
+    """Says why a move cannot finish, if so. A replica that stays need not be in sync, unless the move would otherwise leave fewer that are."""
     if partition.leader < 0:
         return "the partition has no leader"
-    stuck = [
-        broker_id
-        for broker_id in behind
-        if broker_id not in live or broker_id in partition.offline_replicas
-    ]
+    usable = live.difference(partition.offline_replicas)
+    stuck = [broker_id for broker_id in behind if broker_id not in usable]
     in_sync_before = sum(broker_id in partition.isr for broker_id in partition.original_replicas)
     required = min(len(partition.target_replicas), in_sync_before)
     possible = len(partition.target_replicas) - len(stuck)
     for broker_id in stuck:
         if broker_id not in partition.original_replicas or possible < max(1, required):
-            return (
-                f"a disk of broker {broker_id} has failed"
-                if broker_id in live
-                else f"broker {broker_id} is down"
-            )
+            if broker_id in live:
+                return f"a disk of broker {broker_id} has failed"
+            return f"broker {broker_id} is down"
     return None

@@ -78,12 +78,9 @@ class Proposal:
 
 
 async def rebalancing_goal(
-    metadata: Metadata,
-    snapshot: Snapshot,
-    topics: Sequence[str],
-    replication_factor: int | None,
+    metadata: Metadata, snapshot: Snapshot, topics: Sequence[str], replication_factor: int | None
 ) -> Goal:
-    """To balance the topics, or all if there are none; or only to change their replication factor.
+    """Returns the goal of balancing some topics, or all if none is named; or of only changing their replication factor.
 
     Raises:
         RemoteResourceNotFoundError: a topic does not exist.
@@ -107,7 +104,7 @@ async def rebalancing_goal(
 async def propose(
     session: Session, snapshot: Snapshot, goal: Goal, throttle: int | None
 ) -> Proposal:
-    """Changes nothing. Without a `throttle`, moves in progress keep theirs.
+    """Plans moves with their sizes and warnings, and changes nothing. Without a `throttle`, moves in progress keep theirs.
 
     Raises:
         InvalidRequestError: the goal cannot be reached.
@@ -133,9 +130,7 @@ async def propose(
     return Proposal(
         plan=plan,
         moves=await _sized(session, snapshot, plan.moves),
-        brokers=_broker_changes(
-            brokers, [partition.replicas for partition in partitions.values()], plan
-        ),
+        brokers=_broker_changes(brokers, [info.replicas for info in partitions.values()], plan),
         targets=targets,
         elections=list(dict.fromkeys([*targets, *displaced])),
         throttle=throttle,
@@ -144,7 +139,7 @@ async def propose(
 
 
 def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], plan: Plan) -> None:
-    """It is off by default, and a leader without it could not serve the records in the bucket."""
+    """Refuses moves to brokers without remote storage. It is off by default, and such a leader could not serve the records in the bucket."""
     able = {broker.broker_id for broker in brokers if broker.broker_log_address}
     tiered = {topic.name for topic in topics if is_true(topic.configs, REMOTE_STORAGE_ENABLE)}
     for move in plan.moves:
@@ -166,7 +161,7 @@ def _with_replicas(topics: list[TopicInfo]) -> dict[TopicPartition, PartitionInf
 
 
 def _serves(moving: PartitionInfo, goal: Goal) -> bool:
-    """A drain does not wait for the moves of other brokers."""
+    """Whether a move in progress serves the goal. A drain does not wait for the moves of other brokers."""
     is_drain = not goal.balance and goal.replication_factor is None
     return not is_drain or not goal.drained.isdisjoint(moving.replicas)
 
@@ -220,7 +215,9 @@ def _warnings(
     if narrowed := _in_fewer_racks(brokers, plan):
         yield f"{named(narrowed)} will be in fewer racks than now; to avoid that, first add a broker to each rack that loses its last one."
     unable = {broker.broker_id for broker in brokers if THROTTLE_FEATURE not in broker.features}
-    if is_throttled and any(unable.intersection((m.info.leader, *m.copies)) for m in plan.moves):
+    if is_throttled and any(
+        unable.intersection((move.info.leader, *move.copies)) for move in plan.moves
+    ):
         yield f"brokers {sorted(unable)} are of an older release. Copies between them are not throttled."
     for topic, least in goal.min_insync_replicas.items():
         if goal.replication_factor == least > 1:
@@ -228,7 +225,7 @@ def _warnings(
 
 
 def _in_fewer_racks(brokers: list[BrokerInfo], plan: Plan) -> list[TopicPartition]:
-    """A lower replication factor alone does not count."""
+    """Returns the partitions that the plan spreads over fewer racks. A lower replication factor alone does not count."""
     racks = {broker.broker_id: broker.rack for broker in brokers}
 
     def spread(replicas: tuple[int, ...]) -> int:

@@ -41,7 +41,7 @@ class Shares(ABC):
         """Changes the draft."""
 
     def candidates(self, drafts: Iterable[Draft], giver: int) -> Container[int]:
-        """At least the takers that `allows` accepts for one of the drafts. Naming fewer others saves time."""
+        """Returns a superset of the takers that `allows` accepts for one of the drafts. A smaller set saves time."""
         return self._brokers
 
     def tolerated_gap(self, draft: Draft) -> int:
@@ -90,14 +90,9 @@ class Shares(ABC):
     def _level(self, load: Counter[int], tolerated: int, pick: _Pick) -> None:
         unsettled = list(self._brokers)
         while unsettled:
-            unsettled.sort(
-                key=lambda broker_id: (load[broker_id], self._total[broker_id], broker_id)
-            )
-            takers = {
-                broker_id
-                for broker_id in unsettled
-                if load[unsettled[-1]] - load[broker_id] > tolerated
-            }
+            unsettled.sort(key=lambda broker: (load[broker], self._total[broker], broker))
+            highest = load[unsettled[-1]]
+            takers = {broker for broker in unsettled if highest - load[broker] > tolerated}
             if not takers:
                 return
             chain, reached = _chain(unsettled, takers, pick)
@@ -107,7 +102,7 @@ class Shares(ABC):
                 unsettled = [broker_id for broker_id in unsettled if broker_id not in reached]
 
     def _pick_in(self, topic: str) -> _Pick:
-        """Prefers free changes. It never returns to a draft that it has ruled out for a pair of brokers."""
+        """Returns a chooser of drafts within a topic. It prefers free changes, and never returns to a draft that it has ruled out for a pair of brokers."""
         untried: dict[tuple[int, int], list[Draft]] = {}
 
         @cache
@@ -127,7 +122,7 @@ class Shares(ABC):
         return pick
 
     def _pick_anywhere(self) -> _Pick:
-        """Prefers free changes, then the topic of which the giver has most more than the taker."""
+        """Returns a chooser of drafts in all topics. It prefers free changes, then the topic in which the giver is furthest ahead of the taker."""
         pick_in = cache(self._pick_in)
 
         def rank(topic: str, giver: int, taker: int) -> tuple[bool, int, str] | None:

@@ -199,7 +199,7 @@ def task_action(action: manager_pb2.TaskAction) -> Document:
 
 
 def task_name(task_type: int) -> str:
-    """`copy` for TASK_TYPE_COPY; the number for one that this version does not know."""
+    """Returns `copy` for TASK_TYPE_COPY and so on, or the number of a type that this version does not know."""
     return enum_name(manager_pb2.TaskType, task_type, "TASK_TYPE_").lower()
 
 

@@ -8,7 +8,7 @@ Advance = Callable[[int], None]
 
 
 class Progress(Protocol):
-    """Is told of each stage of some work."""
+    """Receives each stage of some work."""
 
     def __call__(self, description: str, total: int | None, /) -> Advance:
         """Begins a stage; `total` is None if unknown."""

@@ -20,7 +20,7 @@ def as_text(value: Any) -> str:
 
 
 def as_configs(configs: dict[str, str]) -> str:
-    """Abridged if they exceed the limit, because laying out megabytes takes minutes."""
+    """Formats configs, abridged if they exceed the limit, because laying out megabytes takes minutes."""
     if sum(len(key) + len(value) for key, value in configs.items()) <= CONFIG_SIZE.most:
         return as_text(configs)
     smallest = sorted(configs.items(), key=lambda pair: len(pair[1]))[: CONFIG_COUNT.most]
@@ -31,12 +31,12 @@ def as_configs(configs: dict[str, str]) -> str:
 
 
 def as_count(value: int | None) -> str:
-    """`1,234,567`."""
+    """Formats a count as `1,234,567`."""
     return "-" if value is None else f"{value:,}"
 
 
 def as_money(value: float | None) -> str:
-    """`1,234.50`; `<0.01` for an amount that would look like none."""
+    """Formats an amount as `1,234.50`, or as `<0.01` if it would look like none."""
     if value is None:
         return "-"
     return "<0.01" if 0 < value < 0.005 else f"{value:,.2f}"
@@ -54,5 +54,5 @@ def as_time(value_ms: int | None) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    """`1 move`, `2 moves`."""
+    """Formats a count with its noun: `1 move`, `2 moves`."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"

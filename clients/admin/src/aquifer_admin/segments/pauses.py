@@ -108,7 +108,7 @@ async def _switch(
 
     answers = await in_parallel(map(attempt, session.managers))
     unreached = [
-        (manager.address, error) for manager, error in answers if isinstance(error, AquiferError)
+        (peer.address, error) for peer, error in answers if isinstance(error, AquiferError)
     ]
     reached = {manager: durable for manager, durable in answers if isinstance(durable, bool)}
     if not reached:

@@ -24,9 +24,7 @@ class Rewrapped:
 
 
 async def rewrap_segments(
-    session: Session,
-    segments: Sequence[RemoteLogSegmentMetadata],
-    progress: Progress = unobserved,
+    session: Session, segments: Sequence[RemoteLogSegmentMetadata], progress: Progress = unobserved
 ) -> Outcomes[Rewrapped]:
     """Rewraps segments sequentially; a failure does not stop the rest."""
     advance = progress("rewrapping", len(segments))

@@ -89,14 +89,10 @@ class Metadata(Peer):
     def _bind(self) -> None:  # noqa: PLR0915 - a table
         access = AccessControlServiceStub(self.channel)
         self.describe_access_control = Unary(
-            self,
-            access.DescribeAccessControl,
-            access_pb.DescribeAccessControlRequest,
+            self, access.DescribeAccessControl, access_pb.DescribeAccessControlRequest
         )
         self.confirm_access_control = Unary(
-            self,
-            access.ConfirmAccessControl,
-            access_pb.ConfirmAccessControlRequest,
+            self, access.ConfirmAccessControl, access_pb.ConfirmAccessControlRequest
         )
 
         audit = AuditServiceStub(self.channel)
@@ -115,18 +111,13 @@ class Metadata(Peer):
         self._create_topics = Unary(self, stub.CreateTopics, pb.CreateTopicsRequest, once=True)
         self._delete_topics = Unary(self, stub.DeleteTopics, pb.DeleteTopicsRequest, once=True)
         self._create_partitions = Unary(
-            self,
-            stub.CreatePartitions,
-            pb.CreatePartitionsRequest,
-            once=True,
+            self, stub.CreatePartitions, pb.CreatePartitionsRequest, once=True
         )
         self._alter_configs = Unary(self, stub.AlterConfigs, pb.AlterConfigsRequest)
         self._describe_configs = Unary(self, stub.DescribeConfigs, pb.DescribeConfigsRequest)
         self._elect_leaders = Unary(self, stub.ElectLeaders, pb.ElectLeadersRequest)
         self._reassign_partitions = Unary(
-            self,
-            stub.ReassignPartitions,
-            pb.ReassignPartitionsRequest,
+            self, stub.ReassignPartitions, pb.ReassignPartitionsRequest
         )
         self.fetch_offsets = Unary(self, stub.FetchOffsets, pb.FetchOffsetsRequest)
         self.list_groups = Unary(self, stub.ListGroups, pb.ListGroupsRequest)
@@ -182,27 +173,19 @@ class Metadata(Peer):
 
         topic = MetadataTopicServiceStub(self.channel)
         self.describe_metadata_topic = Unary(
-            self,
-            topic.DescribeMetadataTopic,
-            topic_pb.DescribeMetadataTopicRequest,
+            self, topic.DescribeMetadataTopic, topic_pb.DescribeMetadataTopicRequest
         )
         self.begin_metadata_export = Unary(
             self, topic.BeginMetadataExport, topic_pb.BeginMetadataExportRequest
         )
         self.list_cluster_partitions = Stream(
-            self,
-            topic.ListClusterPartitions,
-            topic_pb.ListClusterPartitionsRequest,
+            self, topic.ListClusterPartitions, topic_pb.ListClusterPartitionsRequest
         )
         self.replace_partition_metadata = Unary(
-            self,
-            topic.ReplacePartitionMetadata,
-            topic_pb.ReplacePartitionMetadataRequest,
+            self, topic.ReplacePartitionMetadata, topic_pb.ReplacePartitionMetadataRequest
         )
         self.set_metadata_topic_state = Unary(
-            self,
-            topic.SetMetadataTopicState,
-            topic_pb.SetMetadataTopicStateRequest,
+            self, topic.SetMetadataTopicState, topic_pb.SetMetadataTopicStateRequest
         )
 
         segments = RemoteLogMetadataServiceStub(self.channel)

@@ -41,9 +41,7 @@ async def adopt_store(session: Session, typed: str, *, force: bool = False) -> A
     previous_location = previous.location if previous else None
     replicas = session.storage_replicas
     answers = await asyncio.gather(*map(_location_of, replicas))
-    served = {
-        replica.address: found for replica, found in zip(replicas, answers, strict=True) if found
-    }
+    served = {peer.address: own for peer, own in zip(replicas, answers, strict=True) if own}
     location = (
         complete_location(typed) if force else choose_location(typed, served, previous_location)
     )
@@ -54,7 +52,7 @@ async def adopt_store(session: Session, typed: str, *, force: bool = False) -> A
 
 
 async def _location_of(storage: Storage) -> str:
-    """Empty if it does not answer, as is usual here: a service that refuses its store at its start exits."""
+    """Returns a storage service's location; empty if it does not answer. That is usual here, because a service that refuses its store at its start exits."""
     try:
         return (await storage.get_capabilities()).location
     except AquiferError:

@@ -29,16 +29,14 @@ class References:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyUsage:
-    """`active` has the keys that any storage service wrote with before or after the count."""
+    """What needs each key. `active` has the keys that any storage service wrote with before or after the count."""
 
     active: list[str]
     references: list[References]
 
     def needs(self, key_id: str) -> bool:
         """Whether the key must be kept."""
-        return key_id in self.active or any(
-            reference.key_id == key_id for reference in self.references
-        )
+        return key_id in self.active or any(row.key_id == key_id for row in self.references)
 
 
 async def read_key_usage(session: Session, progress: Progress = unobserved) -> KeyUsage:
@@ -96,7 +94,7 @@ async def rewrap_trash(session: Session, key_id: str) -> int:
 
 
 async def _newest_replica(session: Session) -> Storage:
-    """During an upgrade, an older replica would overlook the mirror objects and the trash of a newer one."""
+    """Chooses the newest storage replica. During an upgrade, an older one would overlook the mirror objects and the trash of a newer one."""
     ranks = {}
     for storage in session.storage_replicas:
         found = await storage.get_capabilities()

@@ -45,7 +45,7 @@ def choose_location(typed: str, served: Mapping[str, str], bound: str | None) ->
 
 
 def complete_location(typed: str) -> str:
-    """`typed` with the scheme and the slash after the bucket that every storage service has.
+    """Completes `typed` with the scheme and the slash after the bucket, as every storage service spells it.
 
     Raises:
         InvalidRequestError: it is not a location.

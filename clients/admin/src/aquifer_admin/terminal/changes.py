@@ -11,7 +11,7 @@ from aquifer_admin.terminal.render import Column, Report, table
 def change_report(
     verb: str, noun: str, columns: Sequence[Column], rows: Sequence[Document], *, dry_run: bool
 ) -> Report:
-    """`verb` is `created` or `deleted`, and also the document's key for the rows."""
+    """Reports created or deleted rows. `verb` is `created` or `deleted`, and also the document's key for the rows."""
     title = f"Dry run; {noun}s that would be {verb}" if dry_run else f"{verb.title()} {noun}s"
     return Report(document={"applied": not dry_run, verb: rows}, body=table(title, columns, rows))
 

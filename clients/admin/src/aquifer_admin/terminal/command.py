@@ -66,7 +66,7 @@ def _addresses(role: Role) -> Any:
 
 
 def _existing(path: Path | None) -> Path | None:
-    """Typer's own check would quote a token or key that was given in place of its file."""
+    """Checks that a file exists. Typer's own check would quote a token or key that was given in place of its file."""
     if path is not None and not os.path.exists(path):
         raise typer.BadParameter(f"File {quotable(str(path))!r} does not exist.")
     return path
@@ -201,7 +201,7 @@ def command(
 async def _explained(
     session: Session, work: Awaitable[Report], tool: str | None, *, nodes_only: bool
 ) -> Report:
-    """Without broker nodes such a command finds nothing to change, so it can run first."""
+    """Runs a command, and explains its result where there are no broker nodes. There it finds nothing to change, so it can run first."""
     text = f"{_NODES_ONLY}; for Apache Kafka, use {tool}" if tool else _NODES_ONLY
 
     async def does_not_apply() -> bool:

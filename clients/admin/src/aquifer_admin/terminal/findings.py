@@ -14,20 +14,16 @@ _MAX_LINES: Final = 20
 
 
 def finding_documents(findings: Iterable[Finding]) -> list[Document]:
-    """For the JSON output."""
-    return [
-        asdict(finding)
-        | {
-            "partitions": [
-                {"topic": topic, "partition": number} for topic, number in finding.partitions
-            ]
-        }
-        for finding in findings
-    ]
+    """Converts findings for the JSON output."""
+
+    def places(finding: Finding) -> list[Document]:
+        return [{"topic": topic, "partition": number} for topic, number in finding.partitions]
+
+    return [asdict(finding) | {"partitions": places(finding)} for finding in findings]
 
 
 def finding_lines(findings: Sequence[Finding]) -> list[str]:
-    """For the terminal."""
+    """Formats the first findings for the terminal, one line each."""
     lines = [
         f"{finding.severity.capitalize()}: {finding.text} [{finding.code}]"
         for finding in findings[:_MAX_LINES]

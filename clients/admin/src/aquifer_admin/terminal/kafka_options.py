@@ -2,45 +2,35 @@
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
+from aquifer_admin.terminal.bounds import MAX_INT32
+
 _PANEL = "Kafka connection"
 
-BootstrapOption = Annotated[
-    str | None,
-    typer.Option(
+
+def _bootstrap(text: str) -> Any:
+    return typer.Option(
         "--bootstrap",
         "--bootstrap-server",
         envvar="AQUIFER_ADMIN_BOOTSTRAP",
         metavar="HOST:PORT[,...]",
-        help="Brokers, also of Apache Kafka. Default: ask the metadata service.",
+        help=text,
         rich_help_panel=_PANEL,
-    ),
+    )
+
+
+BootstrapOption = Annotated[
+    str | None, _bootstrap("Brokers, also of Apache Kafka. Default: ask the metadata service.")
 ]
 RequiredBootstrapOption = Annotated[
     str | None,
-    typer.Option(
-        "--bootstrap",
-        "--bootstrap-server",
-        envvar="AQUIFER_ADMIN_BOOTSTRAP",
-        metavar="HOST:PORT[,...]",
-        help="Brokers of the Kafka cluster. Required, unless --command-config names them.",
-        rich_help_panel=_PANEL,
-    ),
+    _bootstrap("Brokers of the Kafka cluster. Required, unless --command-config names them."),
 ]
-ApacheBootstrapOption = Annotated[
-    str | None,
-    typer.Option(
-        "--bootstrap",
-        "--bootstrap-server",
-        envvar="AQUIFER_ADMIN_BOOTSTRAP",
-        metavar="HOST:PORT[,...]",
-        help="Brokers of an Apache Kafka cluster. Without them, only what its plugin reports is known.",
-        rich_help_panel=_PANEL,
-    ),
-]
+_APACHE = "Brokers of an Apache Kafka cluster. Without them, only what its plugin reports is known."
+ApacheBootstrapOption = Annotated[str | None, _bootstrap(_APACHE)]
 ConfigOption = Annotated[
     Path | None,
     typer.Option(
@@ -61,6 +51,10 @@ PropertyOption = Annotated[
     ),
 ]
 TopicArgument = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
+PartitionsArgument = Annotated[
+    int | None,
+    typer.Argument(metavar="[PARTITION]", min=0, max=MAX_INT32, help="Default: all partitions."),
+]
 
 
 def separator_bytes(text: str | None) -> bytes | None:

@@ -55,16 +55,12 @@ class FittedTable:
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         widths = self._plan(options.max_width)
         below = [column for column in range(len(self._headings)) if column not in widths]
-        titles = {
-            width: textwrap.wrap(self._headings[width].text, widths[width]) for width in widths
-        }
+        titles = {n: textwrap.wrap(self._headings[n].text, width) for n, width in widths.items()}
         height = max(map(len, titles.values()))
-        padded = {
-            column: Cell([""] * (height - len(text)) + text) for column, text in titles.items()
-        }
+        padded = {n: Cell([""] * (height - len(lines)) + lines) for n, lines in titles.items()}
         yield from self._lines(padded, widths, _HEADER)
         for row in self._rows:
-            cells = {width: row[width] for width in widths}
+            cells = {column: row[column] for column in widths}
             if any(cell_len(line) > widths[0] for line in row[0].lines):
                 yield Text("\n".join(row[0].lines), _BAD if row[0].is_bad else "", overflow="fold")
                 cells[0] = Cell([])
@@ -72,7 +68,7 @@ class FittedTable:
                 if self._headings[column].wraps and self._widest[column] > widths[column]:
                     cells[column] = _wrapped(console, cell, widths[column])
             yield from self._lines(cells, widths)
-            if rest := [self._labelled(line, row[line]) for line in below if _has_value(row[line])]:
+            if rest := [self._labelled(n, row[n]) for n in below if _has_value(row[n])]:
                 text = Text(_GAP, overflow="fold").join(rest)
                 if COMMAND_START in text.plain:
                     for line in wrapped(text.plain, options.max_width - _INDENT):
@@ -97,9 +93,9 @@ class FittedTable:
                 kept.remove(max(kept[1:], key=self._urge_to_move))
 
     def _urge_to_move(self, number: int) -> tuple[bool, int]:
-        """Long text goes first, then columns from the right."""
-        most = _NARROWEST_TEXT if self._headings[number].wraps else _WIDEST_NAME
-        return self._widest[number] > most, number
+        """Ranks the columns that may move below their row: long text first, then those from the right."""
+        max_width = _NARROWEST_TEXT if self._headings[number].wraps else _WIDEST_NAME
+        return self._widest[number] > max_width, number
 
     def _fit(
         self, kept: Sequence[int], widest: Sequence[int], width: int, *, split_headings: bool
@@ -116,8 +112,7 @@ class FittedTable:
         if spare < 0:
             return None
         short = sorted(
-            (column for column in kept if wanted[column] > widths[column]),
-            key=lambda column: wanted[column],
+            (column for column in kept if wanted[column] > widths[column]), key=wanted.__getitem__
         )
         for done, column in enumerate(short):
             added = min(wanted[column] - widths[column], spare // (len(short) - done))
@@ -148,9 +143,7 @@ class FittedTable:
 
 def _wrapped(console: Console, cell: Cell, width: int) -> Cell:
     if any(COMMAND_START in line for line in cell.lines):
-        return Cell(
-            [line for cell_line in cell.lines for line in wrapped(cell_line, width)], cell.is_bad
-        )
+        return Cell([part for line in cell.lines for part in wrapped(line, width)], cell.is_bad)
     lines = Text("\n".join(cell.lines)).wrap(console, width, overflow="fold")
     return Cell([line.plain.rstrip() for line in lines], cell.is_bad)
 

@@ -7,12 +7,13 @@ from aquifer_core.text.amounts import as_bytes
 from rich.console import RenderableType
 
 from aquifer_admin.output.documents import Document
+from aquifer_admin.terminal.columns import PARTITION
 from aquifer_admin.terminal.render import Column, table
 
 _MAX_ROWS = 20
 _NAME = (
     Column(key="topic", header="TOPIC", wraps=True),
-    Column(key="partition", header="PARTITION", justify="right"),
+    PARTITION,
     Column(key="original_replicas", header="FROM", wraps=True),
     Column(key="target_replicas", header="TO", wraps=True),
 )
@@ -46,7 +47,7 @@ def moving_tables(title: str, moves: Sequence[Document]) -> list[RenderableType]
 
 
 def as_throttle(bytes_per_s: int | None) -> str:
-    """`at most 50.0 MiB/s per broker`, or `unthrottled`."""
+    """Formats a throttle as `at most 50.0 MiB/s per broker`, or `unthrottled`."""
     if bytes_per_s in (None, LONG_MAX):
         return "unthrottled"
     return f"at most {as_bytes(bytes_per_s)}/s per broker"

@@ -11,11 +11,11 @@ from aquifer_core.text.encoding import as_utf8
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.terminal.prompts import interruptible, is_interactive
 
-_MOST_BYTES: Final = 4096
+_MAX_BYTES: Final = 4096
 
 
 def read_password(file: str | None) -> str:
-    """From the file; if it is None or `-`, from standard input, with a prompt on a terminal.
+    """Reads a password from a file. If that is None or `-`, reads standard input, with a prompt on a terminal.
 
     Raises:
         UsageError: it is unreadable, or is not one line of printable text.
@@ -28,9 +28,9 @@ def read_password(file: str | None) -> str:
                 source = "the prompt"
                 return _prompted()
             with open(0 if from_input else str(file), "rb", closefd=not from_input) as opened:
-                data = opened.read(_MOST_BYTES + 1)
-        if len(data) > _MOST_BYTES:
-            raise ValueError(f"it has more than {_MOST_BYTES} bytes; give only the password")
+                data = opened.read(_MAX_BYTES + 1)
+        if len(data) > _MAX_BYTES:
+            raise ValueError(f"it has more than {_MAX_BYTES} bytes; give only the password")
         lines = re.split(r"[\r\n]", as_utf8(data).decode().removesuffix("\x1a"))
         password, *more = [line for line in lines if line.strip()] or [""]
         if more:
@@ -55,7 +55,7 @@ def _prompted() -> str:
 
 
 def _checked(password: str) -> str:
-    """A stray character would be part of the password, and show only in failed logins."""
+    """Refuses stray characters, which would become part of the password and show only in failed logins."""
     if not password:
         raise ValueError("the password is empty; type it, pipe it, or give --password-file")
     if password != password.strip():

@@ -75,7 +75,7 @@ def with_notices(report: Report, notices: Sequence[str]) -> Report:
 def table(
     title: str, columns: Sequence[Column], rows: Sequence[Document], *, caption: str | None = None
 ) -> RenderableType:
-    """One line per row where the width allows, or `none` if there are no rows."""
+    """Renders rows on one line each where the width allows, or `none` if there are no rows."""
     if not rows:
         return Text(escaped(f"{title}: none"))
     headings = [
@@ -91,7 +91,7 @@ def table(
 
 
 def details(title: str, columns: Sequence[Column], document: Document) -> RenderableType:
-    """One line per field."""
+    """Renders one document, with a line for each field."""
     made = Table(
         title=Text(escaped(title), style="table.title"),
         title_justify="left",
@@ -108,7 +108,7 @@ def details(title: str, columns: Sequence[Column], document: Document) -> Render
 
 
 def sentences(texts: Sequence[str]) -> RenderableType:
-    """Each text on lines of its own."""
+    """Renders each text on lines of its own."""
     return Group(*map(Prose, texts))
 
 
@@ -151,18 +151,20 @@ def _write(report: Report, *, as_json: bool) -> None:
 
 
 def progress_by_bytes() -> AbstractContextManager[Progress]:
-    """Byte progress bar on standard error, shown only on a terminal."""
+    """Shows progress bars of bytes on standard error, if that is a terminal."""
     return _progress(DownloadColumn(binary_units=True), TransferSpeedColumn())
 
 
 def progress_by_count() -> AbstractContextManager[Progress]:
-    """Item progress bar on standard error, shown only on a terminal."""
+    """Shows progress bars of counts on standard error, if that is a terminal."""
     return _progress(MofNCompleteColumn())
 
 
-def as_bars(bars: Progress) -> ProgressOfWork:
-    """Shows each stage of some work as a bar."""
-    return lambda description, total: partial(bars.advance, bars.add_task(description, total=total))
+@contextmanager
+def stages(bars: AbstractContextManager[Progress] | None = None) -> Iterator[ProgressOfWork]:
+    """Shows each stage of some work as a progress bar, by default one of counts."""
+    with bars or progress_by_count() as shown:
+        yield lambda name, total: partial(shown.advance, shown.add_task(name, total=total))
 
 
 class _Description(ProgressColumn):

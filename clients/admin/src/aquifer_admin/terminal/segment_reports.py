@@ -13,26 +13,23 @@ from aquifer_admin.segments.each_segment import Outcomes
 from aquifer_admin.segments.rewrapping import Rewrapped
 from aquifer_admin.segments.verification import Verified
 from aquifer_admin.segments.warming import Warmed
+from aquifer_admin.terminal.columns import ERROR, FAILURE, PARTITION, SEGMENT_ID, SIZE, START, TOPIC
 from aquifer_admin.terminal.render import Column, Report, stacked, table
 
-_ERROR = (
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="error_reason", header="ERROR", bad=bool),
-    Column(key="error", header="TEXT", wraps=True),
-)
+_ERROR = (SEGMENT_ID, *FAILURE)
 _REWRAPPED = (
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="partition", header="PARTITION", justify="right"),
-    Column(key="start_offset", header="START", justify="right"),
+    SEGMENT_ID,
+    PARTITION,
+    START,
     Column(key="previous_key_id", header="PREVIOUS KEY"),
     Column(key="key_id", header="KEY"),
-    Column(key="error", header="ERROR", wraps=True, bad=bool),
+    ERROR,
 )
 _VERIFIED = (
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="topic", header="TOPIC"),
-    Column(key="partition", header="PARTITION", justify="right"),
-    Column(key="start_offset", header="START", justify="right"),
+    SEGMENT_ID,
+    TOPIC,
+    PARTITION,
+    START,
     Column(key="verified_bytes", header="VERIFIED", show=as_bytes, justify="right"),
     Column(
         key="findings",
@@ -43,16 +40,16 @@ _VERIFIED = (
     ),
 )
 _WARMED = (
-    Column(key="segment_id", header="SEGMENT ID"),
-    Column(key="partition", header="PARTITION", justify="right"),
-    Column(key="start_offset", header="START", justify="right"),
-    Column(key="size_bytes", header="SIZE", show=as_bytes, justify="right"),
+    SEGMENT_ID,
+    PARTITION,
+    START,
+    SIZE,
     Column(key="warmed_bytes", header="CACHED", show=as_bytes, justify="right"),
 )
 
 
 def verified_report(outcomes: Outcomes[Verified]) -> Report:
-    """Exits with 1 for a finding or an error."""
+    """Reports verified segments. The exit code is 1 for a finding or an error."""
     rows = [
         {
             **documents.segment(result.segment),
@@ -66,7 +63,7 @@ def verified_report(outcomes: Outcomes[Verified]) -> Report:
 
 
 def rewrapped_report(outcomes: Outcomes[Rewrapped]) -> Report:
-    """Exits with 1 if a segment could not be rewrapped."""
+    """Reports rewrapped segments. The exit code is 1 if one could not be rewrapped."""
     rows = [
         {
             **documents.segment(result.segment),
@@ -82,7 +79,7 @@ def rewrapped_report(outcomes: Outcomes[Rewrapped]) -> Report:
 
 
 def warmed_report(outcomes: Outcomes[Warmed]) -> Report:
-    """Exits with 1 for an error."""
+    """Reports warmed segments. The exit code is 1 for an error."""
     rows = [
         {**documents.segment(result.segment), "warmed_bytes": result.warmed_bytes}
         for result in outcomes.results
@@ -92,7 +89,7 @@ def warmed_report(outcomes: Outcomes[Warmed]) -> Report:
 
 
 def other_plugin_text(count: int) -> str:
-    """For segments that a command has left out."""
+    """Returns the sentence about segments that a command has left out."""
     return f"Left out: {counted(count, 'segment')} that another storage plugin wrote."
 
 

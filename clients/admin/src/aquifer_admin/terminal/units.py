@@ -41,7 +41,7 @@ _SIZE_FORMS: Final = "use a number with B, KiB, MiB, GiB, TiB, kB, MB, GB or TB,
 
 
 def duration_ms(text: str) -> int:
-    """`7d`, `1h30m` or `1.5 hours`. The unit is required."""
+    """Parses `7d`, `1h30m` or `1.5 hours`. The unit is required."""
     terms = _terms(text)
     if any(unit == "M" for _, unit in terms):
         raise _invalid("duration", text, "M could be minutes or months; use m, or days such as 30d")
@@ -64,7 +64,7 @@ def seconds(text: str | float) -> float:
 
 
 def size_bytes(text: str | int) -> int:
-    """`10GiB`, `1.5 MB` or a number of bytes. `kB` is 1,000 bytes; `KiB`, `Ki` and `K` are 1,024."""
+    """Parses `10GiB`, `1.5 MB` or a number of bytes. `kB` is 1,000 bytes; `KiB`, `Ki` and `K` are 1,024."""
     text = str(text)
     terms = _terms(text)
     if len(terms) != 1 or (unit := _BYTES.get(terms[0][1].lower())) is None:
@@ -76,19 +76,19 @@ def size_bytes(text: str | int) -> int:
     return _whole("size", text, terms[0][0] * unit, "1B")
 
 
-def size_up_to(most_bytes: int) -> Callable[[str | int], int]:
+def size_up_to(max_bytes: int) -> Callable[[str | int], int]:
     """A parser of sizes with an upper bound."""
 
     def parse(text: str | int) -> int:
-        if (value := size_bytes(text)) > most_bytes:
-            raise _invalid("size", str(text), f"it must be at most {most_bytes:,} bytes")
+        if (value := size_bytes(text)) > max_bytes:
+            raise _invalid("size", str(text), f"it must be at most {max_bytes:,} bytes")
         return value
 
     return parse
 
 
 def bytes_per_second(text: str | int) -> int:
-    """`50MiB/s`; the `/s` is optional."""
+    """Parses a rate such as `50MiB/s`; the `/s` is optional."""
     text = str(text)
     if re.search(r"[KMGT]b(ps|/s)\s*$|(?i:bit)", text):
         raise _invalid("rate", text, "give bytes per second, not bits, such as 50MB/s")

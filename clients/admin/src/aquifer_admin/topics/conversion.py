@@ -31,7 +31,7 @@ class ConversionState:
 
 
 async def read_conversion(metadata: Metadata, topic: TopicInfo) -> ConversionState | None:
-    """None unless the topic is being converted."""
+    """Describes a topic's conversion; None unless it is being converted."""
     if not conversion_of(topic.configs):
         return None
     for conversion in await metadata.list_conversions(topic_id=str(topic.topic_id)):
@@ -49,7 +49,7 @@ async def read_conversion(metadata: Metadata, topic: TopicInfo) -> ConversionSta
 
 
 async def read_stuck_conversions(metadata: Metadata, snapshot: Snapshot) -> list[Finding]:
-    """One finding for each."""
+    """Returns a finding for each conversion that makes no progress."""
     if not any(conversion_of(topic.configs) for topic in snapshot.topics):
         return []
     conversions = await metadata.list_conversions()

@@ -10,12 +10,9 @@ from aquifer_admin.services.metadata import Metadata, Snapshot
 
 
 async def read_disk_notices(
-    metadata: Metadata,
-    name: str,
-    configs: Mapping[str, str],
-    snapshot: Snapshot | None = None,
+    metadata: Metadata, name: str, configs: Mapping[str, str], snapshot: Snapshot | None = None
 ) -> tuple[str, ...]:
-    """One line if the topic is tiered and the brokers will keep all of it.
+    """Returns one line if the topic is tiered and the brokers will keep all of it.
 
     It follows a change that has succeeded, so a failed lookup is a line too.
     """

@@ -47,7 +47,7 @@ class TraceQueries:
         return await self._ask(protocol.RECENT, search)
 
     async def trace(self, trace_id: str) -> TraceDetail | None:
-        """One trace; None if the collector does not have it, or no longer does."""
+        """Returns one trace; None if the collector does not have it, or no longer does."""
         found = await self._ask(protocol.TRACE, trace_id)
         return found[0] if found else None
 

@@ -150,10 +150,7 @@ async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
 
 
 async def _loss_by_change(
-    session: Session,
-    snapshot: Snapshot,
-    topic: TopicInfo,
-    configs: Mapping[str, str],
+    session: Session, snapshot: Snapshot, topic: TopicInfo, configs: Mapping[str, str]
 ) -> Loss | None:
     """Returns what a topic loses if it gets these configs; None, without asking a broker, if they keep at least as much."""
     defaults = await read_topic_defaults(session.metadata, snapshot)

@@ -27,7 +27,7 @@ class ClusterView(Protocol):
         """Whether the topic's configs and in-sync replicas are known. For Apache Kafka that takes `--bootstrap`."""
 
     async def advice(self, topic: TopicInfo) -> str | None:
-        """See `Retention.advice`. There is none if the topic's settings are unknown."""
+        """Says how to free the topic's disks, like `Retention.advice`; None also if its settings are unknown."""
 
     async def broker_loads(self) -> list[BrokerLoad]:
         """Lists the brokers by rack and id, with what each one holds."""

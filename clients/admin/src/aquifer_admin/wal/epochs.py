@@ -33,12 +33,12 @@ class Epoch:
 
     @property
     def reason(self) -> str:
-        """`pinned`, `grace_period`, `no_coordinator` or `deletable`."""
+        """Why the epoch is still stored: `pinned`, `grace_period`, `no_coordinator` or `deletable`."""
         return PINNED if self.pinned_by else self.unpinned_reason
 
     @property
     def size_bytes(self) -> int:
-        """Of all its files."""
+        """The size of all its files."""
         return sum(file.size_bytes for file in self.files)
 
     def oldest_age_ms(self, now_ms: int) -> int:

@@ -65,11 +65,7 @@ async def read_inventory(session: Session, limit: int) -> Inventory:
         suspended=catalog.suspended,
     )
     recorded = (
-        (
-            file,
-            "leader",
-            [f"{partition.topic}-{partition.partition}" for partition in file.partitions],
-        )
+        (file, "leader", [f"{where.topic}-{where.partition}" for where in file.partitions])
         for file in await recorded_files(session, limit)
     )
     listed = ((file, "coordinator", epoch.pinned_by) for epoch in epochs for file in epoch.files)

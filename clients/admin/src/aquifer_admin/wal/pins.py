@@ -50,19 +50,19 @@ async def read_pins(session: Session, topic_id: str = "") -> list[pb.ListJournal
 
 
 async def leader_pins(session: Session) -> list[Pin]:
-    """Those of leader-based topics."""
+    """Lists the pins of leader-based topics."""
     return [pin_from_pb(pin, pin.files) for pin in await session.metadata.list_wal_pins()]
 
 
 async def coordinated_pins(session: Session, topic_id: str = "") -> list[Pin]:
-    """Those of one coordinated topic, or of all. Their files are not counted: only the store lists them."""
+    """Lists the pins of one coordinated topic, or of all. Their files are not counted, because only the store lists them."""
     return [pin_from_pb(pin, None) for pin in await read_pins(session, topic_id)]
 
 
 def pin_from_pb(
     pins: pb.ListWalPinsResponse | pb.ListJournalPinsResponse, files: int | None
 ) -> Pin:
-    """Adds what the partition waits for."""
+    """Converts a pin, and adds what the partition waits for."""
     where = pins.topic_id_partition
     is_coordinated = isinstance(pins, pb.ListJournalPinsResponse)
     texts = _COORDINATED if is_coordinated else WAITING_FOR

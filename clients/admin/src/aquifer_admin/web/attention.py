@@ -10,7 +10,7 @@ from aquifer_admin.services.peer import Role
 
 
 def findings(services: Sequence[ServiceState], health: Health | None) -> list[Finding]:
-    """`services` are those that the cluster uses. They are newer than `health`, which an outage delays.
+    """Merges the findings about the cluster's `services` into those of `health`, which is older because an outage delays it.
 
     A check that failed because its service is down, or unused, is left out.
     """

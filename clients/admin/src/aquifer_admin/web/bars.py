@@ -8,7 +8,7 @@ from typing import Final
 from aquifer_admin.costs.extents import Extent, PartitionExtents
 from aquifer_admin.kafka.positions import GroupOffset
 
-_MOST_MARKERS: Final = 20
+_MAX_MARKERS: Final = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,7 +42,7 @@ class Bar:
     @property
     def markers(self) -> Sequence[Marker]:
         """The groups that are drawn."""
-        return self.groups[:_MOST_MARKERS]
+        return self.groups[:_MAX_MARKERS]
 
 
 def bar_of(partition: PartitionExtents, positions: Sequence[GroupOffset]) -> Bar:

@@ -47,7 +47,7 @@ def page_of(
 
 
 def whole_number(text: str, name: str) -> int:
-    """Raises `InvalidRequestError` unless the text is a number that fits an offset. It may have commas, as pages show it."""
+    """Parses a number that fits an offset. It may have commas, as pages show it. Raises `InvalidRequestError`."""
     digits = text.strip().replace(",", "")
     if not (digits.isascii() and digits.isdecimal() and len(digits) <= 18):
         raise InvalidRequestError(f"The {name} must be a whole number of up to 18 digits.")

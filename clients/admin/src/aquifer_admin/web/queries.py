@@ -14,7 +14,7 @@ from aquifer_admin.costs.extents import Extents, read_extents
 from aquifer_admin.costs.model import Costs, estimate_costs
 from aquifer_admin.costs.prices import Prices
 from aquifer_admin.health.processes import ServiceState, probe_service
-from aquifer_admin.health.read_replica import ReplicaState, read_replica_state
+from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
 from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.kafka.positions import GroupOffset
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
@@ -60,7 +60,7 @@ class Usage:
 
 
 class Queries:
-    """An async context manager. No query raises: a failure is the `error` of its reading."""
+    """Runs and caches the console's queries. An async context manager. No query raises: a failure is the `error` of its reading."""
 
     def __init__(self, session: Session, prices: Prices) -> None:
         self._session = session
@@ -69,7 +69,7 @@ class Queries:
         self._of_cluster = Readings()
         self._of_topics = Readings()
         self._partitions = 0
-        self._replica: ReplicaState | None = None
+        self._read_replica: ReadReplicaState | None = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -79,7 +79,7 @@ class Queries:
         await self._of_topics.aclose()
 
     async def services(self) -> Reading[list[ServiceState]]:
-        """Apart from `health`, so that an outage shows while that waits for its deadlines."""
+        """Probes the services apart from `health`, so that an outage shows while that waits for its deadlines."""
         peers = [peer for role in Role for peer in self._session.replicas(role)]
         return await self._read_of_cluster(
             "services",
@@ -89,16 +89,16 @@ class Queries:
     async def health(self) -> Reading[Health]:
         return await self._read_of_cluster("health", lambda: read_health(self._session))
 
-    async def replica(self) -> ReplicaState | None:
-        """None also while that is not known."""
+    async def read_replica(self) -> ReadReplicaState | None:
+        """Describes the read replica; None if the cluster is not one, or while that is unknown."""
 
-        async def read() -> list[ReplicaState]:
+        async def read() -> list[ReadReplicaState]:
             return list(filter(None, [await read_replica_state(self._session.metadata)]))
 
         # A cluster never stops being a replica, so its last state outlasts an outage.
         reading = await self._of_cluster.read("replica", read, SLOW_S)
-        self._replica = next(iter(reading.value or ()), self._replica)
-        return self._replica
+        self._read_replica = next(iter(reading.value or ()), self._read_replica)
+        return self._read_replica
 
     async def brokers(self) -> Reading[Brokers]:
         return await self._read_of_cluster("brokers", self._brokers)
@@ -110,11 +110,11 @@ class Queries:
         return await self._read_of_cluster("trash", lambda: read_trash(self._session))
 
     async def usage(self) -> Reading[Usage]:
-        """Shared by all pages, so that on a large cluster none has to wait for its own."""
+        """Reads the sizes and costs once for all pages, so that on a large cluster none has to wait for its own."""
         return await self._read_of_cluster("usage", self._usage)
 
     async def topics_named(self, name: str) -> Reading[Extents]:
-        """For a topic that is newer than `usage`."""
+        """Reads a topic that is newer than `usage`."""
         return await self._read_of_topic(("topic", name), lambda: read_extents(self._session, name))
 
     async def positions(self, cluster: ClusterView, topic: TopicInfo) -> Reading[list[GroupOffset]]:
@@ -122,7 +122,7 @@ class Queries:
         return await self._read_of_topic(key, lambda: cluster.group_offsets(topic))
 
     async def conversion(self, topic: TopicInfo) -> Reading[list[ConversionState]]:
-        """Empty if it has ended."""
+        """Describes a topic's conversion in a list, which is empty if it has ended."""
 
         async def read() -> list[ConversionState]:
             return list(filter(None, [await read_conversion(self._session.metadata, topic)]))

@@ -24,7 +24,7 @@ WAIT_S: Final = 4.0
 _REST_FACTOR: Final = 4
 """A result is also used for this many times its query's duration, which bounds the load on a large cluster."""
 _LONGEST_REST_S: Final = 10.0
-_MOST_KEPT: Final = 64
+_MAX_KEPT: Final = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,7 +86,7 @@ class Readings:
     def _entry(self, key: Hashable) -> _Entry:
         entry = self._entries.setdefault(key, _Entry())
         self._entries.move_to_end(key)
-        if len(self._entries) > _MOST_KEPT:
+        if len(self._entries) > _MAX_KEPT:
             _, oldest = self._entries.popitem(last=False)
             if oldest.running is not None:
                 oldest.running.cancel()

@@ -33,7 +33,7 @@ class Address:
 
     @property
     def ip(self) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-        """None for a name."""
+        """The host as an IP address; None if it is a name."""
         try:
             return ipaddress.ip_address(self.host)
         except ValueError:
@@ -55,7 +55,7 @@ class TraceViewer:
         return f"{parts.scheme}://{parts.netloc}/"
 
     def link(self, trace_id: str) -> str | None:
-        """None if the URL has no place for the id."""
+        """Returns the URL of a trace; None if the viewer's URL has no place for the id."""
         return self.url.replace(TRACE_ID_FIELD, trace_id) if TRACE_ID_FIELD in self.url else None
 
 
@@ -85,7 +85,7 @@ def parse_authority(text: str) -> Address | None:
 
 
 def parse_address(option: str, text: str) -> Address:
-    """Raises `BadParameter` unless the text is `HOST:PORT`, with or without `http://`."""
+    """Parses `HOST:PORT`, with or without `http://`. Raises `UsageError`."""
     address = parse_authority(text.strip().removeprefix("http://").rstrip("/"))
     if address is None or address.port is None:
         raise UsageError(
@@ -101,7 +101,7 @@ def parse_listen(text: str) -> Address:
 
 
 def parse_hosts(texts: list[str]) -> frozenset[str]:
-    """The names in values of `--allow-host`, each a comma-separated list. Raises `BadParameter`."""
+    """The names in values of `--allow-host`, each a comma-separated list. Raises `UsageError`."""
     hosts = set()
     for text in filter(None, map(str.strip, ",".join(texts).split(","))):
         if (address := parse_authority(text)) is None:
@@ -114,7 +114,7 @@ def parse_hosts(texts: list[str]) -> frozenset[str]:
 
 
 def parse_viewer(text: str) -> TraceViewer:
-    """Raises `BadParameter` unless the text is an HTTP URL without credentials, which pages would show."""
+    """Parses an HTTP URL. Raises `UsageError`, also for credentials in it, which pages would show."""
     if not re.fullmatch(r"https?://[^\s/@?#{}]+([/?#]\S*)?", text) or not text.isprintable():
         raise UsageError(
             f"invalid URL {quotable(text)!r}; --trace-viewer takes an http or https URL without"

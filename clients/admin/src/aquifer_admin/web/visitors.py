@@ -6,7 +6,6 @@ import secrets
 import time
 from collections import OrderedDict
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -79,17 +78,16 @@ class Visitors:
         return cookie
 
     def token_of(self, cookie: str) -> str | None:
-        """None unless the cookie is of a current sign-in."""
+        """Returns the token that a cookie stands for; None unless its sign-in is current."""
         token, ends_s = self._sign_ins.get(_digest(cookie), (None, 0.0))
         return token if self._now_s() < ends_s else None
 
     def sign_out(self, cookie: str) -> None:
-        """Idempotent."""
-        with suppress(KeyError):
-            del self._sign_ins[_digest(cookie)]
+        """Ends a sign-in. Idempotent."""
+        self._sign_ins.pop(_digest(cookie), None)
 
     async def _checks_tokens(self) -> bool:
-        """A service with TLS and no identities serves every token, so its answer proves nothing."""
+        """Whether the service refuses unknown tokens. One with TLS and no identities serves every token, so its answer proves nothing."""
         if not self._is_enforcing:
             self._is_enforcing = not await self._may_view(secrets.token_hex(32))
         return self._is_enforcing

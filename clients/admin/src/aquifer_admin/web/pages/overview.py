@@ -27,7 +27,7 @@ async def read(queries: Queries) -> dict[str, Any]:
     )
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
     clusters = usage.value.extents.clusters.of_kafka if usage.value else ()
-    if services.value and await queries.replica():
+    if services.value and await queries.read_replica():
         own = [service for service in services.value if service.role is Role.METADATA]
         services = replace(services, value=own)
     elif services.value and has_no_nodes:
@@ -40,7 +40,7 @@ async def read(queries: Queries) -> dict[str, Any]:
     return {
         "zones": _by_zone(loads),
         "kafka_zones": {key: _by_zone(own_loads) for key, own_loads in of_kafka.items()},
-        "most_partitions": max(
+        "max_partitions": max(
             (load.replicas + load.homes for load in chain(loads, *of_kafka.values())), default=0
         ),
         "services": services,
@@ -60,14 +60,14 @@ def _by_zone(loads: Sequence[BrokerLoad]) -> dict[str | None, list[BrokerLoad]]:
 @routes.get("/")
 async def _overview(request: web.Request) -> web.Response:
     queries = request.app[SITE].queries
-    if replica := await queries.replica():
+    if replica := await queries.read_replica():
         return await replica_page(request, replica)
     return render(request, "overview.html", **await read(queries))
 
 
 @routes.get("/topics")
 async def _topics(request: web.Request) -> web.Response:
-    if replica := await request.app[SITE].queries.replica():
+    if replica := await request.app[SITE].queries.read_replica():
         return await replica_page(request, replica)
     usage = await request.app[SITE].queries.usage()
     search = request.query.get("search", "").strip()

@@ -4,14 +4,14 @@ import asyncio
 
 from aiohttp import web
 
-from aquifer_admin.health.read_replica import ReplicaState
+from aquifer_admin.health.read_replica import ReadReplicaState
 from aquifer_admin.services.peer import Role
 from aquifer_admin.web.attention import findings
 from aquifer_admin.web.paging import page_of
 from aquifer_admin.web.site import SITE, render
 
 
-async def replica_page(request: web.Request, replica: ReplicaState) -> web.Response:
+async def replica_page(request: web.Request, replica: ReadReplicaState) -> web.Response:
     """Stands in for the overview, the list of topics and each topic."""
     queries = request.app[SITE].queries
     services, health = await asyncio.gather(queries.services(), queries.health())

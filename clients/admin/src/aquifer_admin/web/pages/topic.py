@@ -28,7 +28,7 @@ _SEGMENTS_PER_PAGE: Final = 15
 @routes.get("/topics/{name}")
 async def _topic(request: web.Request) -> web.Response:
     queries, name = request.app[SITE].queries, request.match_info["name"]
-    if replica := await queries.replica():
+    if replica := await queries.read_replica():
         return await replica_page(request, replica)
     wanted_id = request.query.get("id")
     usage = await queries.usage()

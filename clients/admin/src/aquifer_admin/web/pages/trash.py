@@ -15,7 +15,7 @@ routes: Final = web.RouteTableDef()
 @routes.get("/trash")
 async def _trash(request: web.Request) -> web.Response:
     queries = request.app[SITE].queries
-    if replica := await queries.replica():
+    if replica := await queries.read_replica():
         return await replica_page(request, replica)
     trash = await queries.trash()
     found = trash.value

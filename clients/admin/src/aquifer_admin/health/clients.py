@@ -1,0 +1,90 @@
+"""Asks the serving brokers about their clients: producers that fall behind, and what keeps clients from signing in."""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Final
+
+from aquifer.broker.v1 import broker_log_service_pb2 as pb
+from aquifer_core.errors import AquiferError
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.text.amounts import as_bytes
+from aquifer_rpc.convert.health import finding_from_pb
+
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.health.processes import BrokerState, State
+from aquifer_admin.services.broker import Broker
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import if_supported
+
+_MAX_LINES: Final = 20
+_CAP: Final = "diskless.wal.max.puts.per.second"
+
+
+async def producer_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
+    """Returns a finding for each producer of diskless topics and each broker on which it falls behind."""
+
+    async def ask(broker: Broker, broker_id: int) -> Iterable[Finding]:
+        response = await broker.list_producers_behind()
+        return (describe_producer(producer, broker_id) for producer in response.producers)
+
+    findings = await _ask_all(session, brokers, ask, "list the producers that are behind")
+    if (more := len(findings) - _MAX_LINES) > 0:
+        cause = f"{more} more producers are falling behind"
+        remedy = "see the metric aquifer.diskless.behind.time"
+        findings[_MAX_LINES:] = [FindingCode.PRODUCER_BEHIND.found("producers", cause, remedy)]
+    return findings
+
+
+async def sign_in_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
+    """Returns what the brokers have found wrong with their identity providers."""
+
+    async def ask(broker: Broker, _: int) -> Iterable[Finding]:
+        return map(finding_from_pb, (await broker.list_sign_in_findings()).findings)
+
+    return await _ask_all(session, brokers, ask, "check the identity provider")
+
+
+def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
+    """Says what holds a producer back, and which settings help."""
+    remedy = (
+        f"Raise the producer's {producer.client_setting}."
+        if producer.client_setting
+        else "It needs a request for each partition; give it fewer partitions, or use more producers."
+    )
+    if producer.broker_setting:
+        remedy += (
+            f" {producer.broker_setting} limits the broker to {producer.puts_per_second:g} uploads"
+            f" a second; a higher {_CAP} also helps, and costs more PUTs."
+        )
+    requests = (
+        "1 request" if producer.window_requests == 1 else f"{producer.window_requests} requests"
+    )
+    return FindingCode.PRODUCER_BEHIND.found(
+        f"producer {producer.client_id}",
+        f'producer "{producer.client_id}" ({producer.principal} at {producer.host}) is falling behind'
+        f" on broker {broker_id}: it sends {as_bytes(producer.window_bytes)} in {requests}, then waits"
+        " for a WAL upload.",
+        remedy,
+    )
+
+
+async def _ask_all(
+    session: Session,
+    brokers: Sequence[BrokerState],
+    ask: Callable[[Broker, int], Awaitable[Iterable[Finding]]],
+    task: str,
+) -> list[Finding]:
+    """Collects the findings of the serving brokers. A broker that lacks the RPC has none, and any other failure is a finding."""
+
+    async def attempt(broker_id: int, address: str) -> Iterable[Finding]:
+        try:
+            return await if_supported(ask(session.broker(address), broker_id)) or ()
+        except AquiferError as error:
+            cause = f"cannot {task}: {error.message}"
+            return [FindingCode.CHECK_SKIPPED.found(f"broker {broker_id}", cause, "")]
+
+    answers = await in_parallel(
+        attempt(broker.broker_id, broker.log_service_address)
+        for broker in brokers
+        if broker.log_service_address and broker.log_service_state is State.SERVING
+    )
+    return [finding for findings in answers for finding in findings]
