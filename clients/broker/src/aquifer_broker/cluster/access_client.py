@@ -7,7 +7,7 @@ from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlSer
 from aquifer_core.bounds.access import ACCESS_CHANGE
 from aquifer_core.cluster_metadata.access import AccessChange, AccessState, Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaChanges, QuotaKey, QuotaState
-from aquifer_core.errors import AquiferError, InvalidConfigurationError, InvalidRequestError
+from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert.access import (
@@ -18,7 +18,8 @@ from aquifer_rpc.convert.access import (
     quota_key_from_pb,
     quota_to_pb,
 )
-from aquifer_rpc.errors import is_unimplemented
+
+from aquifer_broker.cluster.errors import if_unimplemented
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceAsyncStub
@@ -37,18 +38,13 @@ class GrpcAccessStore:
         acls: list[Acl] = []
         credentials: list[ScramCredential] = []
         part = None
-        try:
+        remedy = "the metadata service cannot store ACLs or SCRAM credentials; upgrade it first"
+        with if_unimplemented(InvalidConfigurationError(remedy)):
             async for part in call_stream(
                 self._stub.SyncAccessControl, request, deadline_s=_DEADLINE_S
             ):
                 acls += map(acl_from_pb, part.acls)
                 credentials += map(credential_from_pb, part.credentials)
-        except AquiferError as error:
-            if is_unimplemented(error):
-                raise InvalidConfigurationError(
-                    "the metadata service cannot store ACLs or SCRAM credentials; upgrade it first"
-                ) from error
-            raise
         if part is None:
             return None
         return AccessState(
@@ -73,17 +69,13 @@ class GrpcAccessStore:
         request = pb.SyncClientQuotasRequest(cached_version=cached_version)
         quotas: dict[QuotaKey, float] = {}
         part = None
-        try:
+        with if_unimplemented():
             async for part in call_stream(
                 self._stub.SyncClientQuotas, request, deadline_s=_DEADLINE_S
             ):
                 quotas |= {
                     quota_key_from_pb(quota): quota.bytes_per_second for quota in part.quotas
                 }
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return None
-            raise
         return None if part is None else QuotaState(version=part.version, quotas=quotas)
 
     async def alter_quotas(self, changes: QuotaChanges) -> None:
@@ -91,11 +83,6 @@ class GrpcAccessStore:
             changes=[quota_to_pb(*change) for change in changes.items()]
         )
         ACCESS_CHANGE.check(request.ByteSize())
-        try:
+        remedy = "the metadata service cannot store client quotas; upgrade it first"
+        with if_unimplemented(InvalidRequestError(remedy)):
             await call_unary(self._stub.AlterClientQuotas, request, deadline_s=_DEADLINE_S)
-        except AquiferError as error:
-            if is_unimplemented(error):
-                raise InvalidRequestError(
-                    "the metadata service cannot store client quotas; upgrade it first"
-                ) from error
-            raise

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Final
 from aquifer.metadata.v1 import group_lag_service_pb2 as pb
 from aquifer.metadata.v1.group_lag_service_pb2_grpc import GroupLagServiceStub
 from aquifer_core.cluster_metadata.lag import EndOffsets, GroupLag, LagKind, LagSummary
-from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import is_unimplemented
+
+from aquifer_broker.cluster.errors import if_unimplemented
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.group_lag_service_pb2_grpc import GroupLagServiceAsyncStub
@@ -39,14 +39,11 @@ class GrpcGroupLag:
             ],
             limit=limit,
         )
-        try:
+        response = pb.SummarizeGroupLagResponse()
+        with if_unimplemented():
             response = await call_unary(
                 self._stub.SummarizeGroupLag, request, deadline_s=_DEADLINE_S, retry=False
             )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return LagSummary()
-            raise
         return LagSummary(
             largest=tuple(
                 GroupLag(group.group_id, KafkaUuid.parse(group.topic_id), group.lag)

@@ -9,16 +9,14 @@ from aquifer.metadata.v1 import group_state_service_pb2 as pb
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
 from aquifer_core.cluster_metadata.groups import ShareState, StoredGroup
 from aquifer_core.cluster_metadata.topology import Coordination
-from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.cluster import coordination_to_pb
 from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
-from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_pages
 
-from aquifer_broker.cluster.errors import GroupStatesUnsupportedError
+from aquifer_broker.cluster.errors import GroupStatesUnsupportedError, if_unimplemented
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceAsyncStub
@@ -33,27 +31,21 @@ class GrpcGroupStateStore:
         self._stub: GroupStateServiceAsyncStub = GroupStateServiceStub(channel)
 
     async def group_ids(self) -> list[str]:
-        try:
+        with if_unimplemented():
             return await read_pages(
                 self._stub.ListGroupStates,
                 lambda last: pb.ListGroupStatesRequest(page_size=PAGE_SIZE, after=last),
                 "group_ids",
                 _DEADLINE_S,
             )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return []
-            raise
+        return []
 
     async def get(self, group_id: str) -> StoredGroup:
         request = pb.GetGroupStateRequest(group_id=group_id)
-        try:
+        with if_unimplemented():
             response = await call_unary(self._stub.GetGroupState, request, deadline_s=_DEADLINE_S)
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return StoredGroup()
-            raise
-        return StoredGroup(response.version, response.document)
+            return StoredGroup(response.version, response.document)
+        return StoredGroup()
 
     async def put(
         self, group_id: str, group: StoredGroup, expected_version: int, coordination: Coordination
@@ -65,14 +57,9 @@ class GrpcGroupStateStore:
             expected_version=expected_version,
             coordinator=coordination_to_pb(coordination),
         )
-        try:
+        remedy = "upgrade the metadata service to use this group type"
+        with if_unimplemented(GroupStatesUnsupportedError(remedy)):
             await call_unary(self._stub.PutGroupState, request, deadline_s=_DEADLINE_S)
-        except AquiferError as error:
-            if is_unimplemented(error):
-                raise GroupStatesUnsupportedError(
-                    "upgrade the metadata service to use this group type"
-                ) from error
-            raise
 
     async def shares(self, group_id: str) -> list[ShareState]:
         states = await read_pages(

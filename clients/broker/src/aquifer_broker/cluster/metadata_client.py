@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
@@ -24,7 +24,7 @@ from aquifer_core.cluster_metadata.topology import (
     ReplicaReport,
     TopicResult,
 )
-from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
@@ -44,11 +44,11 @@ from aquifer_rpc.convert.cluster import (
     topic_result_from_pb,
     update_from_pb,
 )
-from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets, read_pages
 from aquifer_rpc.transaction_client import GrpcTransactionLog
 
 from aquifer_broker.cluster.access_client import GrpcAccessStore
+from aquifer_broker.cluster.errors import if_unimplemented
 from aquifer_broker.cluster.group_lag_client import GrpcGroupLag
 from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
 from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock
@@ -83,31 +83,23 @@ class GrpcClusterMetadata:
 
     async def allocate_broker_id(self) -> int:
         request = pb.AllocateBrokerIdRequest()
-        try:
+        remedy = "the metadata service predates broker.stateless=true; upgrade it first"
+        with if_unimplemented(InvalidConfigurationError(remedy)):
             answer = await call_unary(
                 self._stub.AllocateBrokerId, request, deadline_s=_LEASE_DEADLINE_S
             )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                raise InvalidConfigurationError(
-                    "the metadata service predates broker.stateless=true; upgrade it first"
-                ) from error
-            raise
         return answer.broker_id
 
     async def claim_broker_id(self, broker_id: int, incarnation: str, lock_id: str) -> int | None:
         request = pb.ClaimBrokerIdRequest(
             broker_id=broker_id, incarnation=incarnation, lock_id=lock_id
         )
-        try:
+        with if_unimplemented():
             answer = await call_unary(
                 self._stub.ClaimBrokerId, request, deadline_s=_LEASE_DEADLINE_S
             )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return None
-            raise
-        return answer.lease_ms
+            return answer.lease_ms
+        return None
 
     async def register_broker(self, broker: BrokerInfo) -> Lease:
         defaults = broker.topic_defaults
@@ -126,26 +118,17 @@ class GrpcClusterMetadata:
         )
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> int:
-        answer = await call_unary(
-            self._stub.Heartbeat,
-            pb.HeartbeatRequest(broker_id=broker_id, broker_epoch=broker_epoch),
-            deadline_s=_LEASE_DEADLINE_S,
-        )
+        request = pb.HeartbeatRequest(broker_id=broker_id, broker_epoch=broker_epoch)
+        answer = await call_unary(self._stub.Heartbeat, request, deadline_s=_LEASE_DEADLINE_S)
         return answer.lease_ms
 
     async def unregister_broker(self, broker_id: int, broker_epoch: int) -> None:
-        await call_unary(
-            self._stub.UnregisterBroker,
-            pb.UnregisterBrokerRequest(broker_id=broker_id, broker_epoch=broker_epoch),
-            deadline_s=_LEADERSHIP_DEADLINE_S,
-        )
+        request = pb.UnregisterBrokerRequest(broker_id=broker_id, broker_epoch=broker_epoch)
+        await call_unary(self._stub.UnregisterBroker, request, deadline_s=_LEADERSHIP_DEADLINE_S)
 
     async def remove_broker(self, broker_id: int) -> None:
-        await call_unary(
-            self._stub.RemoveBroker,
-            pb.RemoveBrokerRequest(broker_id=broker_id),
-            deadline_s=_LEADERSHIP_DEADLINE_S,
-        )
+        request = pb.RemoveBrokerRequest(broker_id=broker_id)
+        await call_unary(self._stub.RemoveBroker, request, deadline_s=_LEADERSHIP_DEADLINE_S)
 
     async def watch(
         self, from_version: int, *, on_part: Callable[[], None] | None = None
@@ -167,43 +150,24 @@ class GrpcClusterMetadata:
     async def create_topics(
         self, topics: Sequence[NewTopic], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        """The call is not retried, because it is not idempotent."""
-        await self._channel.until_connected()
-        answer = await call_unary(
-            self._stub.CreateTopics,
-            pb.CreateTopicsRequest(
-                topics=map(new_topic_to_pb, topics), validate_only=validate_only
-            ),
-            deadline_s=self._deadline_s,
-            retry=False,
+        request = pb.CreateTopicsRequest(
+            topics=map(new_topic_to_pb, topics), validate_only=validate_only
         )
-        return [topic_result_from_pb(result) for result in answer.results]
+        return await self._change_topics(self._stub.CreateTopics, request)
 
     async def delete_topics(
         self, names: Sequence[str], topic_ids: Sequence[KafkaUuid] = ()
     ) -> list[TopicResult]:
-        await self._channel.until_connected()
-        answer = await call_unary(
-            self._stub.DeleteTopics,
-            pb.DeleteTopicsRequest(names=names, topic_ids=map(str, topic_ids)),
-            deadline_s=self._deadline_s,
-            retry=False,
-        )
-        return [topic_result_from_pb(result) for result in answer.results]
+        request = pb.DeleteTopicsRequest(names=names, topic_ids=map(str, topic_ids))
+        return await self._change_topics(self._stub.DeleteTopics, request)
 
     async def create_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool = False
     ) -> list[TopicResult]:
-        await self._channel.until_connected()
-        answer = await call_unary(
-            self._stub.CreatePartitions,
-            pb.CreatePartitionsRequest(
-                topics=map(new_partitions_to_pb, topics), validate_only=validate_only
-            ),
-            deadline_s=self._deadline_s,
-            retry=False,
+        request = pb.CreatePartitionsRequest(
+            topics=map(new_partitions_to_pb, topics), validate_only=validate_only
         )
-        return [topic_result_from_pb(result) for result in answer.results]
+        return await self._change_topics(self._stub.CreatePartitions, request)
 
     async def alter_configs(
         self,
@@ -213,63 +177,52 @@ class GrpcClusterMetadata:
         *,
         validate_only: bool = False,
     ) -> None:
-        await call_unary(
-            self._stub.AlterConfigs,
-            pb.AlterConfigsRequest(
-                resource_type=_RESOURCES[resource],
-                resource_name=name,
-                changes=map(config_change_to_pb, changes),
-                validate_only=validate_only,
-            ),
-            deadline_s=self._deadline_s,
+        request = pb.AlterConfigsRequest(
+            resource_type=_RESOURCES[resource],
+            resource_name=name,
+            changes=map(config_change_to_pb, changes),
+            validate_only=validate_only,
         )
+        await call_unary(self._stub.AlterConfigs, request, deadline_s=self._deadline_s)
 
     async def change_isrs(self, changes: Sequence[IsrChange]) -> list[PartitionResult]:
+        request = pb.AlterPartitionsRequest(changes=map(isr_change_to_pb, changes))
         response = await call_unary(
-            self._stub.AlterPartitions,
-            pb.AlterPartitionsRequest(changes=map(isr_change_to_pb, changes)),
-            deadline_s=_LEADERSHIP_DEADLINE_S,
+            self._stub.AlterPartitions, request, deadline_s=_LEADERSHIP_DEADLINE_S
         )
         return [partition_result_from_pb(result) for result in response.results]
 
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
     ) -> None:
-        await call_unary(
-            self._stub.ReportReplicas,
-            pb.ReportReplicasRequest(
-                broker_id=broker_id,
-                broker_epoch=broker_epoch,
-                reports=map(replica_report_to_pb, reports),
-            ),
-            deadline_s=_LEADERSHIP_DEADLINE_S,
+        request = pb.ReportReplicasRequest(
+            broker_id=broker_id,
+            broker_epoch=broker_epoch,
+            reports=map(replica_report_to_pb, reports),
         )
+        await call_unary(self._stub.ReportReplicas, request, deadline_s=_LEADERSHIP_DEADLINE_S)
 
     async def elect_leaders(
         self, partitions: Sequence[tuple[str, int]], *, unclean: bool
     ) -> list[PartitionResult]:
-        response = await call_unary(
-            self._stub.ElectLeaders,
-            pb.ElectLeadersRequest(
-                partitions=_partitions(partitions), unclean=unclean, per_partition=True
-            ),
-            deadline_s=self._deadline_s,
+        request = pb.ElectLeadersRequest(
+            partitions=_partitions(partitions), unclean=unclean, per_partition=True
         )
+        response = await call_unary(self._stub.ElectLeaders, request, deadline_s=self._deadline_s)
         return [partition_result_from_pb(result) for result in response.results]
 
     async def reassign(
         self, targets: Mapping[tuple[str, int], tuple[int, ...]]
     ) -> list[PartitionResult]:
+        request = pb.ReassignPartitionsRequest(
+            reassignments=[
+                pb.PartitionReassignment(topic=topic, partition=partition, replicas=replicas)
+                for (topic, partition), replicas in targets.items()
+            ],
+            per_partition=True,
+        )
         response = await call_unary(
-            self._stub.ReassignPartitions,
-            pb.ReassignPartitionsRequest(
-                reassignments=[
-                    pb.PartitionReassignment(topic=topic, partition=partition, replicas=replicas)
-                    for (topic, partition), replicas in targets.items()
-                ],
-                per_partition=True,
-            ),
-            deadline_s=self._deadline_s,
+            self._stub.ReassignPartitions, request, deadline_s=self._deadline_s
         )
         return [partition_result_from_pb(result) for result in response.results]
 
@@ -279,23 +232,23 @@ class GrpcClusterMetadata:
         return await self._lag.summarize(kind, broker_id, ends, limit)
 
     async def allocate_producer_ids(self, broker_id: int, count: int) -> ProducerIdBlock:
+        request = pb.AllocateProducerIdsRequest(broker_id=broker_id, count=count)
         answer = await call_unary(
-            self._stub.AllocateProducerIds,
-            pb.AllocateProducerIdsRequest(broker_id=broker_id, count=count),
-            deadline_s=_OFFSETS_DEADLINE_S,
+            self._stub.AllocateProducerIds, request, deadline_s=_OFFSETS_DEADLINE_S
         )
         return ProducerIdBlock(first_id=answer.first_producer_id, count=answer.count)
 
     async def commit_offsets(
         self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
     ) -> None:
+        request = pb.CommitOffsetsRequest(
+            group_id=group_id,
+            offsets=map(group_offset_to_pb, offsets),
+            coordinator=coordination_to_pb(coordination),
+        )
         await call_unary(
             self._stub.CommitOffsets,
-            pb.CommitOffsetsRequest(
-                group_id=group_id,
-                offsets=map(group_offset_to_pb, offsets),
-                coordinator=coordination_to_pb(coordination),
-            ),
+            request,
             deadline_s=_OFFSETS_DEADLINE_S + len(offsets) / PAGE_SIZE,
         )
 
@@ -358,6 +311,12 @@ class GrpcClusterMetadata:
 
     async def list_groups(self) -> list[str]:
         return await read_group_ids(self._stub, _OFFSETS_DEADLINE_S)
+
+    async def _change_topics(self, method: Any, request: Any) -> list[TopicResult]:
+        """Makes a call that is not idempotent, and so is not retried."""
+        await self._channel.until_connected()
+        answer = await call_unary(method, request, deadline_s=self._deadline_s, retry=False)
+        return [topic_result_from_pb(result) for result in answer.results]
 
 
 def _partitions(partitions: Sequence[tuple[str, int]] | None) -> list[pb.TopicPartition]:

@@ -103,8 +103,7 @@ class MetadataHandler:
     async def _topics(self, call: Call) -> list[dict[str, Any]]:
         requested, allows = call.body.topics, call.allows_topic or (lambda _: True)
         if requested is None or (call.version == 0 and not requested):
-            topics = tuple(self._services.view.topics.values())
-            return await self._describe_all(topics, call, allows)
+            return await self._describe_all(call, allows)
         errors: dict[str, ErrorCode] = {}
         if self._services.config.auto_create_topics and getattr(
             call.body, "allow_auto_topic_creation", True
@@ -122,10 +121,10 @@ class MetadataHandler:
         return entries
 
     async def _describe_all(
-        self, topics: Sequence[TopicInfo], call: Call, allows: Callable[[str], bool]
+        self, call: Call, allows: Callable[[str], bool]
     ) -> list[dict[str, Any]]:
         entries = []
-        for topic in topics:
+        for topic in tuple(self._services.view.topics.values()):
             if allows(topic.name):
                 entries.append(await self._describe(topic, call))
             await call.pace.pause()

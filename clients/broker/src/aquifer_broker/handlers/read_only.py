@@ -1,6 +1,7 @@
 """A read replica refuses records and changes of topics, with an error that no client retries."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.read_replica import read_only_text
@@ -21,13 +22,10 @@ _Refusal = Callable[[Call, str], Any]
 def refusals(source: str) -> dict[ApiKey, Handler]:
     """The handlers that replace the usual ones. The metadata service refuses changes of topic configs."""
 
-    def handler(refusal: _Refusal) -> Handler:
-        async def refuse(call: Call) -> Any:
-            return refusal(call, read_only_text(source))
+    async def refuse(refusal: _Refusal, call: Call) -> Any:
+        return refusal(call, read_only_text(source))
 
-        return refuse
-
-    return {api_key: handler(refusal) for api_key, refusal in _REFUSALS.items()}
+    return {api_key: partial(refuse, refusal) for api_key, refusal in _REFUSALS.items()}
 
 
 def _produce(call: Call, text: str) -> Answer:

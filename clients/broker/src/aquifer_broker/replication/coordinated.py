@@ -59,8 +59,8 @@ class CoordinatedPartition(Partition):
             return None
         if not has_epoch:
             # One that returns may not know the broker yet, and only an error makes it refresh its metadata.
-            consumer.redirected ^= {self.topic_id_partition}
-            if self.topic_id_partition not in consumer.redirected:
+            consumer.client.redirected ^= {self.topic_id_partition}
+            if self.topic_id_partition not in consumer.client.redirected:
                 return ErrorCode.not_leader_or_follower
         return chosen
 

@@ -444,16 +444,13 @@ class HostedPartitions:
         if config.is_coordinated != is_coordinated(self._configs_of(topic_id_partition)):
             return  # It was converted meanwhile, and will be applied again.
         self._applied.pop(topic_id_partition, None)
-        hosted = self._hosted.get((topic_id_partition.topic, topic_id_partition.partition))
-        if config.is_coordinated and (
-            isinstance(hosted, Replica) or topic_id_partition in self.awaited
-        ):
+        key = topic_id_partition.topic, topic_id_partition.partition
+        has_log = isinstance(self._hosted.get(key), Replica) or topic_id_partition in self.awaited
+        if config.is_coordinated and has_log:
             # The topic was converted, so all records of this log are tiered.
             await self._remove(topic_id_partition, deleted=False)
-        has_readers = config.is_coordinated and (
-            topic_id_partition in self._demanded
-            or (topic_id_partition.topic, topic_id_partition.partition) in self._hosted
-        )
+        is_wanted = topic_id_partition in self._demanded or key in self._hosted
+        has_readers = config.is_coordinated and is_wanted
         if self._node_id not in info.replicas and not has_readers:
             await self._remove(topic_id_partition, deleted=False)
             return
@@ -530,11 +527,8 @@ class HostedPartitions:
 
     def _gaps_of(self, topic_id_partition: TopicIdPartition) -> Sequence[Gap]:
         topic = self._view.topic_by_id(topic_id_partition.topic_id)
-        return [
-            gap
-            for gap in (topic.gaps if topic else ())
-            if gap.partition == topic_id_partition.partition
-        ]
+        gaps = topic.gaps if topic else ()
+        return [gap for gap in gaps if gap.partition == topic_id_partition.partition]
 
     def _configs_of(self, topic_id_partition: TopicIdPartition) -> Mapping[str, str]:
         topic = self._view.topic_by_id(topic_id_partition.topic_id)

@@ -6,6 +6,7 @@ from functools import cached_property
 
 from aquifer_broker.cluster.topic_kind import tail_brokers
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.protocol.client import Client
 
 
 @dataclass(kw_only=True)
@@ -15,21 +16,19 @@ class RackConsumer:
     Attributes:
         has_zone: Its client id names a zone, so Metadata has already sent it to a broker there.
         has_selector: The broker has a `replica.selector.class`.
-        redirected: The partitions for which its connection was last sent to another broker.
     """
 
     view: ClusterView
     rack: str
-    listener: str
+    client: Client
     has_zone: bool
     has_selector: bool
     is_like_kafkajs: bool
-    redirected: set[object]
 
     @cached_property
     def tail_brokers(self) -> Sequence[int]:
         """The brokers in its rack that can serve coordinated partitions."""
-        return tail_brokers(self.view, self.listener).get(self.rack, ())
+        return tail_brokers(self.view, self.client.listener).get(self.rack, ())
 
     def is_near(self, broker_id: int) -> bool:
         """Whether a broker is in its rack, and serves."""

@@ -62,25 +62,22 @@ class FollowedLog:
 
     def proposal(self) -> Bounds | None:
         """The bounds to propose, if the journal lacks them. Any tail may raise the log start; the rest is up to the home."""
-        journal_bounds, partition = self.journal_bounds, self.partition
-        if journal_bounds is None:
+        recorded, partition = self.journal_bounds, self.partition
+        if recorded is None:
             return Bounds(partition.leader_epoch) if partition.is_assigned_leader else None
-        bounds = journal_bounds
-        if self.wanted_start > journal_bounds.log_start_offset:
+        bounds, epoch = recorded, partition.leader_epoch
+        if self.wanted_start > recorded.log_start_offset:
             bounds = bounds._replace(log_start_offset=self.wanted_start)
-        if (
-            partition.is_assigned_leader
-            and (epoch := partition.leader_epoch) >= journal_bounds.leader_epoch
-        ):
+        if partition.is_assigned_leader and epoch >= recorded.leader_epoch:
             released = self.log.diskless.released_offset
-            if released > journal_bounds.released_offset:
+            if released > recorded.released_offset:
                 last = self.log.leader_epochs.epoch_for_offset(released - 1)
                 bounds = bounds._replace(
                     released_offset=released, released_epoch=-1 if last is None else last
                 )
-            if epoch > journal_bounds.leader_epoch:
+            if epoch > recorded.leader_epoch:
                 bounds = bounds._replace(leader_epoch=epoch)
-        return None if bounds is journal_bounds else bounds
+        return None if bounds is recorded else bounds
 
     async def restart(self, bounds: Bounds, bootstrap: RemoteBootstrap) -> None:
         """Empties the tail, so that it continues after the released records. Call only before the partition is ready."""

@@ -55,19 +55,24 @@ async def _outcome(resource: Any, work: _Work) -> dict[str, Any]:
         return {**base, "error_code": code, "error_message": str(error)[:4_000]}
 
 
-async def _alter_each(call: Call, work: Callable[[Any], _Work]) -> list[dict[str, Any]]:
+async def _alter_each(
+    call: Call, alter: Callable[[Call, Any], Awaitable[None]]
+) -> list[dict[str, Any]]:
     """Alter resources sequentially; duplicate changes are rejected as ambiguous."""
     resources = call.body.resources
     counts = Counter((resource.resource_type, resource.resource_name) for resource in resources)
-    outcomes = []
-    for resource in resources:
+
+    async def work(resource: Any) -> Mapping[str, Any]:
         twice = counts[resource.resource_type, resource.resource_name] > 1
         what = f"{resource.resource_name!r}" if twice else _named_twice(resource.configs)
-
-        async def refuse(what: str | None = what) -> Mapping[str, Any]:
+        if what is not None:
             raise InvalidRequestError(f"{what} appears twice in the request")
+        await alter(call, resource)
+        return {}
 
-        outcomes.append(await _outcome(resource, work(resource) if what is None else refuse))
+    outcomes = []
+    for resource in resources:
+        outcomes.append(await _outcome(resource, partial(work, resource)))
         await call.pace.pause()
     return outcomes
 
@@ -162,21 +167,15 @@ class IncrementalAlterConfigsHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Alters each resource atomically."""
-        validate_only = call.body.validate_only
+        return {"responses": await _alter_each(call, self._alter)}
 
-        def work(resource: Any) -> _Work:
-            async def alter() -> Mapping[str, Any]:
-                changes = await call.pace.map(_change, resource.configs)
-                if resource_type(resource) is ResourceType.BROKER_LOGGER:
-                    _check_asked(self._services, resource.resource_name)
-                    alter_loggers(changes, validate_only=validate_only)
-                else:
-                    await self._alteration.alter(resource, changes, validate_only=validate_only)
-                return {}
-
-            return alter
-
-        return {"responses": await _alter_each(call, work)}
+    async def _alter(self, call: Call, resource: Any) -> None:
+        changes = await call.pace.map(_change, resource.configs)
+        if resource_type(resource) is ResourceType.BROKER_LOGGER:
+            _check_asked(self._services, resource.resource_name)
+            alter_loggers(changes, validate_only=call.body.validate_only)
+        else:
+            await self._alteration.alter(resource, changes, validate_only=call.body.validate_only)
 
 
 class AlterConfigsHandler:
@@ -187,26 +186,20 @@ class AlterConfigsHandler:
 
     async def __call__(self, call: Call) -> Answer:
         """Replaces each resource's configs atomically."""
-        validate_only = call.body.validate_only
+        return {"responses": await _alter_each(call, self._replace)}
 
-        def work(resource: Any) -> _Work:
-            async def replace() -> Mapping[str, Any]:
-                if resource_type(resource) is ResourceType.BROKER_LOGGER:
-                    raise InvalidRequestError("change loggers with IncrementalAlterConfigs")
-                given = {config.name: config.value for config in resource.configs}
-                gone = self._alteration.current(resource).keys() - given.keys()
-                gone.discard(EXPIRATION_PAUSED)  # omitting it does not confirm a recovery
-                changes = [ConfigChange(key=key, value=value) for key, value in given.items()]
-                changes += [
-                    ConfigChange(key=key, value=None, operation=ConfigOperation.DELETE)
-                    for key in sorted(gone)
-                ]
-                await self._alteration.alter(resource, changes, validate_only=validate_only)
-                return {}
-
-            return replace
-
-        return {"responses": await _alter_each(call, work)}
+    async def _replace(self, call: Call, resource: Any) -> None:
+        if resource_type(resource) is ResourceType.BROKER_LOGGER:
+            raise InvalidRequestError("change loggers with IncrementalAlterConfigs")
+        given = {config.name: config.value for config in resource.configs}
+        gone = self._alteration.current(resource).keys() - given.keys()
+        gone.discard(EXPIRATION_PAUSED)  # omitting it does not confirm a recovery
+        changes = [ConfigChange(key=key, value=value) for key, value in given.items()]
+        changes += [
+            ConfigChange(key=key, value=None, operation=ConfigOperation.DELETE)
+            for key in sorted(gone)
+        ]
+        await self._alteration.alter(resource, changes, validate_only=call.body.validate_only)
 
 
 def _change(requested: Any) -> ConfigChange:

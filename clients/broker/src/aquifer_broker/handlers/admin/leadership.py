@@ -162,9 +162,9 @@ class UnregisterBrokerHandler(ApiHandler):
         except AquiferError as error:
             is_unknown = error.reason is ErrorReason.BROKER_NOT_FOUND
             code = ErrorCode.broker_id_not_registered if is_unknown else error_code_of(error)
-            return {"error_code": code, "error_message": error.message}
+            return _entry(code, error.message)
         await view.wait_until(lambda: broker_id not in view.brokers, _VIEW_WAIT_S)
-        return {"error_code": ErrorCode.none, "error_message": None}
+        return _entry(ErrorCode.none)
 
 
 async def _execute(

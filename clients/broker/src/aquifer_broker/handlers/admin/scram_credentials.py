@@ -80,10 +80,8 @@ class ScramCredentialHandlers:
             if deletion.name not in failures
         }
         try:
-            stored = {
-                (credential.name, credential.mechanism)
-                for credential in (await self._cache.refresh()).credentials
-            }
+            credentials = (await self._cache.refresh()).credentials
+            stored = {(credential.name, credential.mechanism) for credential in credentials}
             failures |= {name: _NOT_FOUND for name, _ in removed - stored}
             await self._cache.alter(
                 AccessChange(added_credentials=added, removed_credentials=sorted(removed & stored))

@@ -41,6 +41,7 @@ from aquifer_broker.protocol.messages.fetch import (
 )
 from aquifer_broker.protocol.traffic_metrics import fetched
 from aquifer_broker.replication.fetcher import FETCH_VERSION
+from aquifer_broker.replication.selector import RackConsumer
 
 # How long a slow WAL download can hide new records of other partitions.
 _DOWNLOAD_POLL_S: Final = 0.1
@@ -155,17 +156,25 @@ class _ConsumerFetch:
                 await wait_for_records(session, self._isolation, missing_bytes, deadline_s, client)
 
     def _pass(self, max_bytes: int) -> FetchPass:
-        call = self._call
+        services, call, client, consumer = self._services, self._call, self._call.client, None
+        has_zone = zone_of(call.request.client_id) is not None
+        if call.version >= RACK_SINCE and call.body.rack_id:
+            consumer = RackConsumer(
+                view=services.view,
+                rack=call.body.rack_id,
+                client=client,
+                has_zone=has_zone,
+                has_selector=bool(services.config.replica_selector),
+                is_like_kafkajs=call.version == RACK_SINCE and not client.asked_versions,
+            )
         return FetchPass(
-            self._services,
+            services,
             isolation=self._isolation,
-            rack=call.body.rack_id if call.version >= RACK_SINCE else None,
             max_bytes=max_bytes,
-            reader=call.client,
-            has_zone=zone_of(call.request.client_id) is not None,
-            listener=call.client.listener,
-            redirected=call.client.redirected,
-            is_like_kafkajs=call.version == RACK_SINCE and not call.client.asked_versions,
+            reader=client,
+            may_follow=call.version >= RACK_SINCE,
+            has_zone=has_zone,
+            consumer=consumer,
         )
 
     async def _read(

@@ -166,8 +166,10 @@ class ListOffsetsHandler(ApiHandler):
         try:
             async with asyncio.timeout_at(deadline_s):
                 answer = _unless_stale(lookup, await self._answer(lookup))
-        except (AquiferError, TimeoutError) as failure:
-            answer = _code(failure)
+        except TimeoutError:
+            answer = ErrorCode.request_timed_out
+        except AquiferError as failure:
+            answer = error_code_of(failure, unavailable=ErrorCode.kafka_storage_error)
         except Exception:
             logger.exception("list_offsets_failed", partition=str(lookup.hosted.topic_id_partition))
             answer = ErrorCode.unknown_server_error
@@ -251,22 +253,14 @@ def _unless_stale(lookup: _Lookup, result: _Found | ErrorCode) -> _Found | Error
 
 
 def _response(index: int, answer: _Found | ErrorCode) -> PartitionResponse:
-    found, error = (
-        (_NOT_FOUND, answer) if isinstance(answer, ErrorCode) else (answer, ErrorCode.none)
-    )
+    found = _NOT_FOUND if isinstance(answer, ErrorCode) else answer
     return {
         "partition_index": index,
-        "error_code": error,
+        "error_code": answer if isinstance(answer, ErrorCode) else ErrorCode.none,
         "timestamp": found.timestamp_ms,
         "offset": found.offset,
         "leader_epoch": found.leader_epoch,
     }
-
-
-def _code(failure: Exception) -> ErrorCode:
-    if isinstance(failure, TimeoutError):
-        return ErrorCode.request_timed_out
-    return error_code_of(failure, unavailable=ErrorCode.kafka_storage_error)
 
 
 def _of_record(record: TimestampAndOffset | None) -> _Found:
@@ -281,9 +275,9 @@ def _bounded(lookup: _Lookup, found: _Found) -> _Found:
     return _Found() if found.offset >= lookup.last_fetchable_offset else found
 
 
-def _epoch_at(log: Log, offset: int) -> int:
+def _at(log: Log, offset: int) -> _Found:
     epoch = log.leader_epochs.epoch_for_offset(offset)
-    return epoch if epoch is not None else -1
+    return _Found(offset=offset, leader_epoch=-1 if epoch is None else epoch)
 
 
 async def _latest(lookup: _Lookup) -> _Found:
@@ -297,8 +291,7 @@ async def _latest(lookup: _Lookup) -> _Found:
 
 
 async def _earliest(lookup: _Lookup) -> _Found:
-    offset = lookup.log.log_start_offset
-    return _Found(offset=offset, leader_epoch=_epoch_at(lookup.log, offset))
+    return _at(lookup.log, lookup.log.log_start_offset)
 
 
 async def _max_timestamp(lookup: _Lookup) -> _Found:
@@ -307,15 +300,12 @@ async def _max_timestamp(lookup: _Lookup) -> _Found:
 
 
 async def _earliest_local(lookup: _Lookup) -> _Found:
-    offset = lookup.log.local_log_start_offset
-    return _Found(offset=offset, leader_epoch=_epoch_at(lookup.log, offset))
+    return _at(lookup.log, lookup.log.local_log_start_offset)
 
 
 async def _latest_tiered(lookup: _Lookup) -> _Found:
     offset = lookup.log.highest_offset_in_remote_storage
-    if not lookup.log.tiering_enabled or offset < 0:
-        return _Found()
-    return _Found(offset=offset, leader_epoch=_epoch_at(lookup.log, offset))
+    return _at(lookup.log, offset) if lookup.log.tiering_enabled and offset >= 0 else _NOT_FOUND
 
 
 async def _earliest_pending_upload(lookup: _Lookup) -> _Found:
@@ -323,13 +313,9 @@ async def _earliest_pending_upload(lookup: _Lookup) -> _Found:
     if not log.tiering_enabled:
         return _Found()
     highest = log.highest_offset_in_remote_storage
-    if highest >= 0:
-        offset = max(highest + 1, log.log_start_offset)
-    elif log.log_start_offset == log.local_log_start_offset:
-        offset = log.log_start_offset
-    else:
-        return _Found()
-    return _Found(offset=offset, leader_epoch=_epoch_at(log, offset))
+    if highest < 0 and log.log_start_offset != log.local_log_start_offset:
+        return _NOT_FOUND
+    return _at(log, max(highest + 1, log.log_start_offset))
 
 
 _ANSWERS: Final[dict[_Special, Callable[[_Lookup], Awaitable[_Found]]]] = {

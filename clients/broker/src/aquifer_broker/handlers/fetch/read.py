@@ -109,22 +109,20 @@ class FetchPass:
         isolation: FetchIsolation,
         max_bytes: int,
         reader: object | None = None,
-        rack: str | None = None,
+        may_follow: bool = False,
         has_zone: bool = False,
-        listener: str = "",
-        is_like_kafkajs: bool = False,
-        redirected: set[object] | None = None,
+        consumer: RackConsumer | None = None,
     ) -> None:
-        """`rack` is the consumer's, possibly empty; None if its protocol version cannot read from followers.
+        """`may_follow` says that the reader's protocol version can read from followers, and `consumer` that it has a rack.
 
-        With `has_zone`, it may take this broker for the leader of a diskless partition. `listener` is the one that it uses.
+        With `has_zone`, it may take this broker for the leader of a diskless partition.
         """
         self._services = services
         self._reader = reader
         self._isolation = isolation
         self._is_committed = isolation is FetchIsolation.TXN_COMMITTED
         self._is_draining = services.view.is_draining
-        self._rack = rack
+        self._may_follow = may_follow
         self._remaining_bytes = max_bytes
         self._min_one_batch = True
         self._reads: list[PartitionRead] = []
@@ -136,17 +134,7 @@ class FetchPass:
         self.maybe_stale: list[PartitionRead] = []
         self._has_waited = False
         self._has_zone = has_zone
-        self._consumer: RackConsumer | None = None
-        if rack:
-            self._consumer = RackConsumer(
-                view=services.view,
-                rack=rack,
-                listener=listener,
-                has_zone=has_zone,
-                has_selector=bool(services.config.replica_selector),
-                is_like_kafkajs=is_like_kafkajs,
-                redirected=set() if redirected is None else redirected,
-            )
+        self._consumer = consumer
 
     def __enter__(self) -> Self:
         return self
@@ -170,7 +158,7 @@ class FetchPass:
             read.offsets = offsets = hosted.log.offsets
             if not (self._diverges(read, hosted) or self._redirects(read, hosted)):
                 # A leader's choice of a read replica changes with its followers' progress.
-                if not (self._rack and isinstance(hosted, Replica) and hosted.is_leader):
+                if not (self._consumer and isinstance(hosted, Replica) and hosted.is_leader):
                     read.basis = hosted.role, hosted.info
                 if self._read_at_once(read, hosted, offsets):
                     return read
@@ -286,7 +274,7 @@ class FetchPass:
         if target.topic is None:
             return unknown
         partitions = self._services.partitions
-        may_follow = self._rack is not None or self._stands_in(target.topic.topic)
+        may_follow = self._may_follow or self._stands_in(target.topic.topic)
         find = partitions.readable if may_follow else partitions.serving
         hosted = find(target.topic.topic, target.partition, target.current_leader_epoch)
         if (

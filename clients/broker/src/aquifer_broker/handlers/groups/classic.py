@@ -34,13 +34,15 @@ class FindCoordinatorHandler(ApiHandler):
         return await self._find(call, key_type, call.body.key)
 
     async def _find(self, call: Call, key_type: int, key: str) -> dict[str, Any]:
-        missing: dict[str, Any] = {"node_id": -1, "host": "", "port": -1}
+        missing = {
+            "node_id": -1,
+            "host": "",
+            "port": -1,
+            "error_code": ErrorCode.coordinator_not_available,
+        }
         if key_type == _KeyType.TRANSACTION and not self._services.transactions.is_cluster_upgraded:
-            return {
-                **missing,
-                "error_code": ErrorCode.coordinator_not_available,
-                "error_message": "transactions are unavailable until the metadata service and all brokers are upgraded",
-            }
+            message = "transactions are unavailable until the metadata service and all brokers are upgraded"
+            return {**missing, "error_message": message}
         if key_type not in (_KeyType.GROUP, _KeyType.TRANSACTION):
             message = f"unknown coordinator type {key_type}"
             return {**missing, "error_code": ErrorCode.invalid_request, "error_message": message}
@@ -55,11 +57,7 @@ class FindCoordinatorHandler(ApiHandler):
         broker = self._services.groups.coordinator(key)
         entry = broker_entry(broker, call.client.listener) if broker is not None else None
         if entry is None:
-            return {
-                **missing,
-                "error_code": ErrorCode.coordinator_not_available,
-                "error_message": "no broker is available",
-            }
+            return {**missing, "error_message": "no broker is available"}
         entry.pop("rack")
         return {**entry, "error_code": ErrorCode.none, "error_message": None}
 
@@ -165,9 +163,7 @@ class LeaveGroupHandler(ApiHandler):
         leaving = body.members if hasattr(body, "members") else (body,)
         if code := await self._services.groups.load(body.group_id):
             return {"error_code": code, "members": ()}
-        codes = self._services.groups.leave(
-            body.group_id, [_identity(member) for member in leaving]
-        )
+        codes = self._services.groups.leave(body.group_id, list(map(_identity, leaving)))
         if isinstance(codes, ErrorCode):
             return {"error_code": codes, "members": ()}
         if ErrorCode.none in codes and (code := await self._services.groups.flush(body.group_id)):

@@ -138,11 +138,8 @@ class GroupDescribeHandler:
     async def __call__(self, call: Call) -> Answer:
         """GROUP_ID_NOT_FOUND for a classic group makes clients fall back to DescribeGroups."""
         group_ids = in_turns(dict.fromkeys(call.body.group_ids))
-        return {
-            "groups": [
-                {"group_id": group_id, **await self._one(group_id)} async for group_id in group_ids
-            ]
-        }
+        groups = [{"group_id": key, **await self._one(key)} async for key in group_ids]
+        return {"groups": groups}
 
     async def _one(self, group_id: str) -> dict[str, Any]:
         try:

@@ -199,12 +199,9 @@ class OffsetFetchHandler(ApiHandler):
                 else self._services.topic_of(SimpleNamespace(**entry))
             )
             for partition in entry["partitions"]:
-                if topic is not None and (topic.name, partition["partition_index"]) in pending:
-                    partition.update(
-                        _partition(
-                            partition["partition_index"], None, ErrorCode.unstable_offset_commit
-                        )
-                    )
+                index = partition["partition_index"]
+                if topic is not None and (topic.name, index) in pending:
+                    partition.update(_partition(index, None, ErrorCode.unstable_offset_commit))
 
     async def _check_member(self, requested: Any) -> ErrorCode:
         """Checks the member epoch. From v9, members of a consumer group identify themselves."""
