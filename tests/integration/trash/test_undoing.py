@@ -10,6 +10,7 @@ import pytest
 from aquifer_admin.recovery import from_trash
 from aquifer_broker.log import trash_keeper
 from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteResourceNotFoundError
+from aquifer_manager.domain.scrub import task as scrub_task
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 from fixtures.broker.node import bootstrap
@@ -254,7 +255,10 @@ async def test_a_restored_topic_skips_what_the_trash_lacks(cluster):
     await cluster.until_errors()
 
 
-async def test_emptying_erases_what_an_interrupted_restore_has_taken(cluster, monkeypatch):
+@pytest.mark.parametrize("has_expired", [False, True])
+async def test_what_an_interrupted_restore_has_taken_can_be_erased(
+    cluster, monkeypatch, has_expired
+):
     await cluster.create("tiered")
     await cluster.tier("tiered")
     await cluster.delete_records("tiered", 10)
@@ -268,9 +272,18 @@ async def test_emptying_erases_what_an_interrupted_restore_has_taken(cluster, mo
         await cluster.json("aquifer trash restore tiered --as back")
     assert cluster.stored("back")
 
-    await cluster.json("aquifer trash empty --yes")
+    if has_expired:
+        [back] = (await cluster.json("aquifer trash list back"))["topics"]
+        async with cluster.session() as session:
+            await session.metadata.release_deleted_topics(topic_ids=[back["topic_id"]])
+        monkeypatch.setattr(scrub_task, "expiry_time_ms", lambda clock: clock.now_ms() + 86_400_000)
+        # The scrub fails until a manager has finished the partition's deletion.
+        scrub = f"aquifer scrub back 0 --topic-id={back['topic_id']} --heal"
+        await eventually(lambda: cluster.json(scrub), 15, interval_s=0.2)
+    else:
+        await cluster.json("aquifer trash empty --yes")
 
-    await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"))
+    await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"), 5)
 
 
 async def test_the_trash_outlives_the_database_and_is_then_erased_everywhere(cluster):
