@@ -403,3 +403,28 @@ async def test_a_store_that_is_older_than_the_trash_keeps_deletions_final(tmp_pa
 
     assert trash["grace_ms"] == 0
     assert "older than the trash" in trash["notice"]
+
+
+async def test_a_broker_that_missed_tiering_going_off_and_on_copies_its_log_again(cluster):
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await cluster.tier("tiered")
+    await cluster.json("aquifer topics alter tiered --set remote.log.delete.on.disable=true")
+    services = cluster.nodes[1].services
+    log = services.logs.find("tiered", 0)
+
+    async def never_untiered(names, apply=services.partitions._apply_topics):
+        await eventually(
+            lambda: cluster.nodes[1].view.topic("tiered").configs["remote.storage.enable"] == "true"
+        )
+        await apply(names)
+
+    services.partitions._apply_topics = never_untiered
+    await cluster.json("aquifer topics alter tiered --set remote.storage.enable=false")
+    await cluster.until_trashed("tiered", 20)
+    enable = "aquifer topics alter tiered --set remote.storage.enable=true"
+    await eventually(lambda: cluster.json(f"{enable} --set local.retention.ms=1"))
+
+    await eventually(lambda: log.local_log_start_offset == 20)
+    assert len(list(cluster.store.glob("tiered-*/0/*.manifest"))) == 2
+    await cluster.assert_serves("tiered", range(20))

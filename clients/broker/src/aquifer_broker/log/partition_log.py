@@ -436,6 +436,11 @@ class PartitionLog(Log):
         with self._guard:
             await flush_log(self._state, self.active_base_offset)
 
+    def forget_remote_copies(self) -> None:
+        """Stops local retention until the manager reports the highest remote offset again, as after a restart."""
+        if not self.config.diskless_enable:  # Diskless topics cannot leave tiering.
+            self._state.highest_offset_in_remote_storage = -1
+
     def update_config(self, config: LogConfig) -> None:
         """Applies a changed configuration at once. When tiering ends, the log keeps only its local part (KIP-405)."""
         state = self._state

@@ -295,6 +295,9 @@ class Replica(Partition):
         # The proposal is a compare-and-set on the previous state, so it can no longer take effect.
         if version_of(info) != version_of(before):
             self._proposal = None
+        if info.leader_epoch > before.leader_epoch + 1:
+            # Tiering may have been off meanwhile, which deletes the remote segments.
+            self.log.forget_remote_copies()
         is_replica = self._context.node_id in info.replicas
         is_new_leader = (info.leader, info.leader_epoch) != (before.leader, before.leader_epoch)
         if is_new_leader or not is_replica:

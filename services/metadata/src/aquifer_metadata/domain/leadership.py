@@ -110,6 +110,14 @@ def reconfigured(
     return _versioned(partition, _with_leader(partition, live, unclean=unclean))
 
 
+def tiered_again(
+    partition: PartitionInfo, live: Collection[int], *, unclean: bool
+) -> PartitionInfo:
+    """Skips a leader epoch, so that managers and replicas forget what was copied, even if they never saw that tiering was off."""
+    after = replace(partition, leader_epoch=partition.leader_epoch + 2)
+    return _versioned(partition, _with_leader(after, live, unclean=unclean))
+
+
 def elected(partition: PartitionInfo, live: Collection[int], *, unclean: bool) -> PartitionInfo:
     """Elects the first available ISR member or, with `unclean`, the best available log.
 

@@ -81,7 +81,7 @@ class SqlConfigStore:
                 defaults.check(configs, before)
                 await check_may_compact(connection, configs, before)
                 await self._switch_tiering(
-                    connection,
+                    transaction,
                     resource.name,
                     changes,
                     before=before,
@@ -105,7 +105,7 @@ class SqlConfigStore:
 
     async def _switch_tiering(
         self,
-        connection: AsyncConnection,
+        transaction: ClusterTransaction,
         name: str,
         changes: Sequence[ConfigChange],
         *,
@@ -119,6 +119,7 @@ class SqlConfigStore:
         is_same = before.get(REMOTE_STORAGE_ENABLE) == after.get(REMOTE_STORAGE_ENABLE)
         if all(change.key != REMOTE_STORAGE_ENABLE for change in changes) and is_same:
             return
+        connection = transaction.connection
         topic_id = await connection.scalar(select(topic.c.topic_id).where(topic.c.name == name))
         assert topic_id is not None
         origin: _Origin = {"now_ms": self._clock.now_ms(), "trace_id": self._trace_id()}
@@ -126,6 +127,7 @@ class SqlConfigStore:
             finished = await tiering_switch.check_deletions_finished(connection, topic_id)
             if finished and not validate_only:
                 await tiering_switch.reopen(connection, topic_id, **origin)
+                await apply_transition(transaction, topic.c.name == name, leadership.tiered_again)
         elif is_true(before, REMOTE_STORAGE_ENABLE) and not validate_only:
             # A cancelled conversion also ends tiering, but is not meant to cost a record.
             if any(change.key == REMOTE_STORAGE_ENABLE for change in changes):
