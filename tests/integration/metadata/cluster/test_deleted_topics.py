@@ -306,3 +306,32 @@ async def test_only_segments_that_continue_a_restored_partition_are_recorded_tog
     await service.release(partition.topic_id)
     assert not await record(service, run_of(partition, 20))
     assert service.sql("SELECT count(*) FROM remote_log_segment") == [(2,)]
+
+
+@pytest.mark.parametrize(
+    ("has_crashed", "log_end", "is_elected"),
+    [(False, (0, 10), True), (False, (-1, 0), False), (True, (0, 7), False)],
+)
+async def test_a_restored_partition_waits_for_a_dead_broker_unless_a_live_one_has_its_whole_log(
+    service, has_crashed, log_end, is_elected
+):
+    lease = await register(service.stub, 2)
+    orders = await service.topic(num_partitions=2, replication_factor=2)
+    await service.delete(orders)
+    await fence(service.stub, 1)
+    if has_crashed:
+        await fence(service.stub, 2)
+        lease = await register(service.stub, 2)
+    await service.restore(orders)
+
+    report = pb.ReplicaReport(
+        topic_id=str(orders.topic_id),
+        leader_epoch=(await partition_of(service.stub, "orders")).leader_epoch,
+        log_end=pb.LogEnd(leader_epoch=log_end[0], offset=log_end[1]),
+    )
+    request = pb.ReportReplicasRequest(
+        broker_id=2, broker_epoch=lease.broker_epoch, reports=[report]
+    )
+    await call_unary(service.stub.ReportReplicas, request)
+
+    assert ((await partition_of(service.stub, "orders")).leader == 2) is is_elected

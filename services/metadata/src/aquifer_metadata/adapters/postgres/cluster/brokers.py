@@ -17,7 +17,7 @@ from sqlalchemy import ColumnElement, Row, case, delete, exists, func, or_, sele
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster import broker_claims
+from aquifer_metadata.adapters.postgres.cluster import broker_claims, deleted_topics
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_register
 from aquifer_metadata.adapters.postgres.cluster.defaults import brokers_changed
@@ -294,6 +294,8 @@ class SqlBrokerStore:
             existing.incarnation == announced.incarnation
             or existing.broker_epoch == announced.previous_broker_epoch
         )
+        if not intact:
+            await deleted_topics.leave_isrs(changes.connection, announced.broker_id)
         await apply_transition(
             changes,
             topic_partition.c.replicas.contains([announced.broker_id]),

@@ -73,6 +73,13 @@ SELECT group_id, topic, partition, "offset", leader_epoch, metadata, commit_time
 FROM taken, jsonb_populate_recordset(NULL::group_offset, group_offsets)
 ON CONFLICT DO NOTHING
 """)
+_LEAVE_ISRS: Final = text("""
+UPDATE deleted_topic SET partitions = (
+  SELECT jsonb_agg(jsonb_set(kept, '{isr}', jsonb_path_query_array(kept, '$.isr[*] ? (@ != $id)', broker), false) ORDER BY number)
+  FROM jsonb_array_elements(partitions) WITH ORDINALITY p (kept, number))
+FROM jsonb_build_object('id', CAST(:broker_id AS int)) broker
+WHERE jsonb_path_exists(partitions, '$[*].isr[*] ? (@ == $id)', broker)
+""")
 _MAKE_DUE: Final = text(f"""
 UPDATE remote_log_partition SET delete_event_timestamp_ms = 0
 WHERE (topic_id, partition) IN (
@@ -183,7 +190,7 @@ def _returned(
 ) -> PartitionInfo:
     """Puts a restored partition on its old replicas, without a leader until they have compared their logs.
 
-    A broker may have lost or deleted its log. Any former ISR member that has not done so holds all records.
+    A former ISR member holds all records or, if it has lost or erased its log, none. In that case the election waits for all replicas.
     """
     partition = replace(
         leadership.recovering(leadership.created(new.partition, replicas, live)),
@@ -203,6 +210,11 @@ async def keep(
     if topic_ids:
         values = {"topic_ids": list(topic_ids), "now_ms": now_ms, "grace_ms": grace_ms}
         await connection.execute(_KEEP, values)
+
+
+async def leave_isrs(connection: AsyncConnection, broker_id: int) -> None:
+    """Takes a broker that may have lost records out of the ISRs of deleted topics, so that a restore does not rely on its logs alone."""
+    await connection.execute(_LEAVE_ISRS, {"broker_id": broker_id})
 
 
 async def find_kept(connection: AsyncConnection, new: NewTopic) -> KeptTopic | None:
