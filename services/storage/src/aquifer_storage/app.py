@@ -233,7 +233,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             for loop in (
                 trash_purging(purge, identity),
                 upload_sweeping(settings, backend, identity),
-                leftover_sweeping(settings, backend, limits, identity, metadata),
+                leftover_sweeping(settings, backend, limits, identity, metadata, purge=purge),
             ):
                 await stack.enter_async_context(loop)
         yield await stack.enter_async_context(server)
@@ -436,6 +436,8 @@ def leftover_sweeping(
     limits: WorkLimits,
     identity: StoreIdentity | None = None,
     metadata: MetadataView | None = None,
+    *,
+    purge: TrashPurge | None = None,
 ) -> SupervisedLoop:
     """Build the sweep of objects left by failed copies."""
     copying = settings.copying
@@ -446,9 +448,15 @@ def leftover_sweeping(
         older_than_s=copying.sweep_objects_after_s,
         metadata=metadata,
     )
+
+    async def sweep() -> int:
+        if purge is not None:
+            await purge.repair_pins()
+        return await sweeper.sweep()
+
     return SupervisedLoop(
         "leftover sweeper",
-        _guarded(identity, recorded(sweeper.sweep, objects.backend)),
+        _guarded(identity, recorded(sweep, objects.backend)),
         interval_s=copying.sweep_objects_interval_s,
         run_deadline_s=max(copying.sweep_objects_interval_s, _SWEEP_DEADLINE_S),
     )

@@ -402,3 +402,30 @@ async def test_key_rotation_covers_the_trash_and_restored_segments(store):
     await store.process().rewrap_segment(restored.metadata)
     assert await needed() == [("c", "segment")]
     await store.assert_readable(restored)
+
+
+@pytest.mark.parametrize("left", ["entry", "manifest", "nothing"])
+async def test_a_restored_segment_keeps_its_data_in_a_replica_that_lacks_its_mark_and_pin(
+    store, left
+):
+    """`left` is what the replica still has of the deleted segment, besides its data."""
+    original = await copied(store.process(), SEGMENT)
+    keys = KEYS.of(original)
+    outdated = {"manifest": (keys.manifest, await store.files.get(keys.manifest))}
+    await store.process().delete_log_segment_data(original)
+    [entry] = [store.entries.key_of(each) async for each in store.entries.of_topic()]
+    outdated["entry"] = (entry, await store.files.get(entry))
+    [restored] = await store.restore()
+    await store.files.delete([keys.manifest, store.entries.pin_of(keys)])
+    if left in outdated:
+        await store.files.put(*outdated[left])
+    store.pass_days(3)
+
+    await store.purge()
+    await store.sweep()
+    store.disposal = replace(KEPT, keep_ms=0)
+    await store.process().delete_log_segment_data(original)
+
+    await store.assert_readable(restored)
+    await store.process().delete_log_segment_data(restored.metadata)
+    assert await store.keys() == []

@@ -230,6 +230,14 @@ class ManifestStore:
                 f"{len(damaged)} manifests are damaged, the first: {damaged[0].message}"
             )
 
+    async def restored(self) -> AsyncGenerator[StoredManifest, None]:
+        """Yields the manifests of restored segments. It lists the whole store, but reads only manifests that have no data beside them."""
+        lone = (listed async for listed in self._listed("") if not listed[1])
+        async with aclosing(in_order(lone, self._read_listed, _READS_AT_ONCE)) as reads:
+            async for result in reads:
+                if isinstance(result, StoredManifest) and result.manifest.origin is not None:
+                    yield result
+
     async def following(self, metadata: RemoteLogSegmentMetadata) -> Manifest | None:
         """Return and cache the manifest of a segment that starts right after this one, if there is any."""
         start = self._keys.start_of(metadata.topic_id_partition, metadata.end_offset + 1)

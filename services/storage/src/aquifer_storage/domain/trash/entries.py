@@ -102,12 +102,15 @@ class TrashEntries:
         target = holder.manifest.removeprefix(self._keys.prefix)
         await self._objects.put(self.pin_of(origin), encode_restored(target))
 
+    async def repair_pin(self, origin: SegmentKeys, holder: SegmentKeys) -> None:
+        """Pins the data of `origin` for a live segment, unless it is pinned for one."""
+        target = await self._pinned_for(origin)
+        if target is None or await self._objects.size_bytes(self._keys.prefix + target) is None:
+            await self.pin(origin, holder)
+
     async def other_holder(self, origin: SegmentKeys, *own: SegmentKeys) -> str | None:
         """Returns the topic folder of the segment that uses the data of `origin`, unless that is one of `own` or is gone."""
-        try:
-            target = restored_as(await self._objects.get(self.pin_of(origin)))
-        except RemoteResourceNotFoundError:
-            return None
+        target = await self._pinned_for(origin)
         if target is None or (holder := keys_of_manifest(self._keys.prefix + target)) in own:
             return None
         return target.partition("/")[0] if await self.is_live_or_trashed(holder) else None
@@ -142,6 +145,12 @@ class TrashEntries:
                 if name not in ("", partition.topic) or topic_id not in (None, partition.topic_id):
                     continue
             yield entry
+
+    async def _pinned_for(self, origin: SegmentKeys) -> str | None:
+        try:
+            return restored_as(await self._objects.get(self.pin_of(origin)))
+        except RemoteResourceNotFoundError:
+            return None
 
     def _stem(self, keys: SegmentKeys) -> str:
         return keys.log.removeprefix(self._keys.prefix).removesuffix(LOG_SUFFIX) + "."

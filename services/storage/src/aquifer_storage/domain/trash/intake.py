@@ -64,6 +64,10 @@ class TrashIntake:
             if manifest is not None and manifest.origin is not None:
                 origin = self._keys.of(manifest.data_metadata)
                 await self._objects.delete(await self._entries.held_keys(origin, keys))
+            elif disposal.grace_ms and await self._entries.other_holder(keys):
+                # A replica of the bucket can still have the manifest of a segment that was deleted and restored.
+                await self._objects.delete([keys.manifest])
+                return True
             return False
         # Data whose manifest is lost cannot be restored, but it waits in case the manifest turns up.
         if manifest is None and not await self._objects.is_stamped(keys.log):

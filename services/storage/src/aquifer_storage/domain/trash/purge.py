@@ -3,6 +3,7 @@
 A purge and a restore both begin by creating a mark at the segment's manifest key, so only one of them gets the data.
 """
 
+import asyncio
 import math
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
@@ -19,6 +20,7 @@ from aquifer_core.errors import (
 from aquifer_core.ports import Clock
 
 from aquifer_storage.domain.manifest.codec import decode_manifest, encode_abandoned, restored_as
+from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import ObjectKeys, keys_of_manifest
 from aquifer_storage.domain.ports import ObjectStore, StoreClock
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
@@ -45,6 +47,20 @@ class TrashPurge:
         self._clock = clock
         self._due_ms: float = 0
         self._rests_until_s = -math.inf
+        self._repairing = asyncio.Lock()
+        self._has_repaired = False
+
+    async def repair_pins(self) -> None:
+        """Pins the data of all restored segments, once per process. A replica of the bucket can have their manifests without the pins."""
+        async with self._repairing:
+            if self._has_repaired:
+                return
+            manifests = ManifestStore(self._objects, self._keys, cache_bytes=1)
+            async with aclosing(manifests.restored()) as restored:
+                async for stored in restored:
+                    origin = self._keys.of(stored.manifest.data_metadata)
+                    await self._entries.repair_pin(origin, stored.keys)
+            self._has_repaired = True
 
     def expect(self, entry: TrashEntry) -> None:
         """Notes when an entry is due."""
@@ -102,6 +118,7 @@ class TrashPurge:
             except AquiferError as error:
                 return error
 
+        await self.repair_pins()
         segments = stored_bytes = 0
         failure: AquiferError | None = None
         async with aclosing(in_order(entries, attempt, _AT_ONCE)) as results:
