@@ -110,3 +110,19 @@ def test_partitions_are_kept_apart() -> None:
         for number in range(3)
     ]
     assert sorted(by_partition(stored)) == [("t", "T" * 22, number) for number in range(3)]
+
+
+def test_a_segment_that_was_copied_again_in_other_bounds_is_left_out() -> None:
+    """A conversion discards a former leader's segment, but a replica of the bucket can miss that deletion."""
+    discarded = metadata("discarded", 0, 19)
+    again = [
+        metadata("a", 0, 9, event_timestamp_ms=2),
+        metadata("b", 10, 29, event_timestamp_ms=3),
+    ]
+    expected = {"discarded": Action.SUPERSEDED, "a": Action.ADD, "b": Action.ADD}
+    assert planned([discarded, *again], []) == expected
+    rows = [metadata("a", 0, 9, state=FINISHED), metadata("b", 10, 29, state=FINISHED)]
+    assert planned([discarded, *again], rows)["discarded"] is Action.SUPERSEDED
+    other_lineage = metadata("b", 10, 29, {1: 10}, event_timestamp_ms=3)
+    for others in (again[:1], again[1:], [again[0], other_lineage]):
+        assert planned([discarded, *others], [])["discarded"] is Action.ADD

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import pairwise
 from typing import Final
 
 from aquifer.common.v1 import segment_pb2
@@ -34,7 +35,7 @@ class Action(StrEnum):
     KNOWN = "known"
     """Already in metadata, in any state: skip it."""
     SUPERSEDED = "superseded"
-    """Covered by another segment of the same lineage: skip it. A scrub deletes it."""
+    """Covered by other segments of the same lineage: skip it. A scrub deletes it."""
     RETIRE = "retire"
     """Replaced by merging or compaction: record it as being deleted, which expiration completes.
 
@@ -137,6 +138,11 @@ def plan_partition(
     choice = choose_segments(stored, kept, new, accepted, offline=offline)
     new_ids = {segment.segment_id.id for segment in new}
     kept = [row for row in kept if row.segment_id.id in choice.used]
+    copied_again = _copied_again(
+        segment.metadata
+        for segment in stored
+        if segment.metadata.segment_id.id in choice.used and not segment.missing_keys
+    )
     planned = []
     # For equal start offsets, the longer segment sorts first and supersedes the other.
     for segment in sorted(stored, key=_longest_first):
@@ -151,8 +157,8 @@ def plan_partition(
             action = (
                 Action.KNOWN if segment.missing_keys else _action_for_known(row, now_ms, offline)
             )
-        elif not metadata.HasField("rewrite") and any(
-            _supersedes(other, metadata) for other in kept
+        elif not metadata.HasField("rewrite") and (
+            segment_id in copied_again or any(_supersedes(other, metadata) for other in kept)
         ):
             action = Action.SUPERSEDED
         else:
@@ -199,6 +205,23 @@ def _action_for_known(
     # A running manager rolls back the output of a rewrite, whose inputs are still there.
     is_abandoned = offline or (is_old and not row.HasField("rewrite"))
     return Action.FINISH if row.state == STARTED and is_abandoned else Action.KNOWN
+
+
+def _copied_again(segments: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> set[str]:
+    """Returns the ids of the segments whose offsets were all copied again later, in the same leader epochs.
+
+    A conversion replaces a former leader's segments in this way, because they may have a value whose tombstone the leader has dropped.
+    """
+    later: defaultdict[int, Sequence[range]] = defaultdict(list)
+    covered = set()
+    for segment in sorted(segments, key=lambda copy: (-copy.event_timestamp_ms, -copy.end_offset)):
+        starts = _lineage(segment.segment_leader_epochs, segment.start_offset, segment.end_offset)
+        bounds = pairwise([*starts.values(), segment.end_offset + 1])
+        epochs = {epoch: range(*offsets) for epoch, offsets in zip(starts, bounds, strict=True)}
+        if epochs and not any(without([epochs[epoch]], later[epoch]) for epoch in epochs):
+            covered.add(segment.segment_id.id)
+        later |= {epoch: merged([*later[epoch], offsets]) for epoch, offsets in epochs.items()}
+    return covered
 
 
 def _supersedes(
