@@ -58,6 +58,23 @@ async def assert_fenced(call: Call) -> None:
     assert refused.value.names[0] in ("ProducerFencedException", "InvalidProducerEpochException")
 
 
+async def abort_after_timeout(producer: JavaProducer) -> None:
+    """Abort once the producer has noticed that a record ran out of time.
+
+    Kafka's client fails the record's future before it notes that it needs a new epoch. An abort
+    between the two does not ask for that epoch, and leaves the producer INITIALIZING for ever.
+    """
+
+    async def has_noticed() -> bool:
+        # Inside a transaction this call always fails; in the error state it names the cause.
+        with pytest.raises(JavaError) as refused:
+            await producer.begin()
+        return _TIMEOUT in refused.value.names
+
+    await eventually(has_noticed, timeout_s=SETTLE_S)
+    await until_done(producer.abort)
+
+
 async def delivered(
     producer: JavaProducer, topic: KafkaTopic, value: str, partitions: Sequence[int]
 ) -> dict[int, int]:
@@ -72,7 +89,7 @@ async def delivered(
         except JavaError as error:
             if _TIMEOUT not in error.names:
                 raise
-            await until_done(producer.abort)
+            await abort_after_timeout(producer)
     raise AssertionError(f"nothing was delivered in {_ATTEMPTS} attempts")
 
 
@@ -134,7 +151,7 @@ async def test_a_record_that_ran_out_of_time_costs_the_producer_its_epoch(
         await delivered(producer, topic, "aborted", [0, 1])
         with kafka_suite.paused("kafka-2"):
             await assert_times_out(lambda: _send(producer, topic))
-        await producer.abort()
+        await abort_after_timeout(producer)
         last = await delivered(producer, topic, "last", [0, 1])
         await producer.commit()
     for partition in (0, 1):
