@@ -34,6 +34,12 @@ PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) $(RERUNS) -rfERs
 REPORT := --junitxml=build/reports
 # pytest exits with 5 if it selects no test, which ARGS may cause in one of two runs.
 MAY_BE_EMPTY := $(if $(ARGS),|| test $$? = 5)
+# Runs the tests that match the marker expression $(2), and names their reports after $(1).
+define parallel_then_alone
+$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/$(1).xml -m '$(2) and not alone' $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
+$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/$(1)-alone.xml -n 0 -m 'alone and $(2)' $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
+test -z "$$failed"
+endef
 
 help: ## Print this help
 	@awk 'BEGIN {FS = ":.*## "} /^##@/ {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -89,10 +95,10 @@ check: lint types imports protos-check docs-check ## All checks
 ##@ Test
 test: setup ## Unit, property and contract tests, and the main job end to end (ARGS=PATH runs all tests there)
 	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/quick.xml --quick $(ARGS)
-test-slow: setup ## All other tests except soak and images; some need Java, Go, Node.js, MinIO or helm
-	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/slow.xml -m 'slow and not alone' $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
-	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/alone.xml -n 0 -m alone $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
-	test -z "$$failed"
+test-slow: setup ## The other tests of CI; some need Java, Node.js, MinIO or helm
+	$(call parallel_then_alone,slow,slow and not wide)
+test-wide: setup ## Repeats with other client libraries, back ends and Kafka releases; run it before a release
+	$(call parallel_then_alone,wide,wide)
 test-unit: setup ## Unit and property tests; a few start PostgreSQL
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## End-to-end tests with real processes and Kafka clients
@@ -125,4 +131,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
-.PHONY: help setup lock clean java dist fmt lint types imports protos protos-check docs docs-check check test test-slow test-unit test-e2e test-chaos test-images soak fuzz bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java dist fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-images soak fuzz bench demo demo-kafka demo-diskless up down status

@@ -1,4 +1,4 @@
-"""Builds the plugin and prepares the tested releases of Apache Kafka, so that no test waits for them."""
+"""Builds the plugin and prepares the newest release of Apache Kafka, so that no test waits for them."""
 
 import asyncio
 import tempfile
@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
-from aquifer_standalone.kafka.installation import VERSIONS, KafkaInstallation, install
+from aquifer_standalone.kafka.installation import KafkaInstallation, install
 from aquifer_standalone.kafka.plugin import plugin_jar
 from aquifer_standalone.supervisor import Supervisor
 
@@ -27,10 +27,8 @@ async def archive_classes(installation: KafkaInstallation) -> None:
 
 
 async def main() -> None:
-    """Only the newest release starts often enough to repay an archive."""
+    """Builds the jar and the archive of classes."""
     await plugin_jar()
-    for version in VERSIONS:
-        await install(version)
     await archive_classes(await install())
 
 

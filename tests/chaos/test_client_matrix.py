@@ -8,6 +8,7 @@ from matrix.run import EVENTS, assert_no_client_notices
 LEFT_OUT = {"crash"}
 
 
+@pytest.mark.wide
 @pytest.mark.alone
 @pytest.mark.timeout(1200)
 async def test_no_client_notices_that_brokers_come_and_go(tmp_path):

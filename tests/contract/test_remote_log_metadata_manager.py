@@ -70,6 +70,7 @@ class TestSql(RemoteLogMetadataManagerContract):
         await manager.close()
 
 
+@pytest.mark.wide
 class TestSqlThroughPgBouncer(TestSql):
     @pytest.fixture
     def metadata_dsn(self, metadata_dsn, through_pgbouncer):

@@ -39,7 +39,7 @@ def run(folder, *argv, **variables):
 @pytest.mark.parametrize("failing", [None, "check", "test", "test-slow"])
 def test_every_step_runs_and_any_failure_fails_the_run(tmp_path, failing):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
-    for installer in ("install-programs", "install-emulators", "build_jars.py"):
+    for installer in ("install-programs", "build_jars.py"):
         (tmp_path / ".ci" / installer).write_text("")
     (tmp_path / ".venv").symlink_to(ROOT / ".venv")
     (tmp_path / "Makefile").write_text(
@@ -69,4 +69,5 @@ def test_a_failure_is_reported_with_its_own_frames_and_process_logs(tmp_path):
 
     summary = run(tmp_path, sys.executable, ROOT / ".ci/summary.py", "reports").stdout
     assert " s  test_sample::test_passes\n" in summary
+    assert re.search(r"^Time by folder.*\n +\d+ s +2 tests  test_sample$", summary, re.M)
     assert summary.endswith("1 of 2 tests failed\ntest_sample::test_fails\n")

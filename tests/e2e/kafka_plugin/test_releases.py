@@ -22,7 +22,7 @@ from fixtures.clients.kafka_traffic import assert_same, consume, records_of
 from fixtures.supervised import running, skip_unless_ci
 from kio.schema.errors import ErrorCode
 
-pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 
 @pytest.mark.parametrize("version", VERSIONS[1:-1])

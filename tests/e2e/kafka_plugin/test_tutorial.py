@@ -77,7 +77,7 @@ def installed(release, tmp_path_factory):
     return shell.variables
 
 
-@pytest.fixture(params=[VERSIONS[-1], NEWEST])
+@pytest.fixture(params=[pytest.param(VERSIONS[-1], marks=pytest.mark.wide), NEWEST])
 async def kafka(request, tmp_path):
     """One broker without the plugin."""
     try:

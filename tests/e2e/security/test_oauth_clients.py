@@ -75,6 +75,7 @@ async def producer(library, variables, port, log):
         await process.communicate()
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(900)
 async def test_producers_outlast_their_tokens_and_a_key_rotation(
     openid_provider, start_broker, tmp_path
