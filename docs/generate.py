@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable
 
 from aquifer_core.health.findings import FindingCode
-from generators.configuration import configuration_page, variables_page
+from generators.configuration import advanced_page, configuration_page, variables_page
 from generators.page import DOCS, MARK, ROOT
 from generators.telemetry import telemetry_page
 
@@ -66,7 +66,7 @@ def findings_page() -> str:
         MARK
         + head
         + "".join(
-            f"| `{each}` | {each.severity} | {each.meaning} |\n" for each in sorted(FindingCode)
+            f"| `{code}` | {code.severity} | {code.meaning} |\n" for code in sorted(FindingCode)
         )
     )
 
@@ -101,6 +101,7 @@ def why_page() -> str:
 
 
 PAGES: dict[str, Callable[[], str]] = {
+    "reference/advanced.md": advanced_page,
     "reference/configuration.md": configuration_page,
     "reference/errors.md": errors_page,
     "reference/findings.md": findings_page,

@@ -4,7 +4,7 @@ import importlib
 import inspect
 import re
 import types
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import Enum
 from pathlib import Path
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
@@ -26,6 +26,9 @@ from pydantic_core import PydanticUndefined
 
 from generators.essential import ESSENTIAL
 from generators.page import MARK, table
+from generators.ranking import MOST_IMPORTANT, is_advanced
+
+Row = tuple[str, ...]
 
 SERVICES = ("storage", "metadata", "manager", "coordinator")
 
@@ -41,16 +44,28 @@ _INTRODUCTION = """# Configuration
 Services read environment variables, and the broker reads Kafka's `server.properties`. An invalid value, or an unknown variable with a
 service's prefix, fails start-up with one line that names the key, value and remedy.
 
-[What you must set](#what-you-must-set) is enough to run a cluster. The rest of this page is for look-up:
-[storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service), [coordinator](#coordinator-service),
-[what the services share](#shared-groups), [broker](#broker-serverproperties) and [topics](#broker-topic-settings). See also [sizing](../install/sizing.md).
+Read the [twenty settings that matter most](#the-settings-that-matter-most), then [what you must set](#what-you-must-set) to connect the processes.
+The rest of this page is for look-up: [storage](#storage-service), [metadata](#metadata-service), [manager](#manager-service),
+[coordinator](#coordinator-service), [what the services share](#shared-groups), [broker](#broker-serverproperties) and [topics](#broker-topic-settings).
+Timers, retries and keys without effect are among the [advanced settings](advanced.md).
 
+## The settings that matter most
+
+These decide what is kept, what can be lost and what it costs. The most important come first.
+
+"""
+_ESSENTIAL_INTRODUCTION = """
 ## What you must set
 
 `make up`, Compose and the Helm chart configure these processes for you. Apache Kafka needs only storage, metadata and the
 [plugin](../../clients/kafka-plugin/README.md), and only [coordinated topics](../use/diskless.md) need the coordinator.
 Turn on [security](../secure/security.md) before others can reach these ports.
 
+"""
+_ADVANCED_INTRODUCTION = """# Advanced settings
+
+These settings have defaults that suit nearly every cluster, or are accepted only so that Kafka's files and tools keep working.
+[Configuration](configuration.md) has the others.
 """
 _SHARED_INTRODUCTION = """
 ## Shared groups
@@ -59,10 +74,10 @@ A variable is one of the group's prefixes followed by the name in its table. The
 """
 _INDEX_INTRODUCTION = """# Variables of the shared groups
 
-The full name of every variable in a [shared group](configuration.md#shared-groups), which describes it.
-
+This index is for searching. It has the full name of every variable in a shared group; [configuration](configuration.md#shared-groups) and
+the [advanced settings](advanced.md#shared-groups) describe them without the prefix.
 """
-_BOUNDS = {"ge": ">=", "gt": ">", "le": "<=", "lt": "<", "min_length": "length >="}
+_BOUNDS = {"ge": "≥", "gt": ">", "le": "≤", "lt": "<", "min_length": "length ≥"}
 _SERVICE_HEADER = ("variable", "type", "default", "meaning")
 _BROKER_HEADER = ("key", "type", "default", "dynamic", "meaning")
 _TOPIC_HEADER = ("key", "type", "default", "broker's default from", "meaning")
@@ -70,40 +85,74 @@ _LARGEST = {INT_MAX: "2^31-1", LONG_MAX: "2^63-1"}
 
 
 def configuration_page() -> str:
-    """Every setting of the suite, the essential ones first and shared groups once."""
-    parts = [MARK, _INTRODUCTION, table(("process", "setting", "example", "purpose"), _essential())]
-    shared = tuple(prefix for group in _SHARED_GROUPS for prefix in _uses(group))
-    for service in SERVICES:
-        own = (
-            (f"`{name}`", _type(field), _default(default), field.description or "")
-            for name, field, default in variables(*service_settings(service))
-            if not name.startswith(shared)
+    """The settings that a user may need: the most important, the essential, then all by process."""
+    return "".join(
+        (
+            MARK + _INTRODUCTION,
+            table(("set on", "setting", "default", "why it matters"), _most_important()),
+            _ESSENTIAL_INTRODUCTION,
+            table(("process", "setting", "example", "purpose"), _essential()),
+            *_tables(advanced=False),
         )
-        parts += [f"\n## {service.capitalize()} service\n\n", table(_SERVICE_HEADER, own)]
-    parts.append(_SHARED_INTRODUCTION)
-    for group, title in _SHARED_GROUPS.items():
-        prefixes = ", ".join(f"`{prefix}`" for prefix in _uses(group))
-        parts.append(f"\n### {title}\n\nPrefixes: {prefixes}.\n\n")
-        parts.append(table(("name", *_SERVICE_HEADER[1:]), _shared_rows(group)))
-    parts.append("\n## Broker: server.properties\n\n")
-    parts.append(table(_BROKER_HEADER, map(_broker_row, BROKER_DEFINITIONS)))
-    parts.append("\n## Broker: topic settings\n\n")
-    parts.append(table(_TOPIC_HEADER, map(_topic_row, TOPIC_DEFINITIONS.values())))
-    return "".join(parts)
+    )
+
+
+def advanced_page() -> str:
+    """The settings that `configuration_page` leaves out."""
+    return MARK + _ADVANCED_INTRODUCTION + "".join(_tables(advanced=True))
 
 
 def variables_page() -> str:
-    """The full names that `configuration_page` shortens, for those who search for one."""
-    rows = sorted(
-        (f"`{name}`", f"[{title}](configuration.md#{title.lower().replace(' ', '-')})")
-        for group, title in _SHARED_GROUPS.items()
-        for prefix in _uses(group)
-        for name, _, _ in variables(group, prefix)
-    )
-    return MARK + _INDEX_INTRODUCTION + table(("variable", "group"), rows)
+    """The full names that the other two pages shorten, for those who search for one."""
+    parts = [MARK, _INDEX_INTRODUCTION]
+    for group, title in _SHARED_GROUPS.items():
+        names = (name for prefix in _uses(group) for name, _, _ in variables(group, prefix))
+        parts += ["\n", table((title,), ((f"`{name}`",) for name in sorted(names)))]
+    return "".join(parts)
 
 
-def _essential() -> Iterator[tuple[str, ...]]:
+def _tables(*, advanced: bool) -> Iterator[str]:
+    """A table for each process and shared group, of either its advanced settings or the others."""
+
+    def section(heading: str, header: Row, rows: Iterable[Row]) -> str:
+        chosen = [row for row in rows if is_advanced(_name(row), row[-1]) == advanced]
+        return f"\n{heading}\n\n{table(header, chosen)}" if chosen else ""
+
+    for service in SERVICES:
+        yield section(f"## {service.capitalize()} service", _SERVICE_HEADER, _own_rows(service))
+    yield _SHARED_INTRODUCTION
+    for group, title in _SHARED_GROUPS.items():
+        prefixes = ", ".join(f"`{prefix}`" for prefix in _uses(group))
+        heading = f"### {title}\n\nPrefixes: {prefixes}."
+        yield section(heading, ("name", *_SERVICE_HEADER[1:]), _shared_rows(group))
+    broker_rows = map(_broker_row, BROKER_DEFINITIONS)
+    yield section("## Broker: server.properties", _BROKER_HEADER, broker_rows)
+    topic_rows = map(_topic_row, TOPIC_DEFINITIONS.values())
+    yield section("## Broker: topic settings", _TOPIC_HEADER, topic_rows)
+
+
+def _name(row: Row) -> str:
+    return row[0].split("`")[1]
+
+
+def _own_rows(service: str) -> Iterator[Row]:
+    shared = tuple(prefix for group in _SHARED_GROUPS for prefix in _uses(group))
+    for name, field, default in variables(*service_settings(service)):
+        if not name.startswith(shared):
+            yield (f"`{name}`", _type(field), _default(default), field.description or "")
+
+
+def _most_important() -> Iterator[Row]:
+    rows_by_owner = {service: _own_rows(service) for service in SERVICES}
+    rows_by_owner["topic"] = map(_topic_row, TOPIC_DEFINITIONS.values())
+    rows_by_owner["broker"] = map(_broker_row, BROKER_DEFINITIONS)
+    found = {_name(row): (owner, row) for owner, rows in rows_by_owner.items() for row in rows}
+    for name, reason in MOST_IMPORTANT.items():
+        owner, (_, _, default, *_) = found[name]
+        yield (owner, f"`{name}`", default, reason)
+
+
+def _essential() -> Iterator[Row]:
     for process, settings in ESSENTIAL.items():
         for index, (name, example, purpose) in enumerate(settings):
             yield ("" if index else process, f"`{name}`", f"`{example}`", purpose)
@@ -119,10 +168,12 @@ def _uses(group: type[BaseModel]) -> dict[str, str]:
             if nested := _group(field.annotation):
                 yield from prefixes(nested, prefix + name.upper() + NESTED_DELIMITER)
 
-    return {prefix: each for each in SERVICES for prefix in prefixes(*service_settings(each))}
+    return {
+        prefix: service for service in SERVICES for prefix in prefixes(*service_settings(service))
+    }
 
 
-def _shared_rows(group: type[BaseModel]) -> Iterator[tuple[str, ...]]:
+def _shared_rows(group: type[BaseModel]) -> Iterator[Row]:
     """Where the services' defaults differ, a row names each."""
     defaults = {
         name: _default(default)
@@ -135,7 +186,7 @@ def _shared_rows(group: type[BaseModel]) -> Iterator[tuple[str, ...]]:
     uses = _uses(group)
     for name, field, _ in variables(group, ""):
         found = list(
-            dict.fromkeys((each, defaults[prefix + name]) for prefix, each in uses.items())
+            dict.fromkeys((service, defaults[prefix + name]) for prefix, service in uses.items())
         )
         agreed = len({default for _, default in found}) == 1
         default = found[0][1] if agreed else ", ".join(map(": ".join, found))
@@ -203,7 +254,7 @@ def _group(annotation: Any) -> type[BaseModel] | None:
 def _type(field: FieldInfo) -> str:
     marks = [*field.metadata, *_inner_marks(field.annotation)]
     bounds = [
-        f"{words} {getattr(mark, bound)}"
+        f"{words}{getattr(mark, bound)}"
         for mark in marks
         for bound, words in _BOUNDS.items()
         if hasattr(mark, bound)
@@ -227,14 +278,14 @@ def _single_type_name(part: Any) -> str:
     if get_origin(part) is Literal:
         return " or ".join(f"`{value}`" for value in get_args(part))
     if get_origin(part) in (tuple, list, set, frozenset):
-        inner = [each for each in get_args(part) if each is not Ellipsis]
+        inner = [argument for argument in get_args(part) if argument is not Ellipsis]
         return "list of " + _type_name(inner[0])
     if get_origin(part) is dict:
         return "map"
     if inspect.isclass(part) and issubclass(part, Enum):
         return " or ".join(f"`{member.value}`" for member in part)
     names = {
-        int: "whole number",
+        int: "integer",
         float: "number",
         bool: "boolean",
         str: "text",
@@ -249,7 +300,7 @@ def _alternatives(annotation: Any) -> list[Any]:
     if get_origin(annotation) is Annotated:
         return _alternatives(get_args(annotation)[0])
     if get_origin(annotation) in (Union, types.UnionType):
-        return [part for each in get_args(annotation) for part in _alternatives(each)]
+        return [part for argument in get_args(annotation) for part in _alternatives(argument)]
     return [annotation]
 
 
@@ -276,18 +327,18 @@ def _plain(value: Any) -> str:
     if isinstance(value, Enum):
         return str(value.value)
     if isinstance(value, tuple | list):
-        return ",".join(str(each) for each in value)
+        return ",".join(str(element) for element in value)
     return str(value)
 
 
-def _broker_row(definition: Definition) -> tuple[str, ...]:
+def _broker_row(definition: Definition) -> Row:
     also = "".join(f", also `{alias}`" for alias in definition.aliases)
     dynamic = "yes" if definition.dynamic else ""
     key, kind = f"`{definition.name}`{also}", definition.type.value.lower()
     return (key, kind, _value(definition.default), dynamic, definition.doc)
 
 
-def _topic_row(definition: Definition) -> tuple[str, ...]:
+def _topic_row(definition: Definition) -> Row:
     synonyms = ", ".join(f"`{key}`" for key in definition.synonyms)
     kind = definition.type.value.lower()
     return (f"`{definition.name}`", kind, _value(definition.default), synonyms, definition.doc)

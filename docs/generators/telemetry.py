@@ -32,7 +32,10 @@ def telemetry_page() -> str:
             map(_metric_row, metrics),
         )
         + "\n## Attributes\n\n"
-        + table(("attribute", "meaning"), ((f"`{each.key}`", each.doc) for each in attributes))
+        + table(
+            ("attribute", "meaning"),
+            ((f"`{attribute.key}`", attribute.doc) for attribute in attributes),
+        )
     )
 
 
@@ -72,4 +75,4 @@ def _metric_row(metric: Metric) -> tuple[str, ...]:
 
 
 def _keys(attributes: tuple[Attribute, ...]) -> str:
-    return ", ".join(f"`{each.key}`" for each in attributes)
+    return ", ".join(f"`{attribute.key}`" for attribute in attributes)

@@ -23,7 +23,11 @@ def _generator(name: str) -> Any:
         sys.path.pop(0)
 
 
-configuration, telemetry = _generator("configuration"), _generator("telemetry")
+configuration, ranking, telemetry = map(_generator, ("configuration", "ranking", "telemetry"))
+
+
+def settings_pages():
+    return configuration.configuration_page() + configuration.advanced_page()
 
 
 @pytest.mark.parametrize("service", configuration.SERVICES)
@@ -43,9 +47,21 @@ def test_every_key_of_the_broker_is_explained() -> None:
         assert definition.doc.endswith((".", ")")), definition.name
 
 
-def test_the_configuration_page_has_every_setting_and_is_always_the_same() -> None:
+def test_twenty_settings_come_first_and_none_of_them_is_advanced() -> None:
     page = configuration.configuration_page()
-    assert page == configuration.configuration_page()
+    assert re.findall(r"^\| [^`]*`([^`]+)`", page, re.M)[:20] == list(ranking.MOST_IMPORTANT)
+    for name in ranking.MOST_IMPORTANT:
+        assert f"\n| `{name}`" in page
+
+
+@pytest.mark.parametrize("pattern", ranking.ADVANCED_NAMES)
+def test_every_pattern_of_advanced_settings_has_a_row(pattern: str) -> None:
+    assert re.search(rf"^\| `({pattern})`", configuration.advanced_page(), re.M)
+
+
+def test_the_pages_have_every_setting_and_are_always_the_same() -> None:
+    page = settings_pages()
+    assert page == settings_pages()
     for key in ("AQUIFER_STORAGE_S3__BUCKET", "AQUIFER_METADATA_DATABASE__DSN"):
         assert page.count(f"\n| `{key}` |") == 1
     for definition in BROKER_DEFINITIONS:
@@ -54,7 +70,7 @@ def test_the_configuration_page_has_every_setting_and_is_always_the_same() -> No
 
 @pytest.mark.parametrize("service", configuration.SERVICES)
 def test_every_variable_heads_one_row_under_its_full_name(service: str) -> None:
-    pages = configuration.configuration_page() + configuration.variables_page()
+    pages = settings_pages() + configuration.variables_page()
     listed = re.findall(rf"^\| `(AQUIFER_{service.upper()}_\w+)`", pages, re.MULTILINE)
     found = configuration.variables(*configuration.service_settings(service))
     assert sorted(listed) == sorted(name for name, _, _ in found)
@@ -66,7 +82,7 @@ def test_a_variable_of_a_required_group_is_marked_as_required() -> None:
 
 
 def test_a_shared_setting_is_described_once_with_the_default_of_each_service() -> None:
-    page = configuration.configuration_page()
+    page = settings_pages()
     assert page.count("Minimum log level.") == 1
     assert "| storage: `1048576`, metadata: `4194304`, manager: `4194304`, coordinator: " in page
 
@@ -88,7 +104,7 @@ def test_the_essential_keys_of_a_broker_are_accepted() -> None:
 
 
 def test_no_page_shows_a_secret() -> None:
-    page = configuration.configuration_page()
+    page = settings_pages()
     for line in page.splitlines():
         if "secret text" in line:
             assert "| for local use only |" in line or "| unset |" in line

@@ -1,0 +1,49 @@
+"""Which settings come first in the reference, and which move to the page of advanced settings."""
+
+import re
+
+MOST_IMPORTANT = {
+    "diskless.mode": "`coordinator` makes a [coordinated topic](../concepts.md), whose records need no broker's disk.",
+    "remote.storage.enable": "Tiers a classic topic.",
+    "retention.ms": "Records are deleted after this many milliseconds, also from the bucket.",
+    "local.retention.ms": "Tiering frees no disk space until this is shorter than `retention.ms`.",
+    "segment.bytes": "A classic topic's records reach the bucket only when their segment is closed.",
+    "default.replication.factor": "With one replica, a lost disk loses the records that are not tiered yet.",
+    "min.insync.replicas": "A write with `acks=all` is acknowledged only while this many replicas are in sync.",
+    "log.dirs": "The default does not survive a restart of the machine.",
+    "broker.stateless": "The broker keeps nothing on disk, and serves only coordinated topics.",
+    "broker.rack": "Names the broker's zone, so that replicas are spread and clients stay in their zone.",
+    "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "Deleted records stay in the [trash](../operate/trash.md) for this long.",
+    "AQUIFER_COORDINATOR_AWAIT_MIRROR": "Acknowledged offsets survive the loss of the database, for one more PUT of latency.",
+    "AQUIFER_STORAGE_KEY_PREFIX": "Keeps the cluster's objects apart from others in the bucket. Choose it before the first start.",
+    "AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE": "Turns on [encryption at rest](../secure/encryption.md).",
+    "authorizer.class.name": "Until it is set, every Kafka client may do everything.",
+    "diskless.wal.puts.per.second": "Trades the latency of diskless writes against the cost of PUTs.",
+    "AQUIFER_STORAGE_READING__CHUNK_CACHE_BYTES": "Allow 32 MiB for each partition that is read from the bucket at the same time.",
+    "remote.log.manager.copy.max.bytes.per.second": "Keeps a backlog of copies from taking a broker's whole network.",
+    "remote.log.manager.fetch.max.bytes.per.second": "Keeps a replay from the bucket from slowing other clients.",
+    "aquifer.telemetry.endpoint": "Sends a broker's metrics and traces, on which the alerts depend. Services have `TELEMETRY__OTLP_ENDPOINT`.",
+}
+
+ADVANCED_NAMES = (
+    # Timers, retries and batch sizes of the services' own work.
+    r"[A-Z0-9_]*(INTERVAL|TIMEOUT|POLL|HEARTBEAT|AFTER|WAIT|RESERVE|REMAINING|DEADLINE|TTL)_M?S",
+    r"[A-Z0-9_]*(BACKOFF|KEEPALIVE|JITTER|ATTEMPTS|_BATCH|PAGE_SIZE|HEDGE_RATIO|QUOTA_WINDOW)[A-Z_]*",
+    r"AQUIFER_MANAGER_(REMOTE_INDEX|COPY_SEGMENTS|COPY_RUNS|DELETION_FAILURE|LEASE|SCRUB|STOP)\w*",
+    r"AQUIFER_MANAGER_\w+__(CLASS_NAME|PROPERTIES)",
+    r"AQUIFER_STORAGE_\w+__(CHUNK_SIZE|PART_SIZE|SINGLE_PUT|PARALLEL|CPU|READ_SIZE|ZSTD)\w*",
+    "AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS",
+    # Details of gRPC.
+    r"MAX_(MESSAGE_BYTES|RPC_S|CONCURRENT_RPCS|QUEUE_SPANS)|STREAM_WINDOW_BYTES|REUSE_PORT",
+    "REFLECTION|DOWN_S|ROUND_ROBIN|DNS_REFRESH_S|PRIVATE_CONNECTION",
+    # Kafka's bounds of other settings, and the intervals of its periodic work.
+    r"group\.(consumer|share)\.m(in|ax)\.(?!size|share)\S+",
+    r"\S+\.((check|cleanup|checkpoint|scheduler)\.interval|backoff|backoff\.max)\.(ms|seconds)",
+    r"(log\.)?index\.\S+|segment\.index\.bytes|internal\.segment\.bytes|quota\.window\.\S+",
+    r"replica\.(fetch|socket)\.\S+|compression\.\w+\.level|aquifer\.remote\.fetch\.\S+",
+)
+
+
+def is_advanced(name: str, meaning: str) -> bool:
+    """Whether a setting is rarely worth changing, or is accepted only for Kafka's sake."""
+    return "No effect" in meaning or any(re.fullmatch(pattern, name) for pattern in ADVANCED_NAMES)
