@@ -130,8 +130,7 @@ def _protocol_and_rest(properties: Mapping[str, str]) -> tuple[str, dict[str, st
 def _take_jaas_options(unused: dict[str, str]) -> dict[str, str]:
     text = unused.pop("sasl.jaas.config", "")
     try:
-        # Releases up to 0.4.0 accepted a line without its semicolon.
-        module = parse_login_module(text if ";" in text else f"{text};") if text.strip() else None
+        module = parse_login_module(text, lenient=True) if text.strip() else None
     except ValueError as error:
         raise invalid("sasl.jaas.config", f"is not valid: {error}") from None
     return dict(module.options) if module else {}

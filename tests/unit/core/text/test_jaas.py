@@ -33,6 +33,7 @@ both_users = pytest.mark.parametrize("password_in", [client_password, broker_pas
     ("rest", "password"),
     [
         ('password="new" /* password="old" */;', "new"),
+        ("password=new/*old*/;", "new"),
         ('password="new"; // password="old"', "new"),
         ('// password="old"\rpassword="new";', "new"),
         ('password="new" / password="old"\n;', "new"),
@@ -56,14 +57,10 @@ def test_comments_quotes_and_escapes(password_in, rest, password):
     [
         f"{START} password=\u201cs3cret\u201d;",
         f'{START} password="s3cret;',
-        f"{START} password=s3cret/more\n;",
-        f"{START} password=s3cret//more",
-        f"{START} password=s3cret!;",
         f"{START} password=my s3cret;",
         f"{START} s3cret;",
         f'{START} password="s3cret"; {START} password="s3cret";',
         f'{MODULE} s3cret username="guest" password="s3cret";',
-        'password="s3cret" username="guest";',
     ],
 )
 def test_a_mistake_is_refused_without_the_password(password_in, text):
@@ -77,6 +74,23 @@ def test_only_a_client_accepts_a_second_value_or_a_missing_semicolon(rest):
     assert client_password(f"{START} {rest}") == "new"
     with pytest.raises(ValueError, match=r"repeated|semicolon"):
         broker_password(f"{START} {rest}")
+
+
+@pytest.mark.parametrize(
+    ("text", "password"),
+    [
+        (f"{START} password=s3cret/more\n;", "s3cret/more"),
+        (f"{START} password=s3cret//more", "s3cret//more"),
+        (f"{START} password = s3cret!:+\\n==;", "s3cret!:+\\n=="),
+        (f'{START} password= /* old */ "s3cret" // a;b', "s3cret"),
+        ('password="s3cret" username="guest";', "s3cret"),
+        (f'{MODULE} username="guest" password="s3cret";', "s3cret"),
+    ],
+)
+def test_a_client_still_reads_loose_lines_that_a_broker_refuses(text, password):
+    assert client_password(text) == password
+    with pytest.raises(ValueError, match=r"unexpected|must"):
+        broker_password(text)
 
 
 @both_users

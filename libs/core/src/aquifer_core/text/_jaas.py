@@ -13,6 +13,7 @@ _COMMENT: Final = r"/\*.*?(?:\*/|\Z)|(?://|(?<![\w.$@-])/)[^\r\n]*"
 _QUOTED: Final = r""""(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'"""
 _WORD: Final = r"(?:[\w.$@-]|[^\x00-\xa0\s\xab\xbb\u2018-\u201f])+"
 _TOKEN: Final = re.compile(rf"[\x00-\x20\s]+|{_COMMENT}|({_QUOTED}|{_WORD}|[=;])", re.DOTALL)
+_BARE_VALUE: Final = re.compile(r"""(?!/[/*])(?:(?!/\*)[^\s;"'\xab\xbb\u2018-\u201f])+""")
 _ESCAPE: Final = re.compile(r"\\(?:(?P<octal>[0-3][0-7]{2}|[0-7]{1,2})|(?P<other>.))", re.DOTALL)
 _CONTROL_CHARACTERS: Final = dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True))
 _FLAGS: Final = ("required", "requisite", "sufficient", "optional")
@@ -25,13 +26,22 @@ class LoginModule(NamedTuple):
     options: list[tuple[str, str]]
 
 
-def parse_login_module(text: str) -> LoginModule:
+def parse_login_module(text: str, *, lenient: bool = False) -> LoginModule:
     """Parses a value. Like Kafka's clients and brokers, it allows exactly one login module.
+
+    `lenient` also accepts what Aquifer's clients have read since before 0.5.0: options without the
+    module or the final semicolon, and punctuation in an unquoted value.
 
     Raises:
         ValueError: The value is invalid. The message names the place and the remedy.
     """
-    tokens = _tokens(text)
+    tokens = _tokens(text, lenient=lenient)
+    if lenient:
+        first_option = tokens.index("=") - 1 if "=" in tokens else 2
+        if first_option in (0, 1):
+            tokens[:first_option] = [tokens[0] if first_option else '""', "required"]
+        if ";" not in tokens:
+            tokens.append(";")
     if len(tokens) < 2 or _unquote(tokens[1]).lower() not in _FLAGS:
         raise ValueError("it must start with the class of a login module, followed by `required`")
     if tokens[-1] != ";" or tokens.count(";") > 1:
@@ -53,9 +63,14 @@ def format_login_module(name: str, options: Mapping[str, str]) -> str:
     return f"{name} required{''.join(pairs)};"
 
 
-def _tokens(text: str) -> list[str]:
-    tokens, position = [], 0
+def _tokens(text: str, *, lenient: bool) -> list[str]:
+    tokens: list[str] = []
+    position = 0
     while position < len(text):
+        if lenient and tokens[-1:] == ["="] and (bare := _BARE_VALUE.match(text, position)):
+            tokens.append(f'"{bare[0]}"'.replace("\\", "\\\\"))
+            position = bare.end()
+            continue
         match = _TOKEN.match(text, position)
         if match is None:
             raise ValueError(
