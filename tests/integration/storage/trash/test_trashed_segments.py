@@ -13,6 +13,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import IndexType
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
+from aquifer_storage.app import leftover_sweeping
 from aquifer_storage.domain.limits.work_limits import WorkLimits
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
@@ -24,8 +25,10 @@ from aquifer_storage.domain.trash.intake import TrashIntake
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
 from aquifer_storage.domain.trash.totals import totals_of
+from aquifer_storage.settings import CopySettings, StorageSettings
 from contract.remote_storage_manager import copied, joined
 from fixtures.faults.wrong_clocks import DAY_MS, ShiftedClock
+from fixtures.polling import eventually
 from fixtures.storage.hooked_object_store import HookedObjectStore
 from fixtures.storage.key_rings import new_key_ring
 
@@ -429,3 +432,26 @@ async def test_a_restored_segment_keeps_its_data_in_a_replica_that_lacks_its_mar
     await store.assert_readable(restored)
     await store.process().delete_log_segment_data(restored.metadata)
     assert await store.keys() == []
+
+
+@pytest.mark.parametrize("name", ["back", "returned"])
+async def test_the_service_pins_a_restored_segments_data_before_it_sweeps(store, name):
+    """The restored topic's objects sort before or after the data, which a replica of the bucket has without its mark and pin."""
+    keys = KEYS.of(await store.trashed())
+    [restored] = await store.restore(name=name)
+    await store.files.delete([keys.manifest, store.entries.pin_of(keys)])
+    leftover = KEYS.of(builders.segment(partition=builders.topic_id_partition("zz")).metadata).log
+    await store.files.put(leftover, b"bytes")
+    copying = CopySettings(
+        timeout_s=0.0005, sweep_objects_after_s=0.001, sweep_objects_interval_s=0.05
+    )
+    settings = StorageSettings(key_prefix=KEYS.prefix, copying=copying)
+    purge = TrashPurge(store.objects, store, KEYS, store.clock)
+
+    async def is_swept():
+        return leftover not in await store.keys()
+
+    async with leftover_sweeping(settings, store.files, WorkLimits(), purge=purge):
+        await eventually(is_swept)
+
+    await store.assert_readable(restored)

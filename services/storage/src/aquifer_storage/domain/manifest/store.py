@@ -232,7 +232,11 @@ class ManifestStore:
 
     async def restored(self) -> AsyncGenerator[StoredManifest, None]:
         """Yields the manifests of restored segments. It lists the whole store, but reads only manifests that have no data beside them."""
-        lone = (listed async for listed in self._listed("") if not listed[1])
+        lone = (
+            (key, sizes)
+            async for key, sizes in self._listed("")
+            if keys_of_manifest(key).log not in sizes  # They can include another segment's objects.
+        )
         async with aclosing(in_order(lone, self._read_listed, _READS_AT_ONCE)) as reads:
             async for result in reads:
                 if isinstance(result, StoredManifest) and result.manifest.origin is not None:
