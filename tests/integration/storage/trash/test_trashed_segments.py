@@ -455,3 +455,28 @@ async def test_the_service_pins_a_restored_segments_data_before_it_sweeps(store,
         await eventually(is_swept)
 
     await store.assert_readable(restored)
+
+
+@pytest.mark.parametrize("has_pin", [False, True])
+@pytest.mark.parametrize("name", ["again", "later"])
+async def test_the_later_of_two_restores_keeps_the_data_in_a_replica_that_has_both(
+    store, name, has_pin
+):
+    """The replica has missed the deletion of the first manifest, and the second restore's pin."""
+    pin = store.entries.pin_of(KEYS.of(await store.trashed()))
+    [first] = await store.restore()
+    outdated = {key: await store.files.get(key) for key in (KEYS.of(first.metadata).manifest, pin)}
+    await store.process().delete_log_segment_data(first.metadata)
+    [second] = await store.restore(first.metadata.topic_id_partition, name)
+    for key, data in outdated.items():
+        await store.files.put(key, data)
+    if not has_pin:
+        await store.files.delete([pin])
+
+    await store.purge()
+    store.disposal = Disposal()
+    await store.process().delete_log_segment_data(first.metadata)
+
+    await store.assert_readable(second)
+    await store.process().delete_log_segment_data(second.metadata)
+    assert await store.keys() == []

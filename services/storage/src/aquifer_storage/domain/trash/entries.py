@@ -7,6 +7,7 @@ A pin in the same folder names the restored segment that uses a deleted one's da
 because a deletion that arrives late removes whatever is at that key.
 """
 
+import hashlib
 import re
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
@@ -73,6 +74,13 @@ class TrashEntry:
         return self.deleted_ms + self.keep_ms
 
 
+def restored_id(topic_id: KafkaUuid, deleted_id: KafkaUuid) -> KafkaUuid:
+    """Returns the id that a deleted segment gets when it is restored to a topic."""
+    digest = hashlib.sha256(topic_id.raw + deleted_id.raw).digest()
+    # A cleared first bit keeps the id from starting with a dash, which tools would take for a flag.
+    return KafkaUuid(bytes([digest[0] & 0x7F]) + digest[1:16])
+
+
 class TrashEntries:
     """Names and lists the entries of one key prefix."""
 
@@ -103,10 +111,14 @@ class TrashEntries:
         await self._objects.put(self.pin_of(origin), encode_restored(target))
 
     async def repair_pin(self, origin: SegmentKeys, holder: SegmentKeys) -> None:
-        """Pins the data of `origin` for a live segment, unless it is pinned for one."""
-        target = await self._pinned_for(origin)
-        if target is None or await self._objects.size_bytes(self._keys.prefix + target) is None:
-            await self.pin(origin, holder)
+        """Pins the data of `origin` for a live segment, unless it is pinned for a live one from which `holder` was not restored."""
+        if (target := await self._pinned_for(origin)) is not None:
+            pinned = keys_of_manifest(self._keys.prefix + target)
+            own, other = map(self._keys.segment_id_of, (holder, pinned))
+            is_later = own.id == restored_id(own.topic_id_partition.topic_id, other.id)
+            if own == other or (not is_later and await self._objects.size_bytes(pinned.manifest)):
+                return
+        await self.pin(origin, holder)
 
     async def other_holder(self, origin: SegmentKeys, *own: SegmentKeys) -> str | None:
         """Returns the topic folder of the segment that uses the data of `origin`, unless that is one of `own` or is gone."""

@@ -59,7 +59,7 @@ class TrashPurge:
             async with aclosing(manifests.restored()) as restored:
                 async for stored in restored:
                     origin = self._keys.of(stored.manifest.data_metadata)
-                    await self._entries.repair_pin(origin, stored.keys)
+                    await self._entries.repair_pin(origin, self._keys.of(stored.manifest.metadata))
             self._has_repaired = True
 
     def expect(self, entry: TrashEntry) -> None:

@@ -5,7 +5,6 @@ the purge and the sweep away from the data, which goes when the new segment does
 """
 
 import asyncio
-import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Collection
 from contextlib import aclosing
 from dataclasses import dataclass, replace
@@ -25,7 +24,7 @@ from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import ObjectKeys, keys_of_manifest
 from aquifer_storage.domain.ports import ObjectStore
-from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
+from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry, restored_id
 
 _AT_ONCE: Final = 24
 """Leaves some of the store's 32 connections to readers."""
@@ -187,9 +186,7 @@ def _for_target(deleted: Manifest, wanted: Restoration) -> Manifest:
     partition = TopicIdPartition(
         wanted.target_topic_id, wanted.target_topic, old.topic_id_partition.partition
     )
-    digest = hashlib.sha256(wanted.target_topic_id.raw + old.id.raw).digest()
-    # A cleared first bit keeps the id from starting with a dash, which tools would take for a flag.
-    new_id = KafkaUuid(bytes([digest[0] & 0x7F]) + digest[1:16])
+    new_id = restored_id(wanted.target_topic_id, old.id)
     return replace(
         deleted,
         metadata=replace(
