@@ -43,7 +43,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     arguments, others = parser.parse_known_args(argv)
     if others:
         # argparse would quote them, and one may be the value of an override.
-        shown = (each.partition("=")[0] if each.startswith("--") else HIDDEN for each in others)
+        shown = (word.partition("=")[0] if word.startswith("--") else HIDDEN for word in others)
         parser.error(one_line(f"unrecognized arguments: {' '.join(shown)}"))
     keep_freed_memory()
     try:

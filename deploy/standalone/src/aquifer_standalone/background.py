@@ -139,7 +139,7 @@ def _words(options: dict[str, Any]) -> list[str]:
 
 
 def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any]) -> None:
-    # An older release records no options.
+    # Releases before 0.3.0 record no options.
     servers = state.get("bootstrap_servers", "")
     running = state.get("options") or {
         "--brokers": servers.count(":"),

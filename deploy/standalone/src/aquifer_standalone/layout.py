@@ -123,7 +123,7 @@ def _checked(value: object, kind: type) -> object:
 
 
 def _derived(data_dir: Path, recorded: Mapping[str, Any]) -> dict[str, Any]:
-    """The attributes of `Layout` that the files of a demo or of an earlier release show."""
+    """The attributes of `Layout` that the files of a demo or of a release before 0.4.0 show."""
     logs, layout = data_dir / "logs", Layout(**recorded)
     # A start that fails early leaves properties too.
     if not recorded and not any((*data_dir.glob("broker-*/"), *logs.glob("broker-*.log"))):

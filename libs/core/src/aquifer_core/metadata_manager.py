@@ -63,7 +63,7 @@ class RemoteLogMetadataManager(ABC):
     """
 
     uses_metadata_topic: ClassVar[bool] = False
-    """Whether it keeps the metadata in the cluster's metadata topic. A broker and its manager must agree."""
+    """Whether the implementation keeps the metadata in the cluster's metadata topic. A broker and its manager must agree."""
 
     @abstractmethod
     async def configure(self, configs: Mapping[str, str]) -> None:

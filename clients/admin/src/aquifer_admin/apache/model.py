@@ -88,7 +88,7 @@ class ApacheTopic:
 
     @property
     def is_tiered(self) -> bool:
-        """Whether it has `remote.storage.enable=true`."""
+        """Whether the topic has `remote.storage.enable=true`."""
         return is_true(self.info.configs, REMOTE_STORAGE_ENABLE)
 
     @property

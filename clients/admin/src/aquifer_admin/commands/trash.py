@@ -113,7 +113,7 @@ async def restore(
 
     Records keep their offsets, and none is copied.
     """
-    if replace if new_name is not None else reasons:
+    if (reasons and new_name is None) or (replace and new_name is not None):
         raise typer.BadParameter("--reason needs --as, and --replace cannot be used with it")
     snapshot = await session.metadata.snapshot()
     trash = await read_trash(session, topic)

@@ -138,7 +138,7 @@ class TopicExtents:
 
     @property
     def is_apache_kafka(self) -> bool:
-        """Whether it is not a topic of the broker nodes."""
+        """Whether the topic belongs to Apache Kafka and not to the broker nodes."""
         return self.cluster is None or self.kafka_cluster_id is not None
 
     @property

@@ -20,7 +20,7 @@ DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, seg
 """The broker's defaults, for when no broker reports its own."""
 
 _USUAL_REPLICAS: Final = 3
-"""Also the zones and brokers that are assumed of an Apache Kafka cluster that was not asked."""
+"""The usual replication factor, and the number of zones and brokers assumed of an Apache Kafka cluster that was not asked."""
 _MAX_NAMED: Final = 3
 _PLACEHOLDER_BYTES: Final = 112
 _PART_BYTES: Final = 32 << 20
@@ -167,6 +167,7 @@ def estimate_costs(
     loads = [load for load in loads if only is None or load.topic.name in only]
     estimates = [(load, cluster.estimate(load, writers)) for load in loads]
     estimates.sort(key=lambda pair: -pair[1].current.total_cost)
+    # For the total with every eligible topic diskless: the classic ones would share WAL files with those that already are.
     joining = [
         load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
     ]

@@ -80,7 +80,7 @@ class Group:
 
     @property
     def is_active(self) -> bool:
-        """Whether it has members, which would overwrite a changed offset."""
+        """Whether the group has members, which would overwrite a changed offset."""
         return self.state != "Empty" if self.members is None else bool(self.members)
 
 

@@ -17,7 +17,7 @@ from aquifer_admin.kafka.settings import Security, parse_addresses, security_of
 from aquifer_admin.metadata_topic.moving import FINISHED, PartitionKey, SegmentKey, partition_key
 
 Offsets: TypeAlias = Mapping[PartitionKey, int | None]
-"""None for a partition whose leader did not answer."""
+"""An offset for each partition; None for one whose leader did not answer."""
 
 COPYING_IS_ON: Final = (
     "copying is on, so Kafka's manager would miss later segments and delete their records; set"

@@ -14,7 +14,7 @@ def place_classic(
     racks: Mapping[int, str],
     usable: Collection[int],
 ) -> None:
-    """Changes the open drafts, which no longer name a drained broker.
+    """Completes and balances, in place, the drafts that may change. The caller has removed drained brokers from them.
 
     Args:
         others: the other partitions, whose replicas are final and count as load.

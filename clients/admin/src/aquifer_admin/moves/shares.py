@@ -20,7 +20,7 @@ class Shares(ABC):
     """Counts the partitions in which each broker has a role. Subclasses say how the role is handed over."""
 
     def __init__(self, brokers: Collection[int]) -> None:
-        """Only `brokers` give or take."""
+        """`brokers` are the brokers between which roles may be handed over."""
         self._brokers = frozenset(brokers)
         self._total: Counter[int] = Counter()
         self._in_topic: defaultdict[str, Counter[int]] = defaultdict(Counter)

@@ -19,7 +19,7 @@ class Ownership(StrEnum):
     OWN = "own"
     """The topic is recovered, unless it is known to be deleted."""
     UNPROVEN = "unproven"
-    """Its segments are recorded, but it becomes a topic only if a broker has its log."""
+    """The topic's segments are recorded, but it becomes a topic only if a broker has its log."""
     FOREIGN = "foreign"
     """Another cluster's broker nodes copied it. It is left alone."""
 

@@ -42,11 +42,11 @@ class Action(StrEnum):
     The same applies to a rewrite's output that cannot be used while its inputs can. Later outputs then outrank it.
     """
     AWAIT = "await"
-    """Its data has not arrived, and nothing else has its offsets: record it, so that they are not assigned again."""
+    """The segment's data has not arrived, and nothing else has its offsets: record it, so that they are not assigned again."""
     HOLD = "hold"
-    """It cannot be used, and nothing else has some of its offsets: leave it in the store."""
+    """The segment cannot be used, and nothing else has some of its offsets: leave it in the store."""
     LATE = "late"
-    """It has arrived after a rebuild gave its offsets to other records: leave it in the store. Expiration would delete it if it were recorded."""
+    """The segment arrived after a rebuild gave its offsets to other records: leave it in the store. Expiration would delete it if it were recorded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -41,7 +41,7 @@ class _Evidence:
     def answer(
         self, question: str, reason: str, text: str, offsets: range, task: int = 0
     ) -> Explanation:
-        """Builds an explanation, and adds the failures of a `KafkaTask` if one is given."""
+        """Builds an explanation from the names of a `WhyQuestion` and a `WhyReason`. Adds the failures of a `KafkaTask` if one is given."""
         message = manager_pb2.Explanation(
             question=manager_pb2.WhyQuestion.Value(f"WHY_QUESTION_{question}"),
             reason=manager_pb2.WhyReason.Value(f"WHY_REASON_{reason}"),
@@ -98,7 +98,11 @@ async def explain_log(
     ]
     if offset is None and offsets.log_start_offset < offsets.local_log_start_offset:
         offset = offsets.log_start_offset
-    return [*local, *remote, *([] if offset is None else [await _reading(session, facts, offset)])]
+    return [
+        *local,
+        *remote,
+        *([] if offset is None else [await _readability(session, facts, offset)]),
+    ]
 
 
 def _about(segment: RemoteLogSegmentMetadata, answer: Explanation) -> Explanation:
@@ -114,11 +118,15 @@ def _still_local(facts: _Evidence) -> Iterator[Explanation]:
         return
     uncopied = max(start, log.highest_remote_offset + 1)
     if start < uncopied:
-        yield facts.answer("STILL_LOCAL", *_copied(facts, start), range(start, uncopied))
+        yield facts.answer(
+            "STILL_LOCAL", *_why_copied_is_local(facts, start), range(start, uncopied)
+        )
     active = max(uncopied, log.active_offset)
     if uncopied < active:
         task = kafka_pb2.KAFKA_TASK_COPY
-        yield facts.answer("STILL_LOCAL", *_rolled(facts, uncopied), range(uncopied, active), task)
+        yield facts.answer(
+            "STILL_LOCAL", *_why_not_copied(facts, uncopied), range(uncopied, active), task
+        )
     text = "it is the active segment; only rolled segments are copied"
     if facts.log.reported is None:
         text = "these records are not copied yet. The leader's plugin does not report whether their segments have rolled"
@@ -130,7 +138,7 @@ def _still_local(facts: _Evidence) -> Iterator[Explanation]:
     yield facts.answer("STILL_LOCAL", "ACTIVE_SEGMENT", text, range(active, end))
 
 
-def _copied(facts: _Evidence, offset: int) -> tuple[str, str]:
+def _why_copied_is_local(facts: _Evidence, offset: int) -> tuple[str, str]:
     if facts.topic.settings is None:
         text = f"it is remote, and stays until its local retention ends; {_NO_SETTINGS}"
         return "LOCAL_RETENTION_NOT_REACHED", text
@@ -141,7 +149,7 @@ def _copied(facts: _Evidence, offset: int) -> tuple[str, str]:
     return "LOCAL_RETENTION_NOT_REACHED", f"it is remote, and local retention is {limit.text}"
 
 
-def _rolled(facts: _Evidence, offset: int) -> tuple[str, str]:
+def _why_not_copied(facts: _Evidence, offset: int) -> tuple[str, str]:
     log, reported = facts.offsets, facts.log.reported
     waits = f"{counted(log.copy_lag_segments, 'rolled segment')} of {as_bytes(log.copy_lag_bytes)}"
     if facts.topic.is_copy_disabled:
@@ -202,7 +210,8 @@ def _is_due(
     return is_too_large or facts.now_ms - segment.age_mark_ms > limit.age_ms
 
 
-async def _reading(session: Session, facts: _Evidence, offset: int) -> Explanation:
+async def _readability(session: Session, facts: _Evidence, offset: int) -> Explanation:
+    """Explains where an offset is read from, or why it cannot be read. UNREADABLE names the question, not the verdict."""
     log, at = facts.offsets, range(offset, offset + 1)
     held = [segment for segment in facts.holding(offset) if segment.state == FINISHED]
     if offset < log.log_start_offset:
@@ -215,12 +224,12 @@ async def _reading(session: Session, facts: _Evidence, offset: int) -> Explanati
         reason = "NO_SEGMENT"
         text = "the metadata service has no finished segment with it; see `aquifer status`"
     else:
-        found = facts.answer("UNREADABLE", *await _stored(session, facts, held[-1]), at)
+        found = facts.answer("UNREADABLE", *await _check_objects(session, facts, held[-1]), at)
         return _about(held[-1], found)
     return facts.answer("UNREADABLE", reason, text, at)
 
 
-async def _stored(
+async def _check_objects(
     session: Session, facts: _Evidence, segment: RemoteLogSegmentMetadata
 ) -> tuple[str, str]:
     failure = facts.failure(kafka_pb2.KAFKA_TASK_READ)

@@ -90,7 +90,7 @@ class ApacheView:
         return await explain_log(self._session, topic, log, offset, segment_id)
 
     async def group_offsets(self, topic: TopicInfo) -> list[GroupOffset]:
-        """Only the groups that the user of `--bootstrap` may describe are listed."""
+        """Lists the offsets of the groups that the user of `--bootstrap` may describe."""
         # Imported on use: the Kafka clients would slow down the start of every command.
         from aquifer_admin.apache.asking import ask_group_offsets  # noqa: PLC0415
 

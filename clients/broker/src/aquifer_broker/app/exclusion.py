@@ -26,7 +26,7 @@ _METADATA_VERSION: Final = 7
 class Exclusion:
     """Decides when this broker refuses clients. The owner enters `loop`.
 
-    A broker that is cut off would go on naming itself as the home of coordinated partitions, if `has_homes`, while its WAL files get too old to commit. It
+    A broker that is cut off would go on naming itself as the leader ("home") of its coordinated partitions while its WAL files get too old to commit. It
     cannot learn where clients should go, so it closes their connections. While the service is down for
     all, no lease expires, and the other brokers still list this one.
 
@@ -67,6 +67,7 @@ class Exclusion:
                     connection.drain()
 
     async def _is_unlisted(self) -> bool:
+        """Whether one of a few other brokers answers Metadata without this broker."""
         others = self._view.live_brokers(but=self._node_id)
         for broker in random.sample(others, min(len(others), _WITNESSES)):
             with suppress(UnavailableError, TimeoutError):

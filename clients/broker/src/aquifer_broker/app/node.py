@@ -92,7 +92,7 @@ class BrokerNode:
         metadata: ClusterMetadata | None = None,
         clock: Clock | None = None,
     ) -> None:
-        """Without `metadata` it uses the service at `aquifer.metadata.endpoints`, and without `clock` the system's."""
+        """`metadata` defaults to the service at `aquifer.metadata.endpoints`, and `clock` to the system clock."""
         self.config = config
         self._clock = clock or SystemClock()
         self._incarnation = str(KafkaUuid.random())

@@ -26,7 +26,7 @@ class Rejoining:
         self._is_complete = False
 
     def is_complete(self) -> bool:
-        """Whether it holds a lease, and has joined every ISR that can take it now."""
+        """Whether this broker holds a lease, and has joined every ISR that can take it now."""
         view = self._view
         if view.broker_epoch < 0 or not self._is_alive(self._node_id):
             return False
@@ -66,7 +66,7 @@ class Rejoining:
         return node_id in info.replicas and node_id not in (*info.isr, *info.adding_replicas)
 
     def _can_join(self, info: PartitionInfo) -> bool:
-        """Whether it can join the ISR now: without an absent broker, a new disk, or the store, which a recovering leader may await."""
+        """Whether this broker can join the ISR without waiting for an absent broker, a new disk, or a recovering leader, which may need the store."""
         if self._node_id in info.offline_replicas or info.leader_recovering:
             return False
         if info.leader != NO_LEADER:

@@ -235,7 +235,7 @@ def tail_brokers(view: ClusterView, listener: str) -> dict[str, tuple[int, ...]]
 
 
 def _shown_insync_brokers(view: ClusterView, configs: Mapping[str, str]) -> list[int]:
-    """As many serving brokers as the topic's own `min.insync.replicas` asks for, or else one.
+    """Returns as many serving brokers as the topic's own `min.insync.replicas` asks for, or else one.
 
     The setting has no effect. But some tools expect to read it back, and others compare it with the replicas.
     """

@@ -60,6 +60,7 @@ def subject_of(certificate: bytes) -> str:
 
 
 def _attribute(attribute: Any) -> str:
+    """Writes one attribute of a distinguished name as RFC 2253 does: escaped, or in hex if its type has no keyword."""
     oid, value = attribute["type"].dotted, attribute["value"]
     if oid not in _KEYWORDS:
         return f"{oid}=#{value.dump().hex()}"

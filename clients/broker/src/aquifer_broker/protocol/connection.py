@@ -85,7 +85,7 @@ class ConnectionState:
         return waits_for_rest and bool(self._budget.waiting)
 
     def is_stalled_since(self, oldest_s: float) -> bool:
-        """Whether it holds up others, and has made no progress since that monotonic time."""
+        """Whether the connection holds up others, and has made no progress since that monotonic time."""
         return self.holds_up_others and self._progress_s <= oldest_s
 
     def limit_requests(self, max_bytes: int, setting: str) -> None:

@@ -108,7 +108,7 @@ class Dispatcher:
     async def __call__(self, frame: memoryview, client: Client) -> Reply | Deferred[Reply] | None:
         """Decodes a request, calls its handler and encodes the response. A connection that has used up its time slice then waits for a turn."""
         pace = Pace(self._pacer, client)
-        self._pacer.is_spent(client)
+        self._pacer.start_slice(client)
         try:
             reply = await self._serve(frame, pace)
         except UnsupportedVersionError as error:
@@ -204,7 +204,8 @@ class Dispatcher:
     async def _encode_long(
         self, header: _Header, pace: Pace, answer: Mapping[str, Any]
     ) -> list[bytes | bytearray | memoryview]:
-        if header[0] not in _FETCHES:
+        api_key, _, _ = header
+        if api_key not in _FETCHES:
             return await pace.in_thread(partial(_encode_within_limits, header, answer))
         # The records stay in the budget while the fetch waits for the thread.
         partitions = (

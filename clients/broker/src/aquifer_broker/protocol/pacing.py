@@ -45,13 +45,18 @@ class Pacer:
         self._is_scheduled = False
 
     def is_spent(self, client: Client) -> bool:
-        """Whether a connection has used a slice since its first call in this iteration of the loop."""
+        """Whether a connection has used up its time slice. Starts the slice if it has none."""
         if self._runner is client:
             return time.perf_counter() - self._running_since_s > SLICE_S
+        self.start_slice(client)
+        return False
+
+    def start_slice(self, client: Client) -> None:
+        """Starts a connection's time slice, unless it is already running in this iteration of the loop."""
         if self._runner is None:
             asyncio.get_running_loop().call_soon(self._end_iteration)
-        self._runner, self._running_since_s = client, time.perf_counter()
-        return False
+        if self._runner is not client:
+            self._runner, self._running_since_s = client, time.perf_counter()
 
     async def turn(self, pace: "Pace", *, admit: bool) -> None:
         """Waits for a turn; with `admit`, first for a place among the long requests."""
@@ -63,7 +68,7 @@ class Pacer:
         self._schedule()
         await granted
         self._runner = None
-        self.is_spent(pace.client)
+        self.start_slice(pace.client)
 
     async def in_thread(self, pace: "Pace", work: Callable[[], T]) -> T:
         """Runs one piece of work at a time, because each thread competes with the loop for the GIL."""

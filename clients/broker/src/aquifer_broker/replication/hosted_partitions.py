@@ -354,6 +354,7 @@ class HostedPartitions:
         # From the view, because the log gets its config later than its role.
         configs = self._configs_of(hosted.topic_id_partition)
         hosted.is_sealed = is_sealed(configs)
+        # A replica of a coordinated topic is left over from the topic's conversion.
         if is_coordinated(configs) or not self._may_act(info):
             hosted.stop()
         elif not (

@@ -43,8 +43,10 @@ class LastEnded:
 
     def get(self, partition: TopicIdPartition) -> Ended | None:
         """The last transaction that ended in a partition, if it is recorded."""
-        entry = self._entries.get(_key(partition))
-        return None if entry is None else Ended(Position(*entry[1:3]), _OUTCOMES[entry[3]])
+        if (entry := self._entries.get(_key(partition))) is None:
+            return None
+        _, leader_epoch, offset, outcome = entry
+        return Ended(Position(leader_epoch, offset), _OUTCOMES[outcome])
 
     def encode_with(self, ended: Mapping[TopicIdPartition, Ended]) -> bytes:
         """The record after another transaction. Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago."""

@@ -12,7 +12,7 @@ from aquifer_client.kafka_tls.stores import Identity, Trust
 _PREFIX: Final = "sasl.oauthbearer."
 ENDPOINT: Final = f"{_PREFIX}token.endpoint.url"
 METHOD: Final = f"{_PREFIX}method"
-"""Only librdkafka has this property."""
+"""A property of librdkafka that the Java client lacks."""
 
 _KAFKA: Final = r"org\.apache\.kafka\.common\.security\.oauthbearer\."
 _BUILT_IN: Final = {

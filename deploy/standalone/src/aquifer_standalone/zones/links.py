@@ -76,9 +76,10 @@ class StoreLink(MeteredLink):
         await super()._observe(chunk)
         # Requests are not pipelined, so each begins a chunk.
         if request := _OBJECT_REQUEST.match(chunk):
-            if request[2].startswith(b"wal/"):
-                self.wal_requests[request[1].decode()] += 1
-            elif request[1] == b"PUT" and request[2].startswith(b"_aquifer/journal/"):
+            method, key = request.groups()
+            if key.startswith(b"wal/"):
+                self.wal_requests[method.decode()] += 1
+            elif method == b"PUT" and key.startswith(b"_aquifer/journal/"):
                 self.mirror_puts += 1
             await self.flowing.wait()
             await asyncio.sleep(self._delay_s)

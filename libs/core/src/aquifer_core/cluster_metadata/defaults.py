@@ -44,8 +44,10 @@ def default_text(value: int | Iterable[str] | None) -> str:
 
 def relies_on(key: str, configs: Mapping[str, str], defaults: Iterable[ClusterDefault]) -> bool:
     """Whether a default decides what a topic with these configs deletes."""
-    if key in configs or key == "cleanup.policy":
-        return key not in configs
+    if key in configs:
+        return False
+    if key == "cleanup.policy":
+        return True
     if (
         key.startswith("remote.")
         and configs.get("remote.storage.enable", "").strip().lower() != "true"

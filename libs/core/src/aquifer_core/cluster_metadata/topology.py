@@ -63,12 +63,12 @@ class BrokerInfo:
 
     @property
     def is_stateless(self) -> bool:
-        """Whether it runs with `broker.stateless=true`."""
+        """Whether the broker runs with `broker.stateless=true`."""
         return STATELESS_FEATURE in self.features
 
     @property
     def is_withdrawn(self) -> bool:
-        """Whether it asks that other brokers serve the clients of diskless topics."""
+        """Whether the broker asks that other brokers serve the clients of diskless topics."""
         return WITHDRAWN_FEATURE in self.features
 
     def endpoint(self, listener: str) -> Endpoint | None:

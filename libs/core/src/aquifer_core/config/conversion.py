@@ -32,7 +32,7 @@ class Wait(StrEnum):
     REPLICAS = "replicas"
     TRANSACTIONS = "transactions"
     COMPACTION = "compaction"
-    """Only brokers of release 0.4.0 compact a log before they upload it."""
+    """The leader compacts the log before it uploads it, which only brokers of release 0.4.0 do."""
     TIERING = "tiering"
     VERIFICATION = "verification"
     """The segments are being looked up in the store, or copied again."""

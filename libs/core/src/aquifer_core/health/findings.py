@@ -115,7 +115,7 @@ class Finding:
 
     @property
     def is_error(self) -> bool:
-        """Whether it makes `aquifer status` fail."""
+        """Whether the finding makes `aquifer status` fail."""
         return self.severity is Severity.ERROR
 
     @property

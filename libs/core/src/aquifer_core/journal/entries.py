@@ -66,7 +66,7 @@ class Marker(NamedTuple):
 
     @property
     def is_in_gap(self) -> bool:
-        """Whether it takes the offset of a lost entry. Such a marker has no time, or no producer."""
+        """Whether the marker takes the offset of a lost entry. Such a marker has no time, or no producer."""
         return min(self.timestamp_ms, self.producer_id) < 0
 
     def encode(self) -> bytes:

@@ -26,7 +26,7 @@ class ClusterIdentity:
     """
 
     def __init__(self, *, as_read_replica: bool = False) -> None:
-        """With `as_read_replica` it is the identity of a read replica's source, whose services are asked to treat the caller as one."""
+        """`as_read_replica` makes this the identity of a source cluster, whose services are asked to treat the caller as a read replica."""
         self.text = ""
         self.role_headers = ((READ_REPLICA_HEADER, "true"),) if as_read_replica else ()
         self._refusal = ""

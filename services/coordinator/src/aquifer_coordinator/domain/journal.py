@@ -78,7 +78,7 @@ class ShardJournal:
 
     @property
     def unmirrored_s(self) -> float:
-        """For how long a round has waited for the mirror."""
+        """How long the oldest round of journal entries has waited to be mirrored to the bucket; 0 if none is waiting."""
         return self._now_s() - self._unmirrored[0][1] if self._unmirrored else 0.0
 
     def inherit(self, written: Round) -> None:

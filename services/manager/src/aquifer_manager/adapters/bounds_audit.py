@@ -143,7 +143,10 @@ def _partitions(topics: Mapping[str, Topic]) -> Iterator[tuple[Topic, Key]]:
 def _seen(
     topic: Topic, led: LedOffsets | None, stored: pb.StoredOffsets | None, *, is_declared: bool
 ) -> SeenBounds | None:
-    """Returns the bounds that the current leader reported, or None if it reported none."""
+    """Returns the bounds that the current leader reported, or None if it reported none.
+
+    `is_declared` says that the brokers are new enough to declare a rise of the log start beforehand; only then is the highest start known.
+    """
     if led is None or not led.HasField("bounds"):
         return None
     bounds, epochs = led.bounds, list(led.bounds.latest_epochs)

@@ -54,6 +54,7 @@ def _partitions(
     partitions: str = "partitions",
     index: str = "partition_index",
 ) -> Outcomes:
+    """Yields the result of each partition in a response. The other arguments are the names of that API's fields."""
     for topic in response.get(topics, ()):
         for partition in topic[partitions]:
             yield partition, {"topic": topic[name], "partition": partition[index]}

@@ -134,8 +134,8 @@ def starts_with_empty_batch(pieces: Sequence[Piece]) -> bool:
     for piece in pieces:
         head += piece[: _HEADER.size]
         if len(head) >= _HEADER.size:
-            length: int = _HEADER.unpack_from(head)[1]
-            return length == BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
+            _, length, _, _ = _HEADER.unpack_from(head)
+            return int(length) == BATCH_HEADER_BYTES - LOG_OVERHEAD_BYTES
     return False
 
 

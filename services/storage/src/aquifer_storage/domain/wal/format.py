@@ -167,7 +167,8 @@ def tail_bytes(identity: str, tail: bytes) -> int:
     """Size of footer and trailer, from a file's last bytes; raises `CorruptDataError`."""
     if len(tail) < _TRAILER.size or not tail.endswith(_MAGIC):
         raise _corrupt(identity, "it has no trailer")
-    return int(_TRAILER.unpack(tail[-_TRAILER.size :])[0]) + _TRAILER.size
+    footer_bytes, _, _ = _TRAILER.unpack(tail[-_TRAILER.size :])
+    return int(footer_bytes) + _TRAILER.size
 
 
 def decode_footer(identity: str, tail: bytes, object_bytes: int) -> Footer:
@@ -179,7 +180,8 @@ def decode_footer(identity: str, tail: bytes, object_bytes: int) -> Footer:
     """
     size = tail_bytes(identity, tail)
     data = tail[-size : -_TRAILER.size]
-    if size > len(tail) or crc32c(data) != _TRAILER.unpack(tail[-_TRAILER.size :])[1]:
+    _, crc, _ = _TRAILER.unpack(tail[-_TRAILER.size :])
+    if size > len(tail) or crc32c(data) != crc:
         raise _corrupt(identity, "the footer fails its checksum")
     reader = _Reader(data)
     try:

@@ -78,7 +78,7 @@ ADMINISTRATIVE_RULES: Final[Mapping[ApiKey, Rule]] = {
         on_cluster(Operation.ALTER_CONFIGS), failure=cluster.failed_quotas
     ),
 }
-"""These requests are audited even when they are allowed."""
+"""The rules of the requests that are audited even when they are allowed."""
 
 RULES: Final[Mapping[ApiKey, Rule]] = {
     **ADMINISTRATIVE_RULES,

@@ -90,7 +90,12 @@ async def move_homes(
     registered: int | None = None,
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> None:
-    """Rebalances the leaders ("homes") of coordinated partitions over the brokers that can serve now."""
+    """Rebalances the leaders ("homes") of coordinated partitions over the brokers that can serve now.
+
+    Args:
+        registered: A broker that has just registered. Its partitions get a new leader epoch even if they stay.
+        brokers_before: The brokers before this transaction, if it changed them.
+    """
     stored: defaultdict[uuid.UUID, list[StoredPartition]] = defaultdict(list)
     for partition in await load_partitions(changes.connection, IS_COORDINATED):
         if partition.coordinated:
@@ -148,7 +153,7 @@ class SqlPartitionStore:
     async def report_replicas(
         self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
     ) -> None:
-        """Also rewinds groups, in the transaction that ends a leader's recovery, so exactly once and before any write."""
+        """Records the reports, and rewinds group offsets in the transaction that ends a leader's recovery, so exactly once and before any write."""
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)

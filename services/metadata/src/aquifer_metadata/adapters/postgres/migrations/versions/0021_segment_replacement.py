@@ -1,4 +1,4 @@
-"""Merged and compacted segments, and the processes of earlier releases that hold them back."""
+"""Merged and compacted segments, and the processes of releases before 0.4.0 that hold them back."""
 
 from collections.abc import Sequence
 
@@ -32,5 +32,5 @@ def upgrade() -> None:
 
 
 def downgrade() -> None:
-    """Leaves the columns, which earlier releases ignore. The bucket keeps its generations, so they must never start again."""
+    """Leaves the columns, which releases before 0.4.0 ignore. The bucket keeps its generations, so they must never start again."""
     op.drop_table("older_process")
