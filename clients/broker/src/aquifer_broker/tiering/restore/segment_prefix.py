@@ -121,10 +121,7 @@ class SegmentPrefix:
         return ProducerState(parts[0].segment.start_offset), parts
 
     async def _snapshot_of(self, segment: RemoteLogSegmentMetadata) -> ProducerState:
-        """Returns the producer state at the end of a segment.
-
-        Without a usable snapshot the state is empty: a retried batch may be duplicated, but the follower can start.
-        """
+        """Returns the producer state at the end of a segment. Without a usable snapshot it is empty: a retried batch may be duplicated, but the follower can start."""
         snapshot = None
         with suppress(RemoteResourceNotFoundError, CorruptDataError):
             snapshot = await fetch_producer_snapshot(self._storage, segment)
