@@ -3,13 +3,14 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from aquifer_client.kafka_tls import jks
-from aquifer_client.kafka_tls.stores import KEY_FILE, Identity, Trust
 from aquifer_core.config.text import decode_edited_text
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.tls.files import TlsMaterial, read_pem_files
+
+if TYPE_CHECKING:
+    from aquifer_client.kafka_tls.stores import Identity, Trust
 
 KEY_LOCATION: Final = "aquifer.ssl.key.location"
 
@@ -18,8 +19,8 @@ KEY_LOCATION: Final = "aquifer.ssl.key.location"
 class KeyStores(TlsMaterial):
     """The stores of a listener at one moment. The inherited contents tell whether a PEM file has changed."""
 
-    trust: Trust
-    identity: Identity
+    trust: "Trust"
+    identity: "Identity"
 
 
 def read_key_stores(
@@ -30,8 +31,11 @@ def read_key_stores(
     Raises:
         InvalidConfigurationError: A file is unusable, or a setting does not fit its format.
     """
+    # Imported on use, because a broker without tiering must not load the clients of the services.
+    from aquifer_client.kafka_tls import jks, stores  # noqa: PLC0415
+
     key_password = value("ssl.key.password") or ""
-    properties = {KEY_FILE: str(key), "ssl.key.password": key_password}
+    properties = {stores.KEY_FILE: str(key), "ssl.key.password": key_password}
     try:
         for store, path in (("keystore", keystore), ("truststore", truststore)):
             if path is not None:
@@ -50,7 +54,7 @@ def read_key_stores(
                 " ssl.keystore.password, and remove ssl.key.password"
             )
     try:
-        trust, identity = Trust.take(properties), Identity.take(properties)
+        trust, identity = stores.Trust.take(properties), stores.Identity.take(properties)
     except InvalidConfigurationError as error:
         raise _invalid(error.message.removeprefix("Kafka client property ")) from None
     pem = read_pem_files(
