@@ -9,6 +9,7 @@ from fixtures.apache_kafka.counting_stream import counting_stream
 from history.workloads import Workload
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(600)
 async def test_counts_are_exact_across_a_broker_kill(streams_command, tmp_path):
     """DL-48: the changelog is a classic topic, so every transaction spans both kinds."""

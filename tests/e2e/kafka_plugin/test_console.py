@@ -11,7 +11,7 @@ from fixtures.clients.kafka_traffic import records_of
 from fixtures.stack.browser import browser_page, check_forms
 from fixtures.stack.console import running_console
 
-pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
 
-pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 VERSIONS = pytest.mark.parametrize("version", [1, 2], ids=["TV1", "TV2"])
 

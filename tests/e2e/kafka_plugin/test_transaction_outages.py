@@ -24,7 +24,7 @@ from fixtures.apache_kafka.transactions import (
 )
 from fixtures.polling import eventually
 
-pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 VERSIONS = pytest.mark.parametrize("version", [1, 2], ids=["TV1", "TV2"])
 

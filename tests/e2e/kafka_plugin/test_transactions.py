@@ -103,6 +103,7 @@ async def test_a_fetch_that_waits_knows_of_the_abort_that_ended_its_wait(
         await reads.were({1: range(5)})
 
 
+@pytest.mark.wide
 async def test_markers_reach_every_partition_of_one_leader(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
@@ -123,6 +124,7 @@ async def test_markers_reach_every_partition_of_one_leader(
         assert seen == expected
 
 
+@pytest.mark.wide
 async def test_a_producer_begins_once_and_may_abort_a_transaction_without_records(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
@@ -142,6 +144,7 @@ async def test_a_producer_begins_once_and_may_abort_a_transaction_without_record
     assert seen.committed == seen.everything == ["1", "2"]
 
 
+@pytest.mark.wide
 async def test_records_are_copied_exactly_once_from_one_topic_to_another(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
@@ -171,6 +174,7 @@ async def test_records_are_copied_exactly_once_from_one_topic_to_another(
         assert len(seen.everything) > len(values)
 
 
+@pytest.mark.wide
 async def test_offsets_of_former_member_are_rejected(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:

@@ -232,7 +232,7 @@ async def test_a_hand_over_is_deleted_once_a_manifest_has_caught_up(cluster, mon
     def hand_overs():
         return list(cluster.store.glob("_aquifer/conversions/*/*"))
 
-    monkeypatch.setattr(manifest_writer, "_TIDY_INTERVAL_S", 0)
+    monkeypatch.setattr(manifest_writer, "_CLEANUP_INTERVAL_S", 0)
     await cluster.stop()
     await cluster.start(1)
     with hold_phase(Phase.SEALED):

@@ -251,7 +251,7 @@ async def test_old_epochs_are_free_only_after_confirmation(cluster, lost):
     assert not (await cluster.journal.epoch_use()).is_free(5)
 
     async with cluster.session() as session:
-        await expiration.resume(session, "t")
+        await session.metadata.alter_topic_configs("t", [expiration._RESUME])
 
     use = await cluster.journal.epoch_use()
     free = {each.term: use.is_free(each.wal_epoch) for each in await lost.mirror.objects()}
