@@ -5,12 +5,10 @@ from collections.abc import Sequence
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING
-from confluent_kafka.admin import AdminClient, NewPartitions
 from fixtures.apache_kafka.cluster import KAFKA_GROUP, KafkaSuite, KafkaTopic, MakeKafkaTopic
 from fixtures.apache_kafka.reads import remote_reads
 from fixtures.apache_kafka.replicas import lead, move_to, reassign
 from fixtures.clients.kafka_traffic import Record, assert_same, consume, records_of
-from fixtures.stack.tiered_topic import ADMIN_S
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
@@ -70,19 +68,13 @@ async def test_partitions_shrink_to_the_other_broker(kafka_topics: MakeKafkaTopi
         await assert_all_there(topic, acked[partition], partition)
 
 
-async def test_new_partitions_are_tiered_like_the_old_ones(
-    kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
-) -> None:
+async def test_new_partitions_are_tiered_like_the_old_ones(kafka_topics: MakeKafkaTopic) -> None:
     """PartitionsExpandTest."""
     topic = await kafka_topics(assignment=((1, 2),))
     acked = {0: await topic.produce(records_of(3))}
     await topic.until_offsets(local_start=2, tiered=1)
-    admin = AdminClient({"bootstrap.servers": kafka_suite.bootstrap, "log_level": 0})
-    asked = NewPartitions(topic.name, 3, [[1, 2], [2, 1]])
-    for future in admin.create_partitions([asked]).values():
-        await asyncio.to_thread(future.result, ADMIN_S)
-    topic.partitions = 3
-    await topic.refresh()
+    # Each broker leads a new partition, so both know them before a producer asks either one.
+    await topic.expand(3, [1, 2], [2, 1])
     for partition in (1, 2):
         acked[partition] = await topic.produce(records_of(3, seed=partition), partition)
     acked[0] += await topic.produce(records_of(3, seed=9))
