@@ -234,7 +234,8 @@ def test_a_hand_over_is_read_back_unless_it_is_damaged():
     )
     data = hand_over.encode()
     assert HandOver.decode(data) == hand_over
-    for damaged in (b"", data[:-1], data[:-5] + b"x" + data[-4:], gzip.compress(b"[]")):
+    wrong_checksum = data[:-5] + bytes([data[-5] ^ 1]) + data[-4:]
+    for damaged in (b"", data[:-1], wrong_checksum, gzip.compress(b"[]")):
         with pytest.raises(CorruptDataError):
             HandOver.decode(damaged)
 
