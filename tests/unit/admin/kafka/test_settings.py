@@ -141,7 +141,7 @@ def test_the_file_of_a_java_application_starts_librdkafka(tmp_path):
     [
         ("securty.protocol=SSL", "did you mean security.protocol"),
         ("ssl.trustore.password=Tr0ub4dor", "did you mean ssl.truststore.password"),
-        ("config.providers=file", "write out each"),
+        ("ssl.key.password=${file:Tr0ub4dor}", "add file to config.providers"),
         ("sasl.client.callback.handler.class=a.B", "names Java code"),
     ],
 )

@@ -47,7 +47,6 @@ JAAS = "listener.name.plaintext.plain.sasl.jaas.config"
         (JAAS, f'{PLAIN_MODULE} user_a="s3cret;'),
         (JAAS, f"{PLAIN_MODULE} user_a=\u201cs3cret\u201d;"),
         (JAAS, f"{PLAIN_MODULE} user_a=my s3cret;"),
-        (JAAS, f'{PLAIN_MODULE} user_a="${{env:s3cret}}";'),
         (JAAS, f'{SCRAM_MODULE} user_a="s3cret";'),
     ],
 )

@@ -7,8 +7,6 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from aquifer_core.errors import InvalidConfigurationError
-
 NOT_IDEMPOTENT: Final = frozenset({("acks", "0"), ("acks", "1"), ("retries", "0")})
 """With one of these Java's producer turns idempotence off, and librdkafka's would refuse to start."""
 
@@ -30,7 +28,7 @@ _JAVA_ONLY: Final = re.compile(
     """,
     re.VERBOSE,
 )
-_JAVA_CODE: Final = ("config.providers", "interceptor.classes", "partitioner.class")
+_JAVA_CODE: Final = ("interceptor.classes", "partitioner.class")
 _OF_GROUP_MEMBERS: Final = re.compile(
     r"""
     group\.(id|instance\.id|protocol|remote\.assignor) | partition\.assignment\.strategy
@@ -49,7 +47,7 @@ def for_librdkafka(properties: Mapping[str, str]) -> dict[str, str]:
             found[f"socket.{key}"] = "0" if value == "-1" else value  # the system's default
         elif key == "partitioner.ignore.keys" and value.lower() in ("true", "false"):
             found |= {"partitioner": "random"} if value.lower() == "true" else {}
-        elif not _JAVA_ONLY.fullmatch(key) and (value or key not in _JAVA_CODE):
+        elif not is_java_only(key) and (value or key not in _JAVA_CODE):
             found[_RENAMED.get(key, key)] = value
     if not NOT_IDEMPOTENT.isdisjoint(found.items()):
         found.setdefault("enable.idempotence", "false")
@@ -61,10 +59,6 @@ def without_membership(properties: Mapping[str, str]) -> dict[str, str]:
     return {key: value for key, value in properties.items() if not _OF_GROUP_MEMBERS.fullmatch(key)}
 
 
-def refuse_providers(properties: Mapping[str, str]) -> None:
-    """Raises `InvalidConfigurationError` if Java would replace placeholders in the values."""
-    if properties.get("config.providers"):
-        raise InvalidConfigurationError(
-            "Kafka client property config.providers names Java code, which this client cannot run;"
-            " remove it and its config.providers.* properties, and write out each ${...} value"
-        )
+def is_java_only(key: str) -> bool:
+    """Whether a property only tunes Java's client, and is skipped."""
+    return bool(_JAVA_ONLY.fullmatch(key))

@@ -7,13 +7,12 @@ from typing import Final
 from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import iter_properties
+from aquifer_core.text._backslashes import drops_backslash, written_parts
 from aquifer_core.text.redaction import quotable
 
 # Errors name keys, so a stray line of a password or private key must not pass for one.
 _DOTTED_KEY: Final = re.compile(r"[a-z][a-z0-9_]*(\.[a-z0-9_-]+)+|acks|retries", re.I | re.ASCII)
 _WORD_KEY: Final = re.compile(r"[a-z][a-z0-9_]*")
-_CONTINUATION: Final = re.compile(r"(?<!\\)((?:\\\\)*)\\\n[ \t\f]*")
-_PARTS: Final = re.compile(r"\s*(?:\\.|[^\s=:\\])*\s*([=:]?)(.*)", re.DOTALL)
 _MULTILINE: Final = (".certificates", ".certificate.chain", "keystore.key", ".pem", ".jaas.config")
 
 
@@ -38,9 +37,7 @@ def read_properties(file: Path) -> dict[str, str]:
 
 
 def _mistake(key: str, value: str, source: str) -> str | None:
-    parts = _PARTS.match(_CONTINUATION.sub(r"\1", source))
-    assert parts is not None  # every part may be empty
-    separator, written = parts.groups()
+    separator, written = written_parts(source)
     is_dotted = _DOTTED_KEY.fullmatch(key)
     if not ((is_dotted or _WORD_KEY.fullmatch(key)) if separator else (is_dotted and value)):
         return (
@@ -50,7 +47,7 @@ def _mistake(key: str, value: str, source: str) -> str | None:
     if key.lower().endswith(_MULTILINE):
         # Elsewhere, and between quotes, \n and \t are more likely parts of a Windows path or a password.
         unescaped = re.sub(r"""("[^"]*"|'[^']*')|\\[nrt]""", r"\1", unescaped)
-    if "\\" in unescaped or re.search("[\ud800-\udfff]", value):
+    if "\\" in unescaped or drops_backslash(key, source) or re.search("[\ud800-\udfff]", value):
         return rf"write a backslash in the value of {key} as \\"
     if key.lower() != "sasl.jaas.config" and (found := find_quotes_or_comment(unescaped)):
         return rf"the value of {key} {found}; remove that, or put \ before the character"

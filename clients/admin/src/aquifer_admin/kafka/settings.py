@@ -16,9 +16,10 @@ from aquifer_client.kafka_security import (
 from aquifer_client.kafka_tls import stores
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.redaction import quotable
+from aquifer_rpc.process.config_providers import ConfigProviders, is_provider_key
 from aquifer_rpc.settings import TlsClientSettings
 
-from aquifer_admin.kafka.java_tuning import for_librdkafka, refuse_providers, without_membership
+from aquifer_admin.kafka.java_tuning import for_librdkafka, is_java_only, without_membership
 from aquifer_admin.kafka.properties_file import read_properties
 
 Address: TypeAlias = tuple[str, int]
@@ -60,11 +61,18 @@ class ClientSettings:
         """
         given = _named_once(dict(map(_property, properties or ())))
         saved = without_membership(_named_once(read_properties(file))) if file else {}
-        unused = unused_prefixes((saved | given).get(_PROTOCOL, "SASL_SSL"))
-        merged = {key: value for key, value in saved.items() if not key.startswith(unused)} | given
-        refuse_providers(merged)
-        servers = merged.pop(_BOOTSTRAP, None)
-        servers = servers if bootstrap is None else bootstrap
+        written = saved | given
+        providers = ConfigProviders(written)
+        unused = unused_prefixes(providers.resolve(_PROTOCOL, written.get(_PROTOCOL, "SASL_SSL")))
+        if bootstrap is not None:
+            written.pop(_BOOTSTRAP, None)
+        merged = {
+            key: providers.resolve(key, value)
+            for key, value in written.items()
+            if (key in given or not key.startswith(unused))
+            and not (is_provider_key(key) or is_java_only(key))
+        }
+        servers = merged.pop(_BOOTSTRAP, bootstrap)
         security = security_of(merged)
         return cls(
             bootstrap=() if servers is None else parse_addresses(servers),

@@ -32,11 +32,6 @@ def parse_jaas(text: str, mechanism: str) -> dict[str, str]:
     options: dict[str, str] = {}
     for number, (name, value) in enumerate(parsed.options, start=1):
         _check_name(number, name, mechanism)
-        if re.search(r"\$\{\w+:.*\}", value):
-            remedy = (
-                "write the value" if mechanism == "OAUTHBEARER" else "use aquifer.sasl.users.file"
-            )
-            raise ValueError(f"config providers are not supported; {remedy}")
         if not value or options.setdefault(name, value) != value:
             raise ValueError(f"option {number} is empty or repeated; give it one value")
     if ("username" in options) != ("password" in options):

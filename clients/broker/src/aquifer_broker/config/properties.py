@@ -8,7 +8,9 @@ from typing import Final
 from aquifer_core.config.text import decode_edited_text, find_quotes_or_comment
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import iter_properties
-from aquifer_core.text.redaction import HIDDEN
+from aquifer_core.text._backslashes import drops_backslash
+from aquifer_core.text.redaction import HIDDEN, quotable
+from aquifer_rpc.process.config_providers import ConfigProviders, is_provider_key
 
 from aquifer_broker.config.broker_config import BrokerConfig, is_known_key
 
@@ -17,23 +19,29 @@ _SECRET_NAME: Final = re.compile(r"(password|secret\.key|secret|jaas\.config)(?=
 
 
 def load_broker_config(path: Path, overrides: Iterable[str] = ()) -> BrokerConfig:
-    """Reads and validates a file, with `key=value` overrides applied.
+    """Reads and validates a file, with `key=value` overrides applied and the placeholders of config providers replaced.
 
     Raises:
         InvalidConfigurationError: Names the cause, and the line if the value came from the file.
     """
     entries = [(line, _shown_key(line, key, value), value) for line, key, value in _read(path)]
     overridden = dict(map(parse_override, overrides))
+    written = {key: value for _, key, value in entries} | overridden
+    providers, resolved = ConfigProviders(written), {}
     try:
-        return BrokerConfig.parse({key: value for _, key, value in entries} | overridden)
+        for key, value in written.items():
+            if not is_provider_key(key):
+                resolved[key] = providers.resolve(key, value) if is_known_key(key) else value
+        return BrokerConfig.parse(resolved)
     except InvalidConfigurationError as error:
-        lines = {key: line for line, key, _ in entries if key not in overridden}
-        line = lines.get(error.metadata.get("key", ""))
-        if line is None:
-            raise
-        raise InvalidConfigurationError(
-            f"{error.message} ({path}: line {line})", metadata=error.metadata
-        ) from error
+        key, message, metadata = error.metadata.get("key", ""), error.message, error.metadata
+        if key in resolved and resolved[key] != written[key]:
+            # A provided value may be a secret.
+            message = message.replace(repr(quotable(resolved[key])), repr(quotable(written[key])))
+            metadata = {"key": key}
+        lines = {name: line for line, name, _ in entries if name not in overridden}
+        where = f" ({path}: line {lines[key]})" if key in lines else ""
+        raise InvalidConfigurationError(message + where, metadata=metadata) from None
 
 
 def load_properties(path: Path) -> dict[str, str]:
@@ -70,7 +78,7 @@ def _read(path: Path) -> Iterator[tuple[int, str, str]]:
 
 def _shown_key(line: int, key: str, value: str) -> str:
     """Renames an unknown key, which is logged, if it may hold a secret whose `=` is missing."""
-    if value and is_known_key(key):
+    if is_provider_key(key) or (value and is_known_key(key)):
         return key
     if value or is_known_key(key) or _PROPERTY_NAME.fullmatch(key):
         return _up_to_secret(key)
@@ -84,12 +92,14 @@ def _up_to_secret(key: str) -> str:
 
 def _find_mistake(key: str, value: str, source: str) -> str | None:
     """Finds valid Java syntax that does not mean what its author intended. Never quotes a value."""
-    if not is_known_key(key):
+    if not (is_known_key(key) or is_provider_key(key)):
         written = value.partition("=")[0] if key in ("export", "set") else key
         intended = re.sub(r"""[^!-~]|["']""", "", written).lower()
         if is_known_key(intended):
             return f"key {key!a} would be ignored; start the line with {intended}="
         return None
+    if drops_backslash(key, source):
+        return rf"the value of {key} would lose a backslash; write it as \\"
     # Escaped characters are deliberate, so hide them.
     unescaped = re.sub(r"\\.", "_", re.sub(r"\\\n\s*", "", source)).strip()
     if mistake := find_quotes_or_comment(re.sub(r"^[^=:\s]*\s*[=:]?", "", unescaped)):

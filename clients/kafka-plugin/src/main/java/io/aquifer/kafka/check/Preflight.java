@@ -16,6 +16,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Properties;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 
 /** Validates a broker's properties before it starts. Needs no Kafka classes. */
 final class Preflight {
@@ -29,10 +30,17 @@ final class Preflight {
     private static final String SAVE_AS = "; save the file as UTF-8 without a byte order mark";
 
     private final boolean online;
+    private final Map<String, String> environment;
 
     /** Creates the checks, with or without contacting the services. */
     Preflight(boolean online) {
+        this(online, System.getenv());
+    }
+
+    /** Creates the checks for a broker that has these environment variables. */
+    Preflight(boolean online, Map<String, String> environment) {
         this.online = online;
+        this.environment = environment;
     }
 
     List<Finding> check(Path file) {
@@ -50,12 +58,15 @@ final class Preflight {
         } catch (IOException | IllegalArgumentException error) {
             return List.of(Finding.problem(file + " cannot be read: " + error));
         }
+        ResolvedProperties resolved = new ResolvedProperties(properties, environment);
         List<Finding> findings = new ArrayList<>();
-        checkSwitch(properties).ifPresent(findings::add);
-        checkCustomMetadata(properties).ifPresent(findings::add);
-        checkManager(properties, Role.STORAGE, "remote.log.storage.manager", findings);
-        checkManager(properties, Role.METADATA, "remote.log.metadata.manager", findings);
-        return findings;
+        if (!resolved.unknownKeys().contains(SYSTEM_ENABLE)) {
+            checkSwitch(resolved.values()).ifPresent(findings::add);
+        }
+        checkCustomMetadata(resolved.values()).ifPresent(findings::add);
+        checkManager(resolved, Role.STORAGE, "remote.log.storage.manager", findings);
+        checkManager(resolved, Role.METADATA, "remote.log.metadata.manager", findings);
+        return Stream.concat(resolved.findings().stream(), findings.stream().map(resolved::withoutProvidedValues)).toList();
     }
 
     private static Optional<Finding> checkSwitch(Properties properties) {
@@ -71,12 +82,18 @@ final class Preflight {
                 : Optional.of(Finding.problem(CUSTOM_METADATA_MAX + "=" + value + ": use " + OUR_CUSTOM_METADATA_BYTES + " or more"));
     }
 
-    private void checkManager(Properties properties, Role role, String base, List<Finding> findings) {
+    private void checkManager(ResolvedProperties resolved, Role role, String base, List<Finding> findings) {
+        if (resolved.unknownKeys().contains(base + ".class.name") || resolved.unknownKeys().contains(base + ".impl.prefix")) {
+            return;
+        }
+        Properties properties = resolved.values();
         String expected = "io.aquifer.kafka." + (role == Role.STORAGE ? "GrpcRemoteStorageManager" : "GrpcRemoteLogMetadataManager");
         String given = properties.getProperty(base + ".class.name");
         String prefix = properties.getProperty(base + ".impl.prefix", role.defaultPrefix()).strip();
         boolean isKafkas = role == Role.METADATA && (given == null || given.strip().equals(KAFKAS_METADATA_MANAGER));
-        if (isKafkas && properties.stringPropertyNames().stream().noneMatch(name -> name.startsWith(prefix + "aquifer."))) {
+        List<String> unknown = resolved.unknownKeys().stream().filter(name -> name.startsWith(prefix + Property.PREFIX))
+                .map(name -> name.substring(prefix.length())).toList();
+        if (isKafkas && unknown.isEmpty() && properties.stringPropertyNames().stream().noneMatch(name -> name.startsWith(prefix + "aquifer."))) {
             findings.add(Finding.ok("Kafka's own metadata manager is in use; to change to Aquifer's, " + FOLLOW_THE_MOVE));
             return;
         }
@@ -88,12 +105,16 @@ final class Preflight {
         }
         ClassPathCheck.check(base + ".class.path", properties.getProperty(base + ".class.path"), expected).ifPresent(findings::add);
         try {
-            Settings settings = Settings.parse(role, below(properties, prefix));
+            Map<String, String> configs = below(properties, prefix);
+            unknown.forEach(name -> standIn(name).ifPresent(value -> configs.put(name, value)));
+            Settings settings = Settings.parse(role, configs);
             String previousPath = settings.text(Property.PREVIOUS_CLASS_PATH).orElse(null);
-            settings.text(Property.PREVIOUS_CLASS_NAME)
+            settings.text(Property.PREVIOUS_CLASS_NAME).filter(name -> !unknown.contains(Property.PREVIOUS_CLASS_NAME.key()))
                     .flatMap(name -> ClassPathCheck.check(prefix + Property.PREVIOUS_CLASS_PATH.key(), previousPath, name))
                     .ifPresent(findings::add);
-            if (online) {
+            if (unknown.stream().anyMatch(name -> !name.startsWith("aquifer.previous."))) {
+                findings.add(Finding.skipped("the other properties below " + prefix + " are well formed, but the service is not asked"));
+            } else if (online) {
                 findings.addAll(ServiceCheck.check(settings, properties));
             } else {
                 findings.add(Finding.ok("the properties below " + prefix + " are well formed"));
@@ -102,6 +123,21 @@ final class Preflight {
             String text = error.getMessage();
             findings.add(Finding.problem(text.startsWith("aquifer.") ? prefix + text : text));
         }
+    }
+
+    /** A valid value for a property whose own is unknown, so that the others can be checked; empty if the property can be left out. */
+    private static Optional<String> standIn(String name) {
+        Optional<Property> property = Property.of(name);
+        if (property.isEmpty()) {
+            return Optional.of("");
+        }
+        return Optional.ofNullable(switch (property.get()) {
+            case STORAGE_ENDPOINTS, METADATA_ENDPOINTS -> "unknown.invalid:1";
+            case TLS_SERVER_NAME, PREVIOUS_CLASS_NAME -> "unknown.invalid";
+            case TLS_CA_FILE, TLS_CERTIFICATE_FILE, TLS_KEY_FILE -> System.getProperty("java.home");
+            case TLS_ENABLE -> "true";
+            default -> null;
+        });
     }
 
     private static Map<String, String> below(Properties properties, String prefix) {

@@ -161,6 +161,82 @@ class PreflightTest {
         assertTrue(output.toString(StandardCharsets.UTF_8).startsWith("usage: "));
     }
 
+    @Test
+    void theBuiltInProvidersAreResolvedUnderAnyAlias() throws Exception {
+        declareProviders();
+        Files.writeString(folder.resolve("site"), "metadata=metadata:7200\n");
+        Files.writeString(folder.resolve("switch"), "true\n");
+        properties.put("rsm.config.aquifer.storage.endpoints", "${e:HOST}:${e:PORT}");
+        properties.put("rlmm.config.aquifer.metadata.endpoints", "${f:" + folder + "/site:metadata}");
+        properties.put("remote.log.storage.system.enable", "${d:" + folder + ":switch}");
+        assertEquals(List.of("ok", "ok"), outcomes(checked(false, Map.of("HOST", "storage", "PORT", "7100"))));
+    }
+
+    @Test
+    void aPlaceholderWithoutAValueIsOneProblem() throws Exception {
+        declareProviders();
+        properties.put("config.providers.e.param.allowlist.pattern", "KAFKA_.*");
+        properties.put("config.providers.f.param.allowed.paths", folder.toString());
+        Map<String, String> causes = Map.of(
+                "${env:HOST}", "is not declared",
+                "${e:HOST}", "allowlist.pattern does not match",
+                "${e:KAFKA_HOST}", "no such variable",
+                "${e:KAFKA_HOST:-storage}", "takes no path",
+                "${f:" + folder + "/../site:key}", "is outside",
+                "${f:" + folder + "/none:key}", "cannot be read",
+                "${f:" + folder + "/server.properties:key}", "no such key",
+                "${d:" + folder + ":a/b}", "not the name of a file");
+        for (Map.Entry<String, String> cause : causes.entrySet()) {
+            properties.put("rsm.config.aquifer.storage.endpoints", cause.getKey());
+            List<String> lines = checked(false, Map.of("HOST", "storage:7100"));
+            assertEquals(List.of("problem", "skipped", "ok"), outcomes(lines));
+            assertTrue(lines.get(0).contains(cause.getValue()), lines.get(0));
+        }
+    }
+
+    @Test
+    void valuesOfAnotherProviderAreSkippedAndTheRestIsChecked() throws Exception {
+        declareProviders();
+        properties.put("rsm.config.aquifer.storage.endpoints", "${vault:tiering:storage}");
+        properties.put("rsm.config.aquifer.tls.key.file", "${vault:tiering:key}");
+        properties.put("rsm.config.aquifer.tls.certificate.file", folder.resolve("plugin.jar").toString());
+        properties.put("remote.log.metadata.manager.class.name", "${vault:tiering:class}");
+        assertEquals(List.of("skipped", "skipped", "skipped", "skipped"), outcomes(checked(true, Map.of())));
+        properties.put("rsm.config.aquifer.typo", "1");
+        assertEquals(List.of("skipped", "skipped", "skipped", "problem"), outcomes(checked(true, Map.of())));
+    }
+
+    @Test
+    void aProvidedValueIsNeverPrinted() throws Exception {
+        declareProviders();
+        properties.put("rsm.config.aquifer.storage.endpoints", "${e:SECRET}");
+        properties.put("remote.log.metadata.manager.class.path", "${e:SECRET}");
+        List<String> lines = checked(false, Map.of("SECRET", "hunter2,swordfish\nletmein"));
+        assertEquals(List.of("problem", "problem", "ok"), outcomes(lines));
+        assertTrue(lines.get(0).contains("${e:SECRET}"), lines.get(0));
+        assertTrue(lines.stream().noneMatch(line -> line.matches(".*(hunter2|swordfish|letmein).*")), lines.toString());
+    }
+
+    private void declareProviders() {
+        properties.put("config.providers", "e,f,d,vault");
+        Map.of("e", "EnvVar", "f", "File", "d", "Directory").forEach((alias, kind) ->
+                properties.put("config.providers." + alias + ".class", "org.apache.kafka.common.config.provider." + kind + "ConfigProvider"));
+        properties.put("config.providers.vault.class", "org.example.VaultProvider");
+    }
+
+    private List<String> checked(boolean online, Map<String, String> environment) throws IOException {
+        return new Preflight(online, environment).check(written()).stream().map(Finding::line).toList();
+    }
+
+    private static List<String> outcomes(List<String> lines) {
+        return lines.stream().map(line -> line.substring(0, line.indexOf(':'))).toList();
+    }
+
+    private Path written() throws IOException {
+        List<String> text = properties.entrySet().stream().map(entry -> entry.getKey() + "=" + entry.getValue()).toList();
+        return Files.write(folder.resolve("server.properties"), text, StandardCharsets.ISO_8859_1);
+    }
+
     private void assertOneProblem(String expected) throws IOException {
         List<String> lines = new ArrayList<>();
         assertEquals(1, run(lines, "--offline"));
@@ -168,9 +244,7 @@ class PreflightTest {
     }
 
     private int run(List<String> lines, String... options) throws IOException {
-        List<String> text = properties.entrySet().stream().map(each -> each.getKey() + "=" + each.getValue()).toList();
-        Path file = Files.write(folder.resolve("server.properties"), text, StandardCharsets.ISO_8859_1);
-        List<String> arguments = new ArrayList<>(List.of("check", file.toString()));
+        List<String> arguments = new ArrayList<>(List.of("check", written().toString()));
         arguments.addAll(List.of(options));
         ByteArrayOutputStream output = new ByteArrayOutputStream();
         int code = Main.run(arguments.toArray(String[]::new), new PrintStream(output, true, StandardCharsets.UTF_8));
