@@ -70,7 +70,9 @@ def test_a_placeholder_is_replaced(read, written, value):
     ],
 )
 def test_a_placeholder_without_a_value_is_named(read, written, cause):
-    with pytest.raises(InvalidConfigurationError, match=f"{KEY} has .* placeholder.*{cause}") as error:
+    with pytest.raises(
+        InvalidConfigurationError, match=f"{KEY} has .* placeholder.*{cause}"
+    ) as error:
         read(written)
     assert "hunter2" not in error.value.message
 
@@ -78,13 +80,17 @@ def test_a_placeholder_without_a_value_is_named(read, written, cause):
 def test_only_values_that_are_used_need_a_provider(file):
     config = load_broker_config(file(BROKER + "other.tool.key=${vault:a:b}"))
     assert config.unknown_keys == ("other.tool.key",)
-    unused = "security.protocol=SSL\nsasl.jaas.config=${vault:a:b}\nbasic.auth.user.info=${vault:a:b}"
+    unused = (
+        "security.protocol=SSL\nsasl.jaas.config=${vault:a:b}\nbasic.auth.user.info=${vault:a:b}"
+    )
     settings = ClientSettings.read("host:1", file(unused + "\nbootstrap.servers=${vault:a:b}"))
     assert (settings.security, settings.tuning) == ({"security.protocol": "SSL"}, {})
 
 
 def test_an_invalid_provided_value_is_shown_as_its_placeholder(file):
-    with pytest.raises(InvalidConfigurationError, match=r"num.partitions='\$\{env:KAFKA_WORD") as error:
+    with pytest.raises(
+        InvalidConfigurationError, match=r"num.partitions='\$\{env:KAFKA_WORD"
+    ) as error:
         load_broker_config(file(BROKER), ["num.partitions=${env:KAFKA_WORD}"])
     assert "hunter2" not in f"{error.value.message} {error.value.metadata}"
 

@@ -12,6 +12,7 @@ from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_client.topic_metadata.records import Segment
 from aquifer_rpc.convert import segment_metadata_from_pb
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
+from aquifer_standalone.ports import hold_port
 from fixtures.apache_kafka.cluster import (
     KAFKA_GROUP,
     SETTLE_S,
@@ -25,6 +26,7 @@ from fixtures.apache_kafka.moving import TOPIC_BASED
 from fixtures.clients.kafka_traffic import Record, assert_same, consume, records_of
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
+from fixtures.stack.console import running_console
 from fixtures.stack.scrub import stored_objects
 from fixtures.supervised import running
 from kio.schema.errors import ErrorCode
@@ -144,9 +146,15 @@ async def _delete_and_import(mover: Mover, suite: KafkaSuite) -> None:
     await topic.produce(records_of(4))
     await topic.until_offsets(local_start=3, tiered=2)
     only = ("--topic", topic.name)
+    await _assert_segments_are_unknown(mover, suite, topic)
     everything = {"add": 3, "advance": 0, "remove": 0, "known": 0, "remember": 0}
     assert await mover.move("import", suite, *only, "--apply") == everything
     assert await mover.move("import", suite, *only) == {**everything, "add": 0, "known": 3}
+    described = await mover.admin.json(
+        "topics", "describe", topic.name, "--bootstrap", suite.bootstrap
+    )
+    assert described["topic"]["remote_bytes"] is None
+    assert "outdated" in (await mover.admin.json("segments", "list", topic.name))["notices"][0]
     assert (await mover.admin.json("kafka", "segments", topic.name))["aquifer_segments"] == 3
     await topic.delete()
     await eventually(
@@ -161,6 +169,35 @@ async def _delete_and_import(mover: Mover, suite: KafkaSuite) -> None:
     await eventually(deletions_are_in_the_topic, timeout_s=_COMMANDS_S, interval_s=1.0)
     await mover.move("import", suite, *only, "--apply")
     await topic.until_gone()
+
+
+async def _assert_segments_are_unknown(mover: Mover, suite: KafkaSuite, topic: KafkaTopic) -> None:
+    """Beside Kafka's metadata manager, no command calls the three segments missing or extra."""
+    admin, asking = mover.admin, ("--bootstrap", suite.bootstrap)
+    why = await admin.json("why", topic.name, "0", "--offset", "0", *asking)
+    assert [row["reason"] for row in why["explanations"]] == ["SEGMENTS_UNKNOWN"]
+    assert "Kafka keeps itself" in (await admin.run("why", topic.name)).err
+    [cost] = (await admin.json("cost", topic.name, *asking))["topics"]
+    assert (cost["measured"]["remote_bytes"], cost["no_estimate"]) == (None, "segments_unknown")
+    counts = await admin.json("kafka", "segments", topic.name, *asking)
+    assert (counts["aquifer_segments"], counts["other_plugin_segments"]) == (3, None)
+    scrubbed = await admin.json("scrub", topic.name, "--heal", *asking)
+    assert (scrubbed["findings"], "is unknown" in scrubbed["notices"][0]) == ([], True)
+    listed = (await admin.json("segments", "list", topic.name))["segments"]
+    assert [(row["start_offset"], row["state"]) for row in listed] == [(n, None) for n in range(3)]
+    verified = await admin.json("segments", "verify", "--topic", topic.name, *asking)
+    assert len(verified["segments"]) == 3
+    first = ("--topic", topic.name, "--json", "--", listed[0]["segment_id"])
+    assert (await admin.run("segments", "describe", *first)).document["stored"]
+    assert "is unknown" in (await admin.run("segments", "history", *first)).err
+    with hold_port() as port:
+        endpoints = {
+            "metadata": admin.metadata,
+            "storage": admin.storage,
+            "manager": f"127.0.0.1:{port.number}",
+        }
+        async with running_console(endpoints, bootstrap=suite.bootstrap) as visitor:
+            await visitor.until(f"/topics/{topic.name}", "They are unknown", "not checked")
 
 
 async def _tier_after_the_import(mover: Mover, suite: KafkaSuite) -> list[Record]:

@@ -73,14 +73,20 @@ def broker_name(cluster_id: str, broker_id: int) -> str:
     return f"broker {broker_id} of Apache Kafka cluster {cluster_id}"
 
 
-def silence_finding(broker: ReportedBroker) -> Finding:
-    """Returns the finding for one of `missed_brokers`."""
+def silence_finding(broker: ReportedBroker, *, may_run: bool = True) -> Finding:
+    """Returns the finding for one of `missed_brokers`. `may_run` is False if Kafka says that it is down."""
     report, age = broker.report, as_duration(broker.age_ms)
     name = broker_name(report.cluster_id, report.broker_id)
+    danger = (
+        " If it runs without tiering, it gives up tiered records as soon as it leads, so check that first with"
+        " `aquifer status --bootstrap HOST:PORT`."
+        if report.topics and may_run
+        else ""
+    )
     return FindingCode.BROKER_DOWN.found(
         name,
         f"{name} stopped {age} ago" if report.stopped else f"{name} has not reported for {age}",
-        "start it, or check that it reaches the metadata service. If it is gone for good, run"
+        f"start it, or check that it reaches the metadata service.{danger} If it is gone for good, run"
         f" `aquifer kafka forget {shell_arguments(report.cluster_id, report.broker_id)}`",
     )
 

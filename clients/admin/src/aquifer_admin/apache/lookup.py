@@ -1,6 +1,14 @@
 """Finds a topic of Apache Kafka by name."""
 
-from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
+from collections.abc import Iterable
+from contextlib import suppress
+
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    InvalidRequestError,
+    RemoteResourceNotFoundError,
+)
 
 from aquifer_admin.apache.model import Apache, ApacheLog, ApacheTopic
 from aquifer_admin.apache.reader import read_apache
@@ -37,13 +45,37 @@ async def find_apache_topic(
         return next(iter(found), None), apache
     if apache.problem:
         raise apache.problem
-    if apache.asked is None and apache.clusters:
+    if apache.asked is None and (apache.clusters or await _is_in_store(session, name)):
         raise RemoteResourceNotFoundError(
-            f"no broker of Apache Kafka tiers a topic {name!r}; add --bootstrap to find an untiered one",
+            f"no broker of Apache Kafka reports a topic {name!r}; add --bootstrap to find one that is untiered, or whose"
+            " segment metadata Kafka keeps itself",
             reason=ErrorReason.TOPIC_NOT_FOUND,
             metadata={"topic": name},
         )
     return None, apache
+
+
+def unconfirmed_notices(topics: Iterable[ApacheTopic], nodes: Snapshot) -> list[str]:
+    """Returns a sentence if the metadata service may have only an outdated copy of some topics' segment metadata."""
+    # Beside broker nodes, segments without an owner may be their own rebuilt ones.
+    of_kafka = (topic for topic in topics if topic.cluster_id or not has_broker_nodes(nodes))
+    if not (names := [topic.name for topic in of_kafka if topic.is_unconfirmed]):
+        return []
+    more = f" and {len(names) - 1:,} more" if names[1:] else ""
+    return [
+        f"No leader reports topic {names[0]}{more}. If Kafka keeps the segment metadata itself, this shows an"
+        " outdated copy; --bootstrap tells."
+    ]
+
+
+async def _is_in_store(session: Session, name: str) -> bool:
+    """Whether the store has a segment of a topic with this name; False also if it cannot be asked."""
+    with suppress(AquiferError):
+        async with session.storage.list_stored_segments.open(prefix=f"{name}-") as listing:
+            async for response in listing:
+                if response.segment.metadata.segment_id.topic_id_partition.topic == name:
+                    return True
+    return False
 
 
 def logs_of(topic: ApacheTopic, partition: int | None) -> list[ApacheLog]:

@@ -9,13 +9,12 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
-from aquifer_rpc.kafka_reports import Replica, ReportedBroker
+from aquifer_rpc.kafka_reports import Replica, ReportedBroker, is_reporting
 
+from aquifer_admin.apache.managers import METADATA_MANAGER, OUR_METADATA_MANAGER, is_tiering_on
 from aquifer_admin.cluster.retention import Retention
+from aquifer_admin.output.values import counted
 from aquifer_admin.services.metadata import Snapshot
-
-METADATA_MANAGER = "remote.log.metadata.manager.class.name"
-OUR_METADATA_MANAGER = "io.aquifer.kafka.GrpcRemoteLogMetadataManager"
 
 
 @dataclass(slots=True, kw_only=True)
@@ -68,6 +67,7 @@ class ApacheTopic:
         logs: by partition number.
         is_left: its cluster no longer tiers it, and no broker is deleting its segments.
         is_restored: it has come from the trash, and only read replicas have it.
+        why_segments_unknown: a clause, if the metadata service does not keep its segments.
     """
 
     cluster_id: str
@@ -76,6 +76,7 @@ class ApacheTopic:
     settings: Retention | None = None
     is_left: bool = False
     is_restored: bool = False
+    why_segments_unknown: str | None = None
 
     @property
     def name(self) -> str:
@@ -90,6 +91,17 @@ class ApacheTopic:
     def is_tiered(self) -> bool:
         """Whether the topic has `remote.storage.enable=true`."""
         return is_true(self.info.configs, REMOTE_STORAGE_ENABLE)
+
+    @property
+    def replicas(self) -> set[int]:
+        """The brokers that have a replica of any partition."""
+        return {broker_id for info in self.info.partitions for broker_id in info.replicas}
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether neither Kafka nor a leader's report shows that the metadata service keeps the tiered topic's segments."""
+        is_silent = self.settings is None and not any(log.reported for log in self.logs)
+        return self.is_tiered and is_silent and not (self.is_left or self.is_restored)
 
     @property
     def is_gone(self) -> bool:
@@ -125,6 +137,16 @@ class ApacheCluster:
     topics: Sequence[ApacheTopic] = ()
     configs: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
 
+    @property
+    def brokers_on_service(self) -> set[int]:
+        """The running brokers that are known to use Aquifer's metadata manager. Settings are newer than reports."""
+        reporting = {broker.report.broker_id for broker in self.reports if is_reporting(broker)}
+        return (reporting - self.configs.keys()) | {
+            broker_id
+            for broker_id, configs in self.configs.items()
+            if is_tiering_on(configs) and configs.get(METADATA_MANAGER) == OUR_METADATA_MANAGER
+        }
+
     def uses_metadata_service(self, log: ApacheLog) -> bool:
         """Whether the partition's leader is known to keep its segments with Aquifer's metadata manager."""
         manager = self.configs.get(log.leader, {}).get(METADATA_MANAGER)
@@ -158,6 +180,18 @@ class Apache:
         if self.problem is None:
             return []
         return [f"The cluster at --bootstrap could not be asked: {self.problem.message}."]
+
+    @property
+    def unknown_notices(self) -> list[str]:
+        """A sentence about the topics whose segments the metadata service does not keep, if there are any."""
+        if not (topics := [topic for topic in self.topics if topic.why_segments_unknown]):
+            return []
+        more = (
+            f" The same holds for {counted(len(topics) - 1, 'other topic')}." if topics[1:] else ""
+        )
+        return [
+            f"Remote segments and sizes are unknown, because {topics[0].why_segments_unknown}.{more}"
+        ]
 
     @property
     def unasked_notices(self) -> list[str]:

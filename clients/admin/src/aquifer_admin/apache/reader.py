@@ -18,6 +18,7 @@ from aquifer_rpc.kafka_reports import (
     replicas_of,
 )
 
+from aquifer_admin.apache.managers import has_other_metadata_manager
 from aquifer_admin.apache.model import Apache, ApacheCluster, ApacheLog, ApacheTopic, Asked
 from aquifer_admin.cluster.retention import retention_of
 from aquifer_admin.services.connection import KafkaOptions, Session
@@ -75,7 +76,9 @@ async def _ask(
         asked = await asking.ask_cluster(cluster, topic, logs=logs)
         reporting = filter(is_reporting, reports.get(asked.cluster_id, ()))
         silent = cluster.brokers.keys() - {broker.report.broker_id for broker in reporting}
-        for broker_id, configs in (await cluster.broker_configs(silent)).items():
+        # Brokers are compared with each other only for the whole cluster.
+        wanted = cluster.brokers.keys() if topic is None else silent
+        for broker_id, configs in (await cluster.broker_configs(wanted)).items():
             if not isinstance(configs, AquiferError):
                 asked.broker_configs[broker_id] = configs
         return asked
@@ -106,7 +109,7 @@ def _cluster(
         ]
         settings = None if configs is None else retention_of(configs, {})
         topics.append(ApacheTopic(cluster_id=cluster_id, info=info, logs=logs, settings=settings))
-    return ApacheCluster(
+    cluster = ApacheCluster(
         cluster_id=cluster_id,
         is_asked=asked is not None,
         brokers=sorted(_brokers(reports, asked), key=lambda broker: broker.broker_id),
@@ -114,6 +117,22 @@ def _cluster(
         topics=sorted(topics, key=lambda topic: (topic.name, topic.topic_id)),
         configs=asked.broker_configs if asked else {},
     )
+    return replace(cluster, topics=list(_with_unknown_segments(cluster))) if asked else cluster
+
+
+def _with_unknown_segments(cluster: ApacheCluster) -> Iterator[ApacheTopic]:
+    """Marks the tiered topics of an asked cluster whose segments the metadata service does not keep, or keeps only for some replicas."""
+    ours = cluster.brokers_on_service
+    others = {
+        key for key, configs in cluster.configs.items() if has_other_metadata_manager(configs)
+    }
+    for topic in cluster.topics:
+        reason = None
+        if others & topic.replicas or (others and not ours):
+            reason = f"Apache Kafka keeps the segment metadata of topic {topic.name} with another manager than Aquifer's"
+        elif not (ours or cluster.reports):
+            reason = f"no broker of topic {topic.name} is known to use Aquifer's metadata manager"
+        yield replace(topic, why_segments_unknown=reason) if reason and topic.is_tiered else topic
 
 
 def _brokers(reports: Sequence[ReportedBroker], asked: Asked | None) -> Iterator[BrokerInfo]:

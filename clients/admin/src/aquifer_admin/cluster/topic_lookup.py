@@ -1,7 +1,10 @@
 """Resolves topic names across all clusters that share the services."""
 
+from collections.abc import Sequence
+
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc.kafka_reports import replicas_of
 
 from aquifer_admin.cluster.lookup import partitions_of, topic_in
@@ -12,9 +15,17 @@ _LISTING_S = 600.0
 
 
 async def locate_partitions(
-    session: Session, name: str | None, partition: int | None, topic_id: str | None = None
+    session: Session,
+    name: str | None,
+    partition: int | None,
+    topic_id: str | None = None,
+    *,
+    also: Sequence[TopicIdPartition] = (),
 ) -> list[TopicIdPartition]:
     """Finds the matching partitions of every topic with a name. An argument that is None matches everything.
+
+    Args:
+        also: partitions that the metadata service may not know.
 
     Raises:
         RemoteResourceNotFoundError: a topic was named, and nothing matches.
@@ -22,7 +33,7 @@ async def locate_partitions(
     peer = session.metadata
     snapshot = await peer.snapshot()
     found = [where for topic in snapshot.topics for where in partitions_of(topic)]
-    found += await peer.remote_partitions(name or "")
+    found += [*await peer.remote_partitions(name or ""), *also]
     found += [
         TopicIdPartition(KafkaUuid.parse(replica.topic.topic_id), *replica.name)
         for broker in await peer.kafka_reports()
@@ -52,11 +63,22 @@ async def locate_partitions(
     return matching
 
 
+async def stored_segments_of(session: Session, name: str) -> list[RemoteLogSegmentMetadata]:
+    """Lists the manifests' segments of every topic with a name, by topic id, partition and offset."""
+    stored = await session.storage.stored_segments(f"{name}-", _LISTING_S)
+    found = [own.metadata for own in stored if own.metadata.topic_id_partition.topic == name]
+
+    def position(segment: RemoteLogSegmentMetadata) -> tuple[str, int, int]:
+        where = segment.topic_id_partition
+        return str(where.topic_id), where.partition, segment.start_offset
+
+    return sorted(found, key=position)
+
+
 async def _stored_partitions(session: Session, name: str) -> list[TopicIdPartition]:
     try:
-        stored = await session.storage.stored_segments(f"{name}-", _LISTING_S)
+        stored = await stored_segments_of(session, name)
     except AquiferError as error:
         text = f"there is no topic {name!r} in metadata, and searching the store for an Apache Kafka topic failed: {error.message}"
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
-    found = (segment.metadata.topic_id_partition for segment in stored)
-    return [where for where in found if where.topic == name]
+    return [segment.topic_id_partition for segment in stored]

@@ -1,10 +1,12 @@
 """`aquifer kafka`: the Apache Kafka clusters that tier through the plugin."""
 
+from dataclasses import asdict
 from typing import Annotated
 
 import typer
 from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
 
+from aquifer_admin.health.forgetting import forgetting_warning
 from aquifer_admin.health.kafka_settings import check_kafka
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_count, counted
@@ -13,7 +15,8 @@ from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.columns import TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
-from aquifer_admin.terminal.render import Column, Report, stacked, table
+from aquifer_admin.terminal.render import Column, Report, stacked, table, with_notices
+from aquifer_admin.views.plugin_counts import count_by_plugin
 
 app = typer.Typer(
     help="Check an Apache Kafka cluster, count its segments by plugin, or forget it.",
@@ -62,36 +65,30 @@ async def check(session: Session) -> Report:
     return Report(document=document, body=body, exit_code=int(not ok))
 
 
-@command(app, "segments")
+@command(app, "segments", asks_kafka=True)
 async def segments(
     session: Session,
     topic: Annotated[str | None, typer.Argument(metavar="[TOPIC]", help="Default: all.")] = None,
 ) -> Report:
     """Count the remote segments by the storage plugin that wrote them. A plugin is needed until its count is 0."""
-    stored = await session.metadata.kafka_topics(topic or "", counts=True)
-    rows: list[Document] = [
-        {
-            "topic": row.name,
-            "topic_id": row.topic_id,
-            "cluster_id": row.cluster_id or None,
-            "aquifer_segments": row.segments - row.other_plugin_segments - row.unchecked_segments,
-            "other_plugin_segments": row.other_plugin_segments,
-            "unchecked_segments": row.unchecked_segments,
-        }
-        for row in sorted(stored, key=lambda row: row.name)
-    ]
-    totals = {key: sum(row[key] for row in rows) for key in _COUNTS}
+    counts, notices = await count_by_plugin(session, topic)
+    rows = list(map(asdict, counts))
+    totals: Document = {
+        key: None if any(row[key] is None for row in rows) else sum(row[key] for row in rows)
+        for key in _COUNTS
+    }
+    others = totals["other_plugin_segments"]
     is_certain = not totals["unchecked_segments"]
     columns = [column for column in _TOPIC if column.key != "unchecked_segments" or not is_certain]
     summary = (
         f"Aquifer has {counted(totals['aquifer_segments'], 'segment')},"
-        f" and other plugins have {totals['other_plugin_segments']:,}."
+        f" and other plugins have {'an unknown number' if others is None else as_count(others)}."
     )
     body = stacked(table("Segments", columns, rows), summary, *([] if is_certain else [_UNCHECKED]))
-    return Report(document={**totals, "topics": rows}, body=body)
+    return with_notices(Report(document={**totals, "topics": rows}, body=body), notices)
 
 
-@command(app, "forget")
+@command(app, "forget", asks_kafka=True)
 async def forget(
     session: Session,
     cluster_id: Annotated[str, typer.Argument(metavar="CLUSTER", help="Kafka's cluster id.")],
@@ -104,8 +101,9 @@ async def forget(
 ) -> Report:
     """Stop expecting reports from a broker or cluster that is gone for good. No segment is deleted.
 
-    The topics of a forgotten cluster go to the next cluster that reports their ids.
+    The topics of a forgotten cluster go to the next cluster that reports their ids. With --bootstrap, a running broker that would lose tiered records is not forgotten.
     """
+    warning = await forgetting_warning(session, cluster_id, broker_id)
     answer = await session.metadata.forget_kafka_brokers(cluster_id=cluster_id, broker_id=broker_id)
     subject = ("" if broker_id is None else f"broker {broker_id} of ") + f"cluster {cluster_id}"
     if not answer.broker_ids and not answer.released_topics:
@@ -118,7 +116,5 @@ async def forget(
         "broker_ids": list(answer.broker_ids),
         "released_topics": answer.released_topics,
     }
-    return Report(
-        document=document,
-        body=stacked(f"Forgot {subject}. A broker that still runs will report again."),
-    )
+    body = stacked(f"Forgot {subject}. A broker that still runs the plugin will report again.")
+    return with_notices(Report(document=document, body=body), [warning] if warning else [])

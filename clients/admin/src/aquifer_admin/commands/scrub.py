@@ -18,7 +18,7 @@ from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
 from aquifer_admin.terminal.kafka_options import PartitionsArgument, TopicArgument
 from aquifer_admin.terminal.prompts import YesOption, confirm_loss, is_interactive
-from aquifer_admin.terminal.render import Column, Report, stacked, table
+from aquifer_admin.terminal.render import Column, Report, stacked, table, with_notices
 from aquifer_admin.terminal.segment_reports import other_plugin_text
 from aquifer_admin.terminal.units import seconds
 
@@ -160,7 +160,8 @@ def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -
     if gaps:
         body = stacked(body, table("Accepted gaps", _GAP, gaps))
     body = stacked(body, *finding_lines(audit), *filter(None, [remedy]))
-    return Report(document=document, body=body, exit_code=int(not found.ok))
+    report = Report(document=document, body=body, exit_code=int(not found.ok))
+    return with_notices(report, found.notices)
 
 
 def _left(partitions: Sequence[int]) -> str | None:

@@ -4,20 +4,13 @@ from dataclasses import replace
 from typing import Annotated
 
 import typer
+from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.text.amounts import as_bytes
 
-from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.cluster.topic_lookup import locate_partitions
 from aquifer_admin.output import documents
 from aquifer_admin.output.values import as_time
 from aquifer_admin.segments.each_segment import is_of_another_plugin
-from aquifer_admin.segments.lookup import (
-    FINISHED,
-    find_history,
-    find_manifest,
-    find_segment,
-    finished_segments,
-)
+from aquifer_admin.segments.lookup import FINISHED, find_history, find_manifest
 from aquifer_admin.segments.rewrapping import rewrap_segments
 from aquifer_admin.segments.verification import verify_segments
 from aquifer_admin.segments.warming import warm_segments
@@ -39,6 +32,7 @@ from aquifer_admin.terminal.render import (
 )
 from aquifer_admin.terminal.segment_reports import rewrapped_report, verified_report, warmed_report
 from aquifer_admin.terminal.units import size_up_to
+from aquifer_admin.views.segments import SegmentSources, find_segments, find_sources
 
 app = typer.Typer(help="List, describe, verify and warm remote segments.", no_args_is_help=True)
 
@@ -53,7 +47,7 @@ _SEGMENT = (
     START,
     END,
     SIZE,
-    Column(key="state", header="STATE"),
+    Column(key="state", header="STATE", show=lambda state: state or "unknown"),
     Column(key="max_timestamp_ms", header="NEWEST RECORD", show=as_time),
 )
 _DESCRIBED = (
@@ -97,7 +91,7 @@ PartitionOption = Annotated[
 ]
 
 
-@command(app, "list")
+@command(app, "list", asks_kafka=True)
 async def list_segments(
     session: Session,
     topic: TopicArgument,
@@ -114,17 +108,19 @@ async def list_segments(
     ] = None,
 ) -> Report:
     """List a topic's remote segments in any state, now or at a past time (--at)."""
-    found = await locate_partitions(session, topic, partition, topic_id)
-    listings = await in_parallel(session.metadata.segments(where, at_ms) for where in found)
-    rows = [documents.segment(segment) for listing in listings for segment in listing]
-    ids = sorted({row["topic_id"] for row in rows} or {str(where.topic_id) for where in found})
+    sources = await find_sources(session, topic, partition, topic_id)
+    rows = [_row(segment, sources) for segment in await sources.segments(session, at_ms)]
+    ids = sorted(
+        {row["topic_id"] for row in rows} or {str(where.topic_id) for where in sources.partitions}
+    )
     only_id = ids[0] if len(ids) == 1 else None
     document = {"topic": topic, "topic_id": only_id, "topic_ids": ids, "segments": rows}
     columns = _SEGMENT if only_id else (TOPIC_ID, *_SEGMENT)
-    return Report(document=document, body=table(f"Segments of {topic}", columns, rows))
+    body = table(f"Segments of {topic}", columns, rows)
+    return with_notices(Report(document=document, body=body), sources.notices)
 
 
-@command(app, "describe")
+@command(app, "describe", asks_kafka=True)
 async def describe(
     session: Session,
     segment_id: IdArgument,
@@ -132,22 +128,24 @@ async def describe(
     partition: PartitionOption = None,
 ) -> Report:
     """Show the metadata and manifest of a segment."""
-    metadata = await find_segment(session, segment_id, topic, partition)
+    [metadata], sources = await find_segments(session, [segment_id], topic, partition)
     manifest = await find_manifest(session, metadata)
-    row = documents.segment(metadata)
+    row = _row(metadata, sources)
     stored = None if manifest is None else documents.stored_segment(manifest)
     missing = stored is None and metadata.state == FINISHED
     body = stacked(
         details("Segment", _DESCRIBED, row),
         table("Stored", _STORED, []) if stored is None else details("Stored", _STORED, stored),
     )
-    report = Report(document={"segment": row, "stored": stored}, body=body)
+    report = with_notices(
+        Report(document={"segment": row, "stored": stored}, body=body), sources.notices
+    )
     if missing and await is_of_another_plugin(session, metadata):
         return with_notices(report, ["Another storage plugin wrote this segment."])
     return replace(report, exit_code=int(missing))
 
 
-@command(app, "history")
+@command(app, "history", asks_kafka=True)
 async def history(
     session: Session,
     segment_id: IdArgument,
@@ -159,6 +157,10 @@ async def history(
     partition: PartitionOption = None,
 ) -> Report:
     """Show every state change of a segment, even a deleted one."""
+    if topic is not None and topic_id is None:
+        sources = await find_sources(session, topic, partition)
+        if all(str(where.topic_id) in sources.unknown for where in sources.partitions):
+            sources.require_history()
     where, events = await find_history(session, segment_id, topic, partition, topic_id)
     rows = [documents.segment_event(event) for event in events]
     document = {
@@ -170,7 +172,7 @@ async def history(
     return Report(document=document, body=table(f"History of {segment_id}", _EVENT, rows))
 
 
-@command(app, "verify")
+@command(app, "verify", asks_kafka=True)
 async def verify(
     session: Session,
     segment_ids: Annotated[
@@ -187,20 +189,20 @@ async def verify(
         )
     if segment_ids and topic_id is not None:
         raise typer.BadParameter("give segment ids or --topic-id, not both")
-    chosen = (
-        [await find_segment(session, segment_id, topic, partition) for segment_id in segment_ids]
-        if segment_ids
-        else await finished_segments(session, str(topic), partition, topic_id)
-    )
+    if segment_ids:
+        chosen, sources = await find_segments(session, segment_ids, topic, partition)
+    else:
+        sources = await find_sources(session, str(topic), partition, topic_id)
+        chosen = await sources.finished(session)
     with progress_by_bytes() as bars:
         bar = bars.add_task("verifying", total=None)
         outcomes = await verify_segments(
             session, chosen, lambda done, total: bars.update(bar, completed=done, total=total)
         )
-    return verified_report(outcomes)
+    return with_notices(verified_report(outcomes), sources.notices)
 
 
-@command(app, "rewrap", hidden=True)
+@command(app, "rewrap", asks_kafka=True, hidden=True)
 async def rewrap(
     session: Session,
     topic: TopicArgument,
@@ -208,13 +210,14 @@ async def rewrap(
     topic_id: TopicIdOption = None,
 ) -> Report:
     """Rewrap the data keys of a topic's finished segments with the active key. That is not enough to retire a key; use `aquifer keys rewrap KEY` for that."""
-    chosen = await finished_segments(session, topic, partition, topic_id)
+    sources = await find_sources(session, topic, partition, topic_id)
+    chosen = await sources.finished(session)
     with stages() as progress:
         outcomes = await rewrap_segments(session, chosen, progress)
-    return rewrapped_report(outcomes)
+    return with_notices(rewrapped_report(outcomes), sources.notices)
 
 
-@command(app, "warm")
+@command(app, "warm", asks_kafka=True)
 async def warm(
     session: Session,
     segment_ids: Annotated[list[str], typer.Argument(metavar="ID...", help="Remote segment ids.")],
@@ -237,9 +240,12 @@ async def warm(
     ] = None,
 ) -> Report:
     """Preload segments into the storage service's caches, as space allows."""
-    chosen = [
-        await find_segment(session, segment_id, topic, partition) for segment_id in segment_ids
-    ]
+    chosen, _ = await find_segments(session, segment_ids, topic, partition)
     with stages(progress_by_bytes()) as progress:
         outcomes = await warm_segments(session, chosen, start_position, end_position, progress)
     return warmed_report(outcomes)
+
+
+def _row(segment: RemoteLogSegmentMetadata, sources: SegmentSources) -> documents.Document:
+    unknown = {} if sources.knows_state(segment) else {"state": None}
+    return documents.segment(segment) | unknown

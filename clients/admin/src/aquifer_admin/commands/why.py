@@ -81,7 +81,7 @@ async def why(
     body = table(f"Explanations for {topic}", _EXPLANATION, rows)
     advice = list(filter(None, [await view.advice(found)]))
     if view.kafka_cluster_id is not None:
-        notices = [*advice, *clusters.apache.failure_notices]
+        notices = [*advice, *clusters.apache.failure_notices, *clusters.unconfirmed_notices]
         return with_notices(Report(document=document, body=body), notices)
     body = stacked(body, *advice)
     if conversion := await read_conversion(session.metadata, found):

@@ -130,6 +130,13 @@ class TopicExtents:
         return bool(self.cluster and self.layout and self.cluster.knows_settings(self.layout))
 
     @property
+    def why_segments_unknown(self) -> str | None:
+        """The answer of `ClusterView.why_segments_unknown`."""
+        return (
+            self.cluster.why_segments_unknown(self.layout) if self.cluster and self.layout else None
+        )
+
+    @property
     def advice(self) -> str | None:
         """The result of `Retention.advice`, if the topic's settings are known."""
         if not self.has_settings:
@@ -257,7 +264,8 @@ def combine(
             if any(info.replicas for info in own.info.partitions):
                 retention = own.settings or Retention({REMOTE_STORAGE_ENABLE: own.is_tiered})
                 usage = list(map(view.log_usage, partitions_of(own.info)))
-                found.append(_topic(view, own.info, retention, segments[own.topic_id], usage))
+                tiered = None if view.why_segments_unknown(own.info) else segments[own.topic_id]
+                found.append(_topic(view, own.info, retention, tiered, usage))
     described = {str(topic.topic_id) for topic in nodes.snapshot.topics}
     described |= {topic.topic_id for topic in found}
     found += [

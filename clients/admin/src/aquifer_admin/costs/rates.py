@@ -15,6 +15,7 @@ class NoEstimate(StrEnum):
     """Why a topic has no write rate, and so no cost."""
 
     NOT_REPORTED = "not_reported"
+    SEGMENTS_UNKNOWN = "segments_unknown"
     TOO_LITTLE_DATA = "too_little_data"
 
     @property
@@ -22,6 +23,8 @@ class NoEstimate(StrEnum):
         """The reason in words."""
         if self is NoEstimate.NOT_REPORTED:
             return "no broker reports its size"
+        if self is NoEstimate.SEGMENTS_UNKNOWN:
+            return "its remote segments are unknown"
         return "too little data; a write rate needs an hour of records"
 
 
@@ -49,6 +52,8 @@ class WriteRate:
 
 def write_rate(topic: TopicExtents, now_ms: int) -> WriteRate | NoEstimate:
     """An empty topic has the rate 0. Any other needs a partition whose records reach back far enough."""
+    if topic.why_segments_unknown:
+        return NoEstimate.SEGMENTS_UNKNOWN
     if topic.disk_bytes is None and not topic.remote_bytes:
         return NoEstimate.NOT_REPORTED
     partitions, batches_per_s, longest_ms = [], 0.0, 0

@@ -10,16 +10,12 @@ from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.text.escaping import shell_arguments, shell_word
 from aquifer_rpc import kafka_reports as reports
 
-from aquifer_admin.apache.model import (
-    METADATA_MANAGER,
-    OUR_METADATA_MANAGER,
-    Apache,
-    ApacheCluster,
-    ApacheLog,
-)
+from aquifer_admin.apache.managers import METADATA_MANAGER, OUR_METADATA_MANAGER
+from aquifer_admin.apache.model import Apache, ApacheCluster, ApacheLog
 from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.lookup import has_broker_nodes
 from aquifer_admin.health.audit import Audit
+from aquifer_admin.health.differing_brokers import disputed_defaults, unsafe_brokers
 from aquifer_admin.health.early_deletions import early_deletion_findings
 from aquifer_admin.health.replicas import replica_findings, unhealthy_partitions
 from aquifer_admin.output.values import counted
@@ -42,6 +38,7 @@ def apache_findings(apache: Apache, nodes: Snapshot) -> Iterator[Finding]:
         yield finding if is_needed else replace(finding, severity=Severity.WARNING)
     for cluster in apache.clusters:
         yield from _broker_findings(cluster)
+        yield from disputed_defaults(cluster)
         yield from _topic_findings(cluster)
         if cluster.is_asked:
             described = tuple(topic.info for topic in cluster.topics if topic.settings is not None)
@@ -106,16 +103,18 @@ def _holes(is_asked: bool, log: ApacheLog, runs: Sequence[int]) -> list[range]:
 
 def _broker_findings(cluster: ApacheCluster) -> Iterator[Finding]:
     by_id = {broker.report.broker_id: broker for broker in cluster.reports}
+    unsafe = unsafe_brokers(cluster)
+    yield from unsafe.values()
     for broker in cluster.brokers:
         name = reports.broker_name(cluster.cluster_id, broker.broker_id)
         reported = by_id.get(broker.broker_id)
         if reported and reports.is_reporting(reported):
             yield from reports.plugin_findings(reported)
         if broker.alive:
-            if not (reported and reports.is_reporting(reported)):
+            if broker.broker_id not in unsafe and not (reported and reports.is_reporting(reported)):
                 yield _silence(cluster, broker.broker_id, has_reported=reported is not None)
         elif reported and not reports.is_reporting(reported):
-            yield reports.silence_finding(reported)
+            yield reports.silence_finding(reported, may_run=not cluster.is_asked)
         else:
             yield FindingCode.BROKER_DOWN.found(
                 name,
@@ -131,10 +130,17 @@ def _silence(cluster: ApacheCluster, broker_id: int, *, has_reported: bool) -> F
     if manager != OUR_METADATA_MANAGER:
         cause = f"{name} does not use Aquifer's metadata manager"
         if has_reported:
-            remedy = f"if it has left Aquifer, run `aquifer kafka forget {shell_arguments(cluster.cluster_id)}`"
+            remedy = f"if its segment metadata was exported, as in deploy/kafka/README.md, run `aquifer kafka forget {shell_arguments(cluster.cluster_id)}`"
     finding = FindingCode.PLUGIN_SILENT.found(
         name, f"{cause}, so its lag and failing copies are unknown", remedy
     )
+    if (
+        broker_id not in cluster.configs
+        and cluster.brokers_on_service
+        and any(topic.is_tiered and broker_id in topic.replicas for topic in cluster.topics)
+    ):
+        remedy = f"if its tiering is off, it gives up tiered records as soon as it leads; {_CHECK} as a user who may describe its configs"
+        return replace(finding, remedy=remedy)
     return finding if has_reported else replace(finding, severity=Severity.WARNING)
 
 

@@ -4,7 +4,7 @@ import math
 
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.health.findings import Finding, FindingCode
-from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.escaping import shell_arguments, shell_word
 
 from aquifer_admin.apache.model import Apache
 from aquifer_admin.services.metadata import Metadata
@@ -37,6 +37,7 @@ async def early_deletion_findings(peer: Metadata, apache: Apache) -> list[Findin
     findings = []
     for deletion in deletions:
         name = topics[deletion.topic_id].name
+        options = f"--as {shell_word(name[:240] + '-restored')}"
         start = starts.get((deletion.topic_id, deletion.partition), 0)
         # Later offsets are in other segments, or the audit reports them as missing.
         if gone := range(deletion.start_offset, min(deletion.end_offset, start)):
@@ -46,7 +47,8 @@ async def early_deletion_findings(peer: Metadata, apache: Apache) -> list[Findin
                     f"Apache Kafka has deleted offsets {offsets_text(gone)} of {name}-{deletion.partition},"
                     f" although the topic's retention is {limits[deletion.topic_id].text}",
                     "unless DeleteRecords or an earlier setting was meant to do that,"
-                    f" look for their segments in the trash with `aquifer trash list {shell_arguments(name)}`",
+                    f" look for their segments in the trash with `aquifer trash list {shell_arguments(name)}`."
+                    f" Until they leave it, `aquifer trash restore {shell_arguments(name, options=options)}` gives them to a read replica",
                     [(name, deletion.partition)],
                 )
             )

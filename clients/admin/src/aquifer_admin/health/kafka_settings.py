@@ -11,14 +11,17 @@ from aquifer_core.text.amounts import as_bytes
 from aquifer_rpc import kafka_reports as reports
 
 from aquifer_admin.apache.asking import connect_to_apache
-from aquifer_admin.apache.model import (
+from aquifer_admin.apache.managers import (
+    ENABLE,
     METADATA_MANAGER,
     OUR_METADATA_MANAGER,
-    ApacheCluster,
-    ApacheTopic,
+    OUR_STORAGE_MANAGER,
+    STORAGE_MANAGER,
 )
+from aquifer_admin.apache.model import ApacheCluster, ApacheTopic
 from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.retention import kafka_configs_command
+from aquifer_admin.health.differing_brokers import disputed_defaults, unsafe_brokers
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.health.tiering import tiering_findings
 from aquifer_admin.output.errors import UsageError
@@ -27,9 +30,6 @@ from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Role
 from aquifer_admin.views.apache_kafka import ApacheView
 
-_ENABLE: Final = "remote.log.storage.system.enable"
-_STORAGE_MANAGER: Final = "remote.log.storage.manager.class.name"
-_OUR_STORAGE_MANAGER: Final = "io.aquifer.kafka.GrpcRemoteStorageManager"
 _JAR: Final = "/opt/aquifer/aquifer-kafka-plugin.jar"
 _MIGRATE: Final = (
     'this cluster already tiers, so follow "Move to Aquifer" in deploy/kafka/README.md'
@@ -103,6 +103,7 @@ async def check_kafka(session: Session) -> Checked:
             findings += [FindingCode.CHECK_FAILED.found(f"broker {broker_id}", answer.message, "")]
         else:
             configs[broker_id] = answer
+    findings += [*unsafe_brokers(cluster).values(), *disputed_defaults(cluster)]
     findings += broker_findings(cluster, configs)
     max_segment_bytes = None
     try:
@@ -129,7 +130,9 @@ def broker_findings(
     tiers = any(topic.is_tiered for topic in cluster.topics)
     brokers = defaultdict(list)
     for broker_id, own in sorted(configs.items()):
-        for problem in _problems(own, tiers=tiers, is_reporting=broker_id in reporting):
+        # Beside brokers with the plugin, one without tiering only lacks their lines.
+        must_move = tiers and (own.get(ENABLE) == "true" or not reporting)
+        for problem in _problems(own, tiers=must_move, is_reporting=broker_id in reporting):
             brokers[problem].append(str(broker_id))
     for problem, ids in brokers.items():
         cause = f"broker{'s' * (len(ids) > 1)} {', '.join(ids)}: {problem.cause}"
@@ -164,12 +167,12 @@ def topic_findings(
 
 
 def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) -> Iterator[_Problem]:
-    is_on = configs.get(_ENABLE) == "true"
+    is_on = configs.get(ENABLE) == "true"
     if not is_on:
-        remedy = f"add `{_ENABLE}=true` to server.properties, also on dedicated controllers"
-        yield _Problem(_ENABLE, "tiering is off", remedy)
+        remedy = f"add `{ENABLE}=true` to server.properties, also on dedicated controllers"
+        yield _Problem(ENABLE, "tiering is off", remedy)
     for key, ours, prefix, endpoints in (
-        (_STORAGE_MANAGER, _OUR_STORAGE_MANAGER, "rsm.config.", "aquifer.storage.endpoints=HOST:7100"),
+        (STORAGE_MANAGER, OUR_STORAGE_MANAGER, "rsm.config.", "aquifer.storage.endpoints=HOST:7100"),
         (METADATA_MANAGER, OUR_METADATA_MANAGER, "rlmm.config.", "aquifer.metadata.endpoints=HOST:7200"),
     ):  # fmt: skip
         base = key.removesuffix("class.name")
@@ -177,7 +180,7 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
         if (given := configs.get(key)) != ours:
             lines = f"add `{key}={ours}`, `{base}class.path={_JAR}` and `{address}` to server.properties"
             # Kafka's own metadata manager works with Aquifer's storage manager.
-            works = is_on and configs.get(_STORAGE_MANAGER) == _OUR_STORAGE_MANAGER
+            works = is_on and configs.get(STORAGE_MANAGER) == OUR_STORAGE_MANAGER
             yield _Problem(
                 key,
                 f"{key} is {given or 'not set'}"

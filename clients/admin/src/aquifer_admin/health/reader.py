@@ -125,10 +125,16 @@ async def read_health(session: Session) -> Health:
     )
     health.audit = joined(of_nodes, of_kafka)
     health.kafka_clusters = [view for view in clusters.of_kafka if view.snapshot.brokers]
-    health.notices = clusters.apache.unasked_notices
+    health.notices = [*clusters.apache.unasked_notices, *clusters.apache.unknown_notices]
     rows = [row for view in clusters.of_kafka for row in await view.tiering_states()]
     if managed is not None:
         health.tiering = tiering_totals(Listing([*managed.rows, *rows], managed.total + len(rows)))
+    if clusters.apache.unknown_notices:
+        # Only Aquifer's metadata manager reports lag and failures.
+        health.tiering = TieringTotals(
+            managed_partitions=health.tiering.managed_partitions,
+            paused_partitions=health.tiering.paused_partitions,
+        )
     # Kafka's own settings can hold copies back.
     copying = (row for row in rows if not row.state.paused)
     due = [row for row in copying if row.failing_task or not row.is_copy_delayed]

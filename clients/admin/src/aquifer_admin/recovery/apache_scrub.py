@@ -11,6 +11,7 @@ from aquifer_core.errors import (
     ErrorReason,
     InvalidRequestError,
     PreconditionError,
+    RemoteResourceNotFoundError,
 )
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
@@ -22,7 +23,7 @@ from aquifer_rpc.convert import (
 )
 
 from aquifer_admin.apache.asking import connect_to_apache, is_unknown_to_all
-from aquifer_admin.apache.lookup import logs_of
+from aquifer_admin.apache.lookup import logs_of, unconfirmed_notices
 from aquifer_admin.apache.model import Apache, ApacheLog, ApacheTopic
 from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.health.apache_kafka import audit_apache
@@ -81,13 +82,23 @@ async def scrub_apache(
     ]
     audit = await audit_apache(session, nodes, Apache(clusters=own), topic.name)
     errors = [(log.where.partition, error) for log, error in failed]
+    notices = [*view.failure_notices, *unconfirmed_notices([topic], nodes)]
+    remedy = f"Restore the objects, or {_GIVE_UP}."
+    if unknown := topic.why_segments_unknown:
+        notices.append(
+            f"Whether segments are missing or extra is unknown, because {unknown}. Only those in Aquifer's store were checked."
+        )
+        remedy = "Restore the objects, unless Kafka has another copy of their offsets or has deleted them."
+    elif topic.is_unconfirmed:
+        remedy = f"Repeat with --bootstrap, because Kafka may have deleted these segments on purpose. If the findings stay: {remedy}"
     return Scrubbed(
         findings=findings,
         errors=errors + [error for answer in answers for error in answer.errors],
         truncated=(),
         audit=audit.findings,
         other_plugin_segments=sum(answer.other_plugin_segments for answer in answers),
-        lost_remedy=f"Restore the objects, or {_GIVE_UP}.",
+        lost_remedy=remedy,
+        notices=notices,
     )
 
 
@@ -99,6 +110,8 @@ async def _scrub(
     prefix = f"{where.topic}-{where.topic_id}/{where.partition}/"
     manifests = await session.storage.stored_segments(prefix, options.timeout_s)
     stored = [manifest.metadata for manifest in manifests]
+    if topic.why_segments_unknown:
+        return await _verify_stored(session, log, stored, options)
     listed = await session.metadata.segments(where)
     known = {segment.segment_id.id for segment in listed}
     findings = [
@@ -115,6 +128,27 @@ async def _scrub(
         errors=[(where.partition, error) for _, error in outcomes.errors],
         truncated=(),
         other_plugin_segments=len(outcomes.of_another_plugin),
+    )
+
+
+async def _verify_stored(
+    session: Session,
+    log: ApacheLog,
+    stored: Sequence[RemoteLogSegmentMetadata],
+    options: ScrubOptions,
+) -> Scrubbed:
+    """Verifies segments without their metadata. One whose manifest has gone meanwhile was deleted by Kafka."""
+    outcomes = await verify_segments(session, stored, lambda *_: None, shallow=options.shallow)
+    findings = [await _damaged(session, result) for result in outcomes.results if result.findings]
+    number = log.where.partition
+    return Scrubbed(
+        findings=[(number, finding) for finding in findings if finding.action != "missing"],
+        errors=[
+            (number, error)
+            for _, error in outcomes.errors
+            if not isinstance(error, RemoteResourceNotFoundError)
+        ],
+        truncated=(),
     )
 
 

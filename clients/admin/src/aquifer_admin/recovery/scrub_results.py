@@ -35,6 +35,7 @@ class Scrubbed:
         accepted: all gaps that an operator has accepted, now or before.
         other_plugin_segments: the number of segments that were skipped because Aquifer's store never had them.
         lost_remedy: what to do about lost records, if they cannot be accepted with this command.
+        notices: what could not be compared, and why; one sentence each.
     """
 
     findings: Sequence[tuple[int, manager_pb2.TaskAction]]
@@ -46,6 +47,7 @@ class Scrubbed:
     accepted: Sequence[Gap] = ()
     other_plugin_segments: int = 0
     lost_remedy: str | None = None
+    notices: Sequence[str] = ()
 
     @property
     def ok(self) -> bool:

@@ -19,19 +19,6 @@ from aquifer_admin.services.manager import Manager
 FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
 
-async def finished_segments(
-    session: Session, topic: str, partition: int | None, topic_id: str | None = None
-) -> list[RemoteLogSegmentMetadata]:
-    """Finished segments of a topic, or of one partition of it.
-
-    Raises:
-        RemoteResourceNotFoundError: there is no such topic or partition.
-    """
-    partitions = await locate_partitions(session, topic, partition, topic_id)
-    listings = await in_parallel(map(session.metadata.segments, partitions))
-    return [segment for listing in listings for segment in listing if segment.state == FINISHED]
-
-
 async def find_segment(
     session: Session, segment_id: str, topic: str | None, partition: int | None
 ) -> RemoteLogSegmentMetadata:
@@ -119,7 +106,8 @@ def _parse_id(text: str) -> KafkaUuid:
 
 def _unknown_segment(segment_id: str) -> RemoteResourceNotFoundError:
     return RemoteResourceNotFoundError(
-        f"segment {segment_id} was not found in the topics searched; see `aquifer segments list TOPIC`",
+        f"segment {segment_id} was not found in the topics searched; see `aquifer segments list TOPIC`. If Apache"
+        " Kafka keeps its metadata itself, add --topic",
         reason=ErrorReason.SEGMENT_NOT_FOUND,
         metadata={"segmentId": segment_id},
     )

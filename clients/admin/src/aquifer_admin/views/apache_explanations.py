@@ -10,6 +10,7 @@ from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,
     ErrorReason,
+    PreconditionError,
     RemoteResourceNotFoundError,
 )
 from aquifer_core.runtime.clock import SystemClock
@@ -69,7 +70,12 @@ async def explain_log(
     session: Session, topic: ApacheTopic, log: ApacheLog, offset: int | None, segment_id: str | None
 ) -> list[Explanation]:
     """Explains an offset, a remote segment, or else each part of the local log and the oldest remote segment."""
-    segments = await session.metadata.segments(log.where)
+    unknown = topic.why_segments_unknown
+    if unknown and segment_id is not None:
+        raise PreconditionError(
+            f"the segment's state is unknown, because {unknown}; ask with --offset"
+        )
+    segments = [] if unknown else await session.metadata.segments(log.where)
     offsets = log.offsets or kafka_pb2.ReportedLog()
     facts = _Evidence(
         topic=topic, log=log, offsets=offsets, segments=segments, now_ms=SystemClock().now_ms()
@@ -220,6 +226,11 @@ async def _readability(session: Session, facts: _Evidence, offset: int) -> Expla
         reason, text = "ABOVE_LOG_END", f"the log ends at {facts.log.end_offset}"
     elif offset >= log.local_log_start_offset:
         reason, text = "READ_LOCALLY", "it is read from the broker's disk"
+    elif unknown := facts.topic.why_segments_unknown:
+        text = f"it is remote. Its segment is unknown, because {unknown}"
+        # The managers' reasons have none for this.
+        found = facts.answer("UNREADABLE", "UNSPECIFIED", text, at)
+        return replace(found, reason="SEGMENTS_UNKNOWN", finding="not_checked")
     elif not held:
         reason = "NO_SEGMENT"
         text = "the metadata service has no finished segment with it; see `aquifer status`"

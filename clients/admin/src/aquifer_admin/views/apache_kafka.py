@@ -60,6 +60,9 @@ class ApacheView:
     def knows_settings(self, topic: TopicInfo) -> bool:
         return self.topics[topic.topic_id].settings is not None
 
+    def why_segments_unknown(self, topic: TopicInfo) -> str | None:
+        return self.topics[topic.topic_id].why_segments_unknown
+
     async def advice(self, topic: TopicInfo) -> str | None:
         settings = self.topics[topic.topic_id].settings
         return settings.advice(topic.name, is_apache_kafka=True) if settings else None
@@ -102,12 +105,13 @@ class ApacheView:
         if (offsets := log.offsets) is None:
             return {}
         size_bytes = log.sizes.get(log.leader, 0)
+        has_highest = log.reported or self.topics[where.topic_id].why_segments_unknown
         usage = {broker_id: LogUsage(disk_bytes=size) for broker_id, size in log.sizes.items()}
         usage[log.leader] = LogUsage(
             log_start_offset=offsets.log_start_offset,
             local_log_start_offset=offsets.local_log_start_offset,
             log_end_offset=log.end_offset,
-            highest_remote_offset=offsets.highest_remote_offset if log.reported else -1,
+            highest_remote_offset=offsets.highest_remote_offset if has_highest else -1,
             disk_bytes=size_bytes,
             local_only_bytes=offsets.local_only_bytes if log.reported else size_bytes,
             growth=log.growth,

@@ -26,6 +26,9 @@ class ClusterView(Protocol):
     def knows_settings(self, topic: TopicInfo) -> bool:
         """Whether the topic's configs and in-sync replicas are known. For Apache Kafka that takes `--bootstrap`."""
 
+    def why_segments_unknown(self, topic: TopicInfo) -> str | None:
+        """Returns a clause if the metadata service does not keep the topic's segments. What it lists then proves nothing."""
+
     async def advice(self, topic: TopicInfo) -> str | None:
         """Says how to free the topic's disks, like `Retention.advice`; None also if its settings are unknown."""
 

@@ -2,7 +2,7 @@
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 
-from aquifer_admin.apache.lookup import find_apache_topic
+from aquifer_admin.apache.lookup import find_apache_topic, unconfirmed_notices
 from aquifer_admin.apache.model import Apache
 from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.lookup import find_topic
@@ -18,6 +18,7 @@ class Clusters:
 
     Attributes:
         apache: what was read of Apache Kafka, for the checks that apply only to it.
+        unconfirmed_notices: those of `notices` that say which segment metadata may be outdated.
         notices: what is missing from the views, and why; one sentence each.
     """
 
@@ -26,7 +27,13 @@ class Clusters:
         self.nodes = NodeView(session, snapshot)
         self.of_kafka = [ApacheView(session, cluster) for cluster in self.apache.clusters]
         self.views: list[ClusterView] = [self.nodes, *self.of_kafka]
-        self.notices = [*self.apache.failure_notices, *self.apache.unasked_notices]
+        self.unconfirmed_notices = unconfirmed_notices(self.apache.topics, snapshot)
+        self.notices = [
+            *self.apache.failure_notices,
+            *self.apache.unasked_notices,
+            *self.apache.unknown_notices,
+            *self.unconfirmed_notices,
+        ]
 
 
 async def read_clusters(

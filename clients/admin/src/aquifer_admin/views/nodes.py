@@ -31,6 +31,9 @@ class NodeView:
     def knows_settings(self, topic: TopicInfo) -> bool:
         return True
 
+    def why_segments_unknown(self, topic: TopicInfo) -> str | None:
+        return None
+
     async def advice(self, topic: TopicInfo) -> str | None:
         defaults = await read_topic_defaults(self._session.metadata, self.snapshot)
         return retention_of(topic.configs, defaults).advice(topic.name)

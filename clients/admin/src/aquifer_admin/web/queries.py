@@ -49,7 +49,7 @@ class Brokers:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
-    """Where the records of all topics are, and what that costs. A total is None if no topic's is known."""
+    """Where the records of all topics are, and what that costs. A total is None if no topic's is known, and `remote_bytes` also if Kafka keeps segment metadata itself."""
 
     extents: Extents
     costs: Costs
@@ -183,11 +183,14 @@ def _usage(extents: Extents, prices: Prices) -> Usage:
         known = [size for size in sizes if size is not None]
         return sum(known) if known or not sizes else None
 
+    is_partial = any(topic.why_segments_unknown for topic in extents.topics)
     return Usage(
         extents=extents,
         costs=estimate_costs(extents, prices),
         partitions=sum(len(topic.partitions) for topic in extents.topics),
-        remote_bytes=total([topic.remote_bytes for topic in extents.topics]),
+        remote_bytes=None
+        if is_partial
+        else total([topic.remote_bytes for topic in extents.topics]),
         wal_bytes=total([topic.wal_bytes for topic in extents.topics]),
         disk_bytes=total([topic.disk_bytes for topic in extents.topics]),
     )

@@ -86,7 +86,9 @@ class ConfigProviders:
 
     def _variable(self, alias: str, path: str, name: str) -> str:
         if path:
-            raise ValueError(f"its config provider takes no path or default; write ${{{alias}:NAME}}")
+            raise ValueError(
+                f"its config provider takes no path or default; write ${{{alias}:NAME}}"
+            )
         setting = f"{_PROVIDERS}.{alias}.param.allowlist.pattern"
         try:
             is_allowed = re.fullmatch(self._setting(alias, "param.allowlist.pattern") or ".*", name)

@@ -85,13 +85,17 @@ async def _partitions(
         if cluster and info and topic.has_settings
         else _not_asked(),
         queries.why(cluster, where, offset) if cluster and _is_tiered(topic) else _not_asked(),
-        queries.segments(where),
-        queries.history(RemoteLogSegmentId(where, segment_id)) if segment_id else _not_asked(),
+        _not_asked() if topic.why_segments_unknown else queries.segments(where),
+        queries.history(RemoteLogSegmentId(where, segment_id))
+        if segment_id and not topic.why_segments_unknown
+        else _not_asked(),
     )
     by_partition = defaultdict(list)
     for position in (positions and positions.value) or ():
         by_partition[position.partition].append(position)
-    listed = page_of(request, (segments.value or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page")
+    listed = page_of(
+        request, ((segments and segments.value) or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page"
+    )
 
     return {
         "page": page,

@@ -1,0 +1,41 @@
+"""Checks that forgetting brokers of Apache Kafka hides no danger."""
+
+from aquifer_core.errors import PreconditionError
+
+from aquifer_admin.apache.model import ApacheCluster
+from aquifer_admin.apache.reader import read_apache
+from aquifer_admin.health.differing_brokers import unsafe_brokers
+from aquifer_admin.services.connection import Session
+
+
+async def forgetting_warning(
+    session: Session, cluster_id: str, broker_id: int | None
+) -> str | None:
+    """Reads a cluster for `check_forgetting`. One that is not known has no warning."""
+    apache = await read_apache(session, await session.metadata.snapshot(), logs=False)
+    cluster = next((own for own in apache.clusters if own.cluster_id == cluster_id), None)
+    return check_forgetting(cluster, broker_id) if cluster else None
+
+
+def check_forgetting(cluster: ApacheCluster, broker_id: int | None) -> str | None:
+    """Returns a warning if Kafka was not asked about a broker that had tiered replicas. None as `broker_id` means all.
+
+    Raises:
+        PreconditionError: one of the brokers runs, and would lose tiered records as a leader.
+    """
+    for unsafe_id, finding in unsafe_brokers(cluster).items():
+        if finding.is_error and broker_id in (None, unsafe_id):
+            raise PreconditionError(f"nothing was forgotten, because {finding.text}")
+    live = {broker.broker_id for broker in cluster.brokers if broker.alive}
+    unchecked = [
+        str(report.broker_id)
+        for report in (broker.report for broker in cluster.reports)
+        if report.topics and broker_id in (None, report.broker_id)
+        if not cluster.is_asked or report.broker_id in live - cluster.configs.keys()
+    ]
+    if not unchecked:
+        return None
+    return (
+        f"Broker {', '.join(unchecked)} had tiered replicas. A broker that runs without tiering gives up their remote records"
+        " when it leads, and once it is forgotten only `aquifer status --bootstrap HOST:PORT` can tell."
+    )
