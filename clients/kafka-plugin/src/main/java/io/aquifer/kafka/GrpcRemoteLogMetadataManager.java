@@ -30,7 +30,8 @@ import org.slf4j.LoggerFactory;
  * <p>Thread-safe. Queries are served from memory, which a watch on each assigned partition keeps current, and continue
  * during an outage. They throw {@link RemoteStorageException}, its not-found subclass, or Kafka's retriable {@code
  * ReplicaNotAvailableException} while a partition is loading, and where a query or its iterator reaches tiered offsets
- * that the service does not know. A write's future completes when this broker's queries reflect it.
+ * that the service does not know. A write's future completes when this broker's queries reflect it. Kafka's expiration task
+ * sees as unfinished the segments that it would otherwise count twice.
  */
 public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataManager {
     private static final Logger LOG = LoggerFactory.getLogger(GrpcRemoteLogMetadataManager.class);

@@ -30,6 +30,11 @@ public final class KafkaCaller {
         return isFetcher() || Thread.currentThread().getName().contains("kafka-request-handler");
     }
 
+    /** Whether the call is a step of the task that applies retention to remote segments. */
+    public static boolean isExpiration() {
+        return StackWalker.getInstance().walk(all -> all.limit(FRAMES).anyMatch(frame -> frame.getClassName().endsWith("RLMExpirationTask")));
+    }
+
     /** Present if the call is a step of {@code RemoteLogManager.deleteRemoteLogPartition}. */
     public static Optional<Deletion> deletion() {
         List<StackWalker.StackFrame> frames = StackWalker.getInstance().walk(all -> all.limit(FRAMES)

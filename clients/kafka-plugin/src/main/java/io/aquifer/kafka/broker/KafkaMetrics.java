@@ -6,6 +6,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalLong;
+import java.util.stream.Stream;
 import org.apache.kafka.common.TopicPartition;
 import org.slf4j.LoggerFactory;
 
@@ -46,6 +47,11 @@ public final class KafkaMetrics {
         return value("kafka.server:type=BrokerTopicMetrics,name=RemoteCopyErrorsPerSec,topic=" + topic).orElse(0);
     }
 
+    /** A gauge of a local log itself, not its value. */
+    static Optional<Object> gaugeOfLog(String name, TopicPartition partition) {
+        return namesOf("kafka.log:type=Log,name=" + name, partition).flatMap(full -> REGISTRY.map(all -> all.metric(full)).stream()).findFirst();
+    }
+
     /** The JMX names that contain a text. */
     static List<String> names(String part) {
         return REGISTRY.stream().flatMap(each -> each.metrics().keySet().stream()).map(Object::toString)
@@ -62,11 +68,14 @@ public final class KafkaMetrics {
     }
 
     private static OptionalLong ofPartition(String prefix, TopicPartition partition) {
+        return namesOf(prefix, partition).flatMapToLong(name -> value(name).stream()).findFirst();
+    }
+
+    private static Stream<String> namesOf(String prefix, TopicPartition partition) {
         String topic = ",topic=" + partition.topic();
         String number = ",partition=" + partition.partition();
-        OptionalLong found = value(prefix + topic + number);
         // Some releases do not fix the order of the tags.
-        return found.isPresent() ? found : value(prefix + number + topic);
+        return Stream.of(prefix + topic + number, prefix + number + topic);
     }
 
     /** Yammer's registry, whose classes are not part of the plugin API. */
@@ -86,10 +95,19 @@ public final class KafkaMetrics {
             }
         }
 
-        OptionalLong value(String name) {
+        /** The metric with a JMX name, or null. */
+        Object metric(String name) {
             try {
                 // Keys are equal if their JMX names are.
-                Object metric = metrics.get(key.newInstance("", "", "", null, name));
+                return metrics.get(key.newInstance("", "", "", null, name));
+            } catch (ReflectiveOperationException error) {
+                return null;
+            }
+        }
+
+        OptionalLong value(String name) {
+            try {
+                Object metric = metric(name);
                 Method read = gauge.getDeclaringClass().isInstance(metric) ? gauge : meter;
                 return metric != null && read.invoke(metric) instanceof Number number ? OptionalLong.of(number.longValue()) : OptionalLong.empty();
             } catch (ReflectiveOperationException error) {

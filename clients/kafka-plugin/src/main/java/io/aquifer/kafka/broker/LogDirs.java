@@ -8,6 +8,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.stream.Stream;
 import javax.management.MalformedObjectNameException;
 import javax.management.ObjectName;
 import org.apache.kafka.common.TopicIdPartition;
@@ -30,7 +31,12 @@ public final class LogDirs {
 
     /** The folder of the partition's replica. */
     public Optional<Path> folder(TopicPartition partition) {
-        return gauges().keySet().stream().map(dir -> dir.resolve(partition.toString())).filter(Files::isDirectory).findFirst();
+        return folders(partition).findFirst();
+    }
+
+    /** The folders with the partition's name. There are two at the end of a move to another log directory. */
+    Stream<Path> folders(TopicPartition partition) {
+        return gauges().keySet().stream().map(dir -> dir.resolve(partition.toString())).filter(Files::isDirectory);
     }
 
     /**

@@ -6,6 +6,7 @@ import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.GetHighestOffsetFo
 import io.aquifer.kafka.background.Prefetcher;
 import io.aquifer.kafka.background.Worker;
 import io.aquifer.kafka.broker.KafkaCaller;
+import io.aquifer.kafka.broker.KafkaRelease;
 import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
@@ -53,6 +54,7 @@ public final class MetadataClient implements AutoCloseable {
     private final PartitionViews views;
     private final MetadataWrites writes;
     private final LogDirs logDirs;
+    private final RetentionShield retention;
     private final PartitionDeletions deletions;
     private final Reporter reporter;
     private final Prefetcher prefetcher = new Prefetcher();
@@ -70,6 +72,7 @@ public final class MetadataClient implements AutoCloseable {
         views = new PartitionViews(endpoints, scheduler, settings);
         writes = new MetadataWrites(caller, claims, views, telemetry, settings);
         logDirs = new LogDirs(settings.logDir());
+        retention = new RetentionShield(logDirs, KafkaRelease.running());
         deletions = new PartitionDeletions(caller, claims, writes::isInFlight, telemetry, settings, logDirs);
         reporter = new Reporter(caller, claims, new Reporter.Sources(replicas, writes.failures(), deletions, logDirs), telemetry, settings);
         readyWaitNanos = settings.duration(Property.READY_WAIT_MS).toNanos();
@@ -166,12 +169,12 @@ public final class MetadataClient implements AutoCloseable {
 
     /** Every segment that is not deleted, by start offset. */
     public Iterator<RemoteLogSegmentMetadata> list(TopicIdPartition partition) throws RemoteStorageException {
-        return guarded(partition, false).list();
+        return retention.list(partition, guarded(partition, false).list());
     }
 
     /** The segments of an epoch, by start offset. */
     public Iterator<RemoteLogSegmentMetadata> list(TopicIdPartition partition, int epoch) throws RemoteStorageException {
-        return guarded(partition, false).list(epoch);
+        return retention.listEpoch(partition, guarded(partition, false).list(epoch));
     }
 
     @Override

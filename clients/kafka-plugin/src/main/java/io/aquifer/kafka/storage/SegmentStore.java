@@ -8,6 +8,7 @@ import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedReplica;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataResponse;
 import com.google.common.base.Throwables;
 import io.aquifer.kafka.background.Prefetcher;
+import io.aquifer.kafka.broker.KafkaCaller;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.StorageErrors;
@@ -149,8 +150,9 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
                 failures.succeeded(segment.topicIdPartition(), KAFKA_TASK_EXPIRATION);
             } catch (Exception error) {
                 RemoteStorageException failure = operation.failed(StorageErrors.of("deleting " + segment.remoteLogSegmentId(), error));
-                // Kafka may never repeat the clean-up of a failed copy, which is reported itself.
-                boolean isCleanUp = segment.state() == RemoteLogSegmentState.COPY_SEGMENT_STARTED;
+                // Kafka may never repeat the clean-up of a failed copy, which is reported itself. Retention also sees
+                // finished segments in this state.
+                boolean isCleanUp = segment.state() == RemoteLogSegmentState.COPY_SEGMENT_STARTED && !KafkaCaller.isExpiration();
                 throw throttle.shorten(isCleanUp ? failure : failures.failed(segment.topicIdPartition(), KAFKA_TASK_EXPIRATION, failure));
             }
         }
