@@ -1,5 +1,8 @@
 """The metadata service as the source of a read replica, and as its own."""
 
+from dataclasses import replace
+
+import psycopg
 import pytest
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
@@ -11,10 +14,19 @@ from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
 )
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE
-from aquifer_core.errors import InvalidConfigurationError, InvalidRequestError, UnavailableError
+from aquifer_core.errors import (
+    ErrorReason,
+    InvalidConfigurationError,
+    InvalidRequestError,
+    UnavailableError,
+)
 from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.client.witness import DatabaseWitness
 from fixtures.metadata.cluster_calls import create, register, snapshot
+from fixtures.polling import eventually
 
 OLD, NEW = (str(KafkaUuid.random()) for _ in range(2))
 FEATURES = ["replication", COORDINATED_FEATURE, READ_REPLICA_FEATURE]
@@ -36,16 +48,35 @@ async def listed(channel, cluster_id=""):
     return [(e.topic_id, e.partitions) async for page in pages for e in page.topics]
 
 
-async def report(channel, cluster_id, broker_id, topic_id, *, stopped=False, **log):
+async def report(
+    channel, cluster_id, broker_id, topic_id, *, stopped=False, end=0, rested_ms=0, final=(), **log
+):
     claim = kafka_pb.ClaimKafkaTopicsRequest(cluster_id=cluster_id, topic_ids=[topic_id])
     await call_unary(KafkaClusterServiceStub(channel).ClaimKafkaTopics, claim)
-    replica = kafka_pb.ReportedReplica(partition=2, led=kafka_pb.ReportedLog(**log))
+    replica = kafka_pb.ReportedReplica(
+        partition=2, log_end_offset=end, led=kafka_pb.ReportedLog(**log)
+    )
     topic = kafka_pb.ReportedTopic(topic_id=topic_id, name="orders", replicas=[replica])
     sent = kafka_pb.KafkaBrokerReport(
         cluster_id=cluster_id, broker_id=broker_id, stopped=stopped, topics=[topic]
     )
-    request = kafka_pb.ReportKafkaBrokerRequest(report=sent)
+    request = kafka_pb.ReportKafkaBrokerRequest(
+        report=sent, rested_ms=rested_ms, final_log_starts=final
+    )
     await call_unary(KafkaClusterServiceStub(channel).ReportKafkaBroker, request)
+
+
+async def range_of(channel, topic_id=OLD, partition=2):
+    request = pb.DescribeSourceRangesRequest(topic_ids=[topic_id], partitions=[partition])
+    method = ReplicaSourceServiceStub(channel).DescribeSourceRanges
+    return (await call_unary(method, request, retry=False)).ranges[0]
+
+
+async def ends_of(channel):
+    request = pb.DescribeSourceEndsRequest(
+        topic_ids=[NEW, OLD], partitions=[2, 2], received_within_ms=600_000
+    )
+    return (await ReplicaSourceServiceStub(channel).DescribeSourceEnds(request)).ends
 
 
 async def test_auto_means_the_only_cluster(metadata_channel):
@@ -73,6 +104,84 @@ async def test_a_former_leader_does_not_bring_deleted_records_back(metadata_chan
         await ReplicaSourceServiceStub(metadata_channel).DescribeSourceRanges(request)
     ).ranges
     assert (found.start_offset, found.end_offset) == (40, 40)
+
+
+async def test_a_partition_is_unknown_until_its_leader_has_reported_its_lineage(metadata_channel):
+    assert (await range_of(metadata_channel)).unknown
+    await report(metadata_channel, "one", 1, OLD, leader_epoch=2, latest_epochs={0: 0, 2: 17})
+    found = await range_of(metadata_channel)
+    assert (found.unknown, found.leader_epoch, found.later_epochs) == (False, 2, {0: 0, 2: 17})
+    assert (await range_of(metadata_channel, partition=1)).unknown
+
+
+async def test_a_final_log_start_counts_only_for_the_last_leader(metadata_channel):
+    for epoch, expected in ((4, 0), (5, 10)):
+        start = kafka_pb.FinalLogStart(
+            topic_id=OLD, partition=2, leader_epoch=epoch, log_start_offset=10
+        )
+        await report(metadata_channel, "one", 1, OLD, stopped=True, final=[start], leader_epoch=5)
+        assert (await range_of(metadata_channel)).start_offset == expected
+
+
+async def test_a_log_end_is_as_old_as_it_can_be(metadata_channel, metadata_dsn):
+    await report(metadata_channel, "one", 1, OLD, end=30)
+    assert not await ends_of(metadata_channel), "nothing dates a first report"
+    for rested_ms, hours in ((0, 2), (3_600_000, 1)):
+        async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
+            await connection.execute("UPDATE kafka_broker SET reported_at = now() - interval '2 h'")
+        await report(metadata_channel, "one", 1, OLD, end=40, rested_ms=rested_ms, leader_epoch=3)
+        [end] = await ends_of(metadata_channel)
+        assert (end.index, end.leader_epoch, end.log_end_offset) == (1, 3, 40)
+        assert end.age_ms // 3_600_000 == hours
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "fields"),
+    [("one", {"end": 40, "stopped": True}), ("one", {"active_offset": 9}), ("copy", {"end": 40})],
+    ids=["a repeated report", "an unreadable gauge", "another cluster"],
+)
+async def test_a_doubtful_log_end_is_left_out(metadata_channel, cluster_id, fields):
+    await report(metadata_channel, "one", 1, OLD)
+    for _ in range(2):
+        await report(metadata_channel, cluster_id, 1, OLD, **fields)
+    assert not await ends_of(metadata_channel)
+
+
+async def test_only_changed_partitions_are_listed(metadata_channel):
+    async def changes(cursor):
+        request = pb.ListSourceChangesRequest(cursor=cursor)
+        return await ReplicaSourceServiceStub(metadata_channel).ListSourceChanges(request)
+
+    async def quiet():
+        """A running transaction of another test keeps a change in the list."""
+        found = await changes((await changes(0)).cursor)
+        return not (found.everything or found.topic_ids) and found
+
+    for broker_id, topic_id in enumerate((OLD, NEW)):
+        await report(metadata_channel, "one", broker_id, topic_id)
+    assert (await changes(0)).everything
+    assert (await changes(1 << 60)).everything
+    cursor = (await eventually(quiet)).cursor
+    await report(metadata_channel, "one", 0, OLD)
+    await report(metadata_channel, "one", 1, NEW, log_start_offset=5)
+    found = await changes(cursor)
+    assert (found.topic_ids, found.partitions) == ([NEW], [2])
+
+
+async def test_a_replica_that_has_seen_lost_commits_is_refused_alone(
+    metadata_server, metadata_channel, cluster
+):
+    await register(cluster, 1)
+    witness, identity = DatabaseWitness([]), ClusterIdentity(as_read_replica=True)
+    address = f"127.0.0.1:{metadata_server.port}"
+    async with connect(address, witness=witness, identity=identity) as channel:
+        for _ in range(2):
+            await range_of(channel)
+        witness.position = replace(witness.position, number=witness.position.number + 10**12)
+        with pytest.raises(UnavailableError, match="this read replica has seen") as raised:
+            await range_of(channel)
+    assert raised.value.reason is ErrorReason.DATABASE_OUTDATED
+    await range_of(metadata_channel)
 
 
 async def test_the_database_of_another_cluster_is_refused(metadata_channel, cluster):

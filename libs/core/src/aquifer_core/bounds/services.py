@@ -13,7 +13,7 @@ REQUEST_PARTITIONS: Final = Bound(
     "Partitions or topics in a tiering request", 100_000, "entries", _SPLIT
 )
 SOURCE_RANGES: Final = Bound(
-    "Partitions in a read replica's DescribeSourceRanges request", 2_000, "partitions", _SPLIT
+    "Partitions in a read replica's request for ranges or log ends", 2_000, "partitions", _SPLIT
 )
 DESCRIBED_LOGS: Final = Bound("Logs in a DescribeLogs request", 2_000, "logs", _SPLIT)
 WAL_REPORTS: Final = Bound(

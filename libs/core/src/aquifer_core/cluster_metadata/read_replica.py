@@ -34,6 +34,11 @@ class SourceRange(NamedTuple):
     """The offsets of a source partition that are tiered, and that its leader would return. `end_offset` is exclusive.
 
     `next_epoch` is an epoch that is known to begin at `end_offset`, so that tiered records from there on were given up, or else -1.
+
+    Attributes:
+        is_known: False if the source's database cannot describe the partition. The other fields then mean nothing.
+        leader_epoch: The epoch of the latest known leader; -1 if there is none.
+        later_epochs: The leader's epochs after `last_epoch`, ascending, as pairs of epoch and start offset.
     """
 
     start_offset: int
@@ -42,6 +47,16 @@ class SourceRange(NamedTuple):
     next_epoch: int = -1
     max_timestamp_ms: int = -1
     gaps: tuple[Gap, ...] = ()
+    is_known: bool = True
+    leader_epoch: int = -1
+    later_epochs: tuple[tuple[int, int], ...] = ()
+
+
+class SourceChanges(NamedTuple):
+    """The partitions whose range may have changed since a cursor, and the next cursor. None stands for all partitions."""
+
+    cursor: int
+    partitions: tuple[tuple[KafkaUuid, int], ...] | None
 
 
 class EpochFloor(NamedTuple):

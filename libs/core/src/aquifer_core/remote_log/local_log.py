@@ -56,12 +56,16 @@ class RetentionPreview(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogQuery:
-    """Query for one log and up to `max_segments` rolled segments ending at or after `segments_from_offset`."""
+    """Query for one log and up to `max_segments` rolled segments ending at or after `segments_from_offset`.
+
+    With `catch_up`, a leader's log first gets every record that was acknowledged, which the home of a coordinated partition may lack.
+    """
 
     topic_id_partition: TopicIdPartition
     segments_from_offset: int = 0
     max_segments: int = 0
     preview_retention: bool = False
+    catch_up: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -283,6 +283,7 @@ _SERVICES: Final = {
         "DiscardSegment": Rule(_BROKER, audited=True),
         "DescribePartition": Rule(_ANY),
         "ListPartitions": Rule(_ANY | _REPLICA),
+        "DescribeLogEnds": Rule(_ANY | _REPLICA),
         "WatchPartitions": Rule(_ANY),
         "RunTask": Rule(_OPERATOR, audited=True),
         "Explain": Rule(_OPERATOR | _VIEWER),
@@ -296,6 +297,8 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.ReplicaSourceService": {
         "ListSourceTopics": Rule(_ANY | _REPLICA),
         "DescribeSourceRanges": Rule(_ANY | _REPLICA),
+        "ListSourceChanges": Rule(_ANY | _REPLICA),
+        "DescribeSourceEnds": Rule(_ANY | _REPLICA),
     },
     # In its own metadata service, a read replica's brokers have the role of brokers.
     "aquifer.metadata.v1.ReadReplicaService": {

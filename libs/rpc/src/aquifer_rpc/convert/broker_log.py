@@ -14,6 +14,7 @@ def log_query_to_pb(query: LogQuery) -> pb.DescribeLog:
         segments_from_offset=query.segments_from_offset,
         max_segments=query.max_segments,
         preview_retention=query.preview_retention,
+        catch_up=query.catch_up,
     )
 
 
@@ -23,6 +24,7 @@ def log_query_from_pb(message: pb.DescribeLog) -> LogQuery:
         segments_from_offset=message.segments_from_offset,
         max_segments=message.max_segments,
         preview_retention=message.preview_retention,
+        catch_up=message.catch_up,
     )
 
 

@@ -17,8 +17,17 @@ def source_topic_from_pb(message: pb.SourceTopic) -> SourceTopic:
 
 
 def source_range_to_pb(source_range: SourceRange) -> pb.SourceRange:
-    gaps = map(gap_to_pb, source_range.gaps)
-    return pb.SourceRange(**source_range._asdict() | {"gaps": gaps})
+    return pb.SourceRange(
+        start_offset=source_range.start_offset,
+        end_offset=source_range.end_offset,
+        last_epoch=source_range.last_epoch,
+        next_epoch=source_range.next_epoch,
+        max_timestamp_ms=source_range.max_timestamp_ms,
+        gaps=map(gap_to_pb, source_range.gaps),
+        unknown=not source_range.is_known,
+        leader_epoch=source_range.leader_epoch if source_range.leader_epoch >= 0 else None,
+        later_epochs=dict(source_range.later_epochs),
+    )
 
 
 def source_range_from_pb(message: pb.SourceRange) -> SourceRange:
@@ -29,4 +38,7 @@ def source_range_from_pb(message: pb.SourceRange) -> SourceRange:
         message.next_epoch,
         message.max_timestamp_ms,
         tuple(map(gap_from_pb, message.gaps)),
+        is_known=not message.unknown,
+        leader_epoch=message.leader_epoch if message.HasField("leader_epoch") else -1,
+        later_epochs=tuple(sorted(message.later_epochs.items())),
     )

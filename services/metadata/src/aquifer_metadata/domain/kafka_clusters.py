@@ -37,6 +37,15 @@ class LedPartition(NamedTuple):
     latest_epochs: Sequence[tuple[int, int]]
 
 
+class FinalLogStart(NamedTuple):
+    """The log start of a former leader; see the message `FinalLogStart`."""
+
+    topic_id: KafkaUuid
+    partition: int
+    leader_epoch: int
+    log_start_offset: int
+
+
 class KafkaClusters(Protocol):
     """What is known of Apache Kafka clusters."""
 
@@ -47,8 +56,11 @@ class KafkaClusters(Protocol):
         topic_ids: Sequence[KafkaUuid],
         report: bytes,
         led: Sequence[LedPartition] = (),
+        *,
+        final_starts: Sequence[FinalLogStart] = (),
+        rested_ms: int = 0,
     ) -> None:
-        """Replaces a broker's report, and keeps `led` unless another cluster or a later leader has the partition."""
+        """Replaces a broker's report. It keeps `led` and `final_starts`, unless another cluster or a later leader has the partition."""
 
     async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
         """Claims the topics without an owner, and returns the other clusters that own the rest."""

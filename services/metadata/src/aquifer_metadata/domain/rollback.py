@@ -25,6 +25,10 @@ _FOREIGN: Final = (
     f" If the database was lost, {REBUILD_REMEDY}. To move that process to this cluster, stop it and delete"
     " its `database-position` files"
 )
+_BEHIND_REPLICA: Final = (
+    f"the source's database lacks commits that this read replica has seen; at the source, {REBUILD_REMEDY}."
+    " If the database is right as it is, restart the replica's brokers"
+)
 _FOREIGN_REPORTED_S: Final = 60.0
 _MAX_BATCH: Final = 4096
 
@@ -122,6 +126,14 @@ class RollbackDetector:
                 raise _refusal(_FOREIGN.format(caller=caller))
         if history.outdated:
             raise _refusal(history.problem)
+
+    async def require_position(self, seen: DatabasePosition) -> None:
+        """Refuses a read replica that has seen a position which the database lacks. It may only read, so no other caller is affected."""
+        history = self._current()
+        if history is None or not self._is_known(seen, history):
+            history = await self._store.history({seen.writer})
+            if not history.contains(seen):
+                raise _refusal(_BEHIND_REPLICA)
 
     async def require_identity(self, callers: str) -> None:
         """Raises CLUSTER_MISMATCH unless a caller has this database's identity, or none."""

@@ -40,6 +40,9 @@ _PART_OF_RECOVERY: Final = frozenset(
     }
 )
 
+_FOLLOWED_BY_REPLICAS: Final = frozenset(
+    {"ListSourceTopics", "ListSourceChanges", "DescribeSourceRanges", "DescribeSourceEnds"}
+)
 _CHANGE_HISTORY: Final = frozenset({"RestoreCluster", "AdmitNewCluster"})
 _MAY_MARK_OUTDATED: Final = frozenset(
     {"ReportLocalLogs", "ReportLocalLogsInParts", "ExportManifest", "RequireRound"}
@@ -103,8 +106,11 @@ class DatabaseGuard:
         await self._detector.require_identity(headers.get(IDENTITY_HEADER, ""))
         if self._older and self._older.watches(call.name) and not call.is_viewer:
             self._older.note(call.name, headers.get("user-agent", ""), call.context.peer())
-        text = "" if call.is_viewer else headers.get(POSITION_HEADER, "")
-        seen = DatabasePosition.parse(text)
+        seen = DatabasePosition.parse(headers.get(POSITION_HEADER, ""))
+        if seen is not None and call.is_viewer:
+            if call.name in _FOLLOWED_BY_REPLICAS:
+                await self._detector.require_position(seen)
+            seen = None
         caller = "" if seen is None else call.context.peer()
         return await _is_trusted(call, self._detector.admit(seen, caller))
 

@@ -1,6 +1,7 @@
 """gRPC adapter of KafkaClusterService."""
 
 from collections.abc import AsyncIterator
+from typing import Final
 
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceServicer
@@ -13,7 +14,9 @@ from aquifer_core.bounds.services import (
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.convert import uuid_from_pb
 
-from aquifer_metadata.domain.kafka_clusters import KafkaClusters, LedPartition
+from aquifer_metadata.domain.kafka_clusters import FinalLogStart, KafkaClusters, LedPartition
+
+_MAX_REST_MS: Final = 3_600_000
 
 
 class KafkaClusterServicer(KafkaClusterServiceServicer):
@@ -26,7 +29,7 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
         self, request: pb.ReportKafkaBrokerRequest, context: object
     ) -> pb.ReportKafkaBrokerResponse:
         report = request.report
-        KAFKA_REPORT.check(report.ByteSize())
+        KAFKA_REPORT.check(request.ByteSize())
         check_topic_names(*(topic.name for topic in report.topics))
         if report.broker_id < 0:
             raise InvalidRequestError("broker_id is negative")
@@ -44,12 +47,23 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
             for replica in topic.replicas
             if replica.HasField("led")
         ]
+        final_starts = [
+            FinalLogStart(
+                uuid_from_pb(start.topic_id, "final_log_starts"),
+                start.partition,
+                start.leader_epoch,
+                start.log_start_offset,
+            )
+            for start in request.final_log_starts
+        ]
         await self._clusters.report(
             checked_cluster_id(report.cluster_id),
             report.broker_id,
             topic_ids,
             report.SerializeToString(),
             led,
+            final_starts=final_starts,
+            rested_ms=min(max(0, request.rested_ms), _MAX_REST_MS),
         )
         return pb.ReportKafkaBrokerResponse()
 

@@ -1,9 +1,10 @@
 """gRPC adapters of ReplicaSourceService and ReadReplicaService."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
+from aquifer.metadata.v1.kafka_cluster_service_pb2 import KafkaBrokerReport, ReportedReplica
 from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
     ReadReplicaServiceServicer,
     ReplicaSourceServiceServicer,
@@ -11,6 +12,7 @@ from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
 from aquifer_core.bounds.services import REQUEST_PARTITIONS, SOURCE_RANGES
 from aquifer_core.cluster_metadata.read_replica import EpochFloor
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.convert import uuid_from_pb
 from aquifer_rpc.convert.read_replica import (
     source_range_to_pb,
@@ -20,7 +22,11 @@ from aquifer_rpc.convert.read_replica import (
 from aquifer_rpc.replica_reports import source_findings
 from aquifer_rpc.telemetry.findings import FindingsGauge
 
-from aquifer_metadata.domain.read_replica.ports import ReadReplicaSource, ReadReplicaStore
+from aquifer_metadata.domain.read_replica.ports import (
+    ReadReplicaSource,
+    ReadReplicaStore,
+    RecentReport,
+)
 from aquifer_metadata.domain.topic_names import check_topic_name
 from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
 
@@ -50,13 +56,66 @@ class ReplicaSourceServicer(ReplicaSourceServiceServicer):
     async def DescribeSourceRanges(
         self, request: pb.DescribeSourceRangesRequest, context: object
     ) -> pb.DescribeSourceRangesResponse:
-        SOURCE_RANGES.check(len(request.topic_ids))
-        if len(request.topic_ids) != len(request.partitions):
-            raise InvalidRequestError("topic_ids and partitions must have the same length")
-        ids = {topic_id: uuid_from_pb(topic_id, "topic_ids") for topic_id in set(request.topic_ids)}
-        wanted = zip(map(ids.__getitem__, request.topic_ids), request.partitions, strict=True)
-        ranges = await self._source.ranges(list(wanted))
+        ranges = await self._source.ranges(_partitions_of(request))
         return pb.DescribeSourceRangesResponse(ranges=map(source_range_to_pb, ranges))
+
+    async def ListSourceChanges(
+        self, request: pb.ListSourceChangesRequest, context: object
+    ) -> pb.ListSourceChangesResponse:
+        cursor, changed = await self._source.changes(request.cursor)
+        return pb.ListSourceChangesResponse(
+            cursor=cursor,
+            everything=changed is None,
+            topic_ids=[str(topic_id) for topic_id, _ in changed or ()],
+            partitions=[number for _, number in changed or ()],
+        )
+
+    async def DescribeSourceEnds(
+        self, request: pb.DescribeSourceEndsRequest, context: object
+    ) -> pb.DescribeSourceEndsResponse:
+        wanted = _partitions_of(request)
+        indexes = {
+            (str(topic_id), number): index for index, (topic_id, number) in enumerate(wanted)
+        }
+        reports = await self._source.recent_reports(
+            list({topic_id for topic_id, _ in wanted}), request.received_within_ms
+        )
+        return pb.DescribeSourceEndsResponse(
+            ends=[end for report in reports for end in _ends_in(report, indexes)]
+        )
+
+
+def _partitions_of(
+    request: pb.DescribeSourceRangesRequest | pb.DescribeSourceEndsRequest,
+) -> list[tuple[KafkaUuid, int]]:
+    SOURCE_RANGES.check(len(request.topic_ids))
+    if len(request.topic_ids) != len(request.partitions):
+        raise InvalidRequestError("topic_ids and partitions must have the same length")
+    ids = {topic_id: uuid_from_pb(topic_id, "topic_ids") for topic_id in set(request.topic_ids)}
+    return list(zip(map(ids.__getitem__, request.topic_ids), request.partitions, strict=True))
+
+
+def _ends_in(
+    recent: RecentReport, indexes: Mapping[tuple[str, int], int]
+) -> Iterator[pb.SourceEnd]:
+    """Yields the log ends of the wanted partitions that a broker leads. The report of a stop repeats earlier ones, and has none."""
+    report, owned = KafkaBrokerReport.FromString(recent.report), set(map(str, recent.topic_ids))
+    for topic in () if report.stopped else report.topics:
+        for replica in topic.replicas if topic.topic_id in owned else ():
+            index = indexes.get((topic.topic_id, replica.partition))
+            if index is not None and _has_leaders_end(replica):
+                yield pb.SourceEnd(
+                    index=index,
+                    leader_epoch=replica.led.leader_epoch,
+                    log_end_offset=replica.log_end_offset,
+                    age_ms=recent.age_ms,
+                )
+
+
+def _has_leaders_end(replica: ReportedReplica) -> bool:
+    """Whether a replica leads, and its log end was measured. The plugin reports 0 if it cannot read Kafka's gauge."""
+    has_files = replica.led.active_offset or replica.led.local_only_bytes
+    return replica.HasField("led") and bool(replica.log_end_offset or not has_files)
 
 
 class ReadReplicaServicer(ReadReplicaServiceServicer):

@@ -32,12 +32,15 @@ class DescribeLog(_message.Message):
     SEGMENTS_FROM_OFFSET_FIELD_NUMBER: _builtins.int
     MAX_SEGMENTS_FIELD_NUMBER: _builtins.int
     PREVIEW_RETENTION_FIELD_NUMBER: _builtins.int
+    CATCH_UP_FIELD_NUMBER: _builtins.int
     segments_from_offset: _builtins.int
     """Rolled segments that end at or after this offset are listed."""
     max_segments: _builtins.int
     """Maximum rolled segments to list; 0: none."""
     preview_retention: _builtins.bool
     """Fill in `retention_preview`."""
+    catch_up: _builtins.bool
+    """The home of a coordinated partition first gets every acknowledged record. Release 0.4.0 ignores it."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -49,10 +52,11 @@ class DescribeLog(_message.Message):
         segments_from_offset: _builtins.int = ...,
         max_segments: _builtins.int = ...,
         preview_retention: _builtins.bool = ...,
+        catch_up: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_segments", b"max_segments", "preview_retention", b"preview_retention", "segments_from_offset", b"segments_from_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["catch_up", b"catch_up", "max_segments", b"max_segments", "preview_retention", b"preview_retention", "segments_from_offset", b"segments_from_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

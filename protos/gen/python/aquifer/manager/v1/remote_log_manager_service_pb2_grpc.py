@@ -102,6 +102,11 @@ class RemoteLogManagerServiceStub:
                 request_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribePartitionRequest.SerializeToString,
                 response_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribePartitionResponse.FromString,
                 _registered_method=True)
+        self.DescribeLogEnds = channel.unary_unary(
+                '/aquifer.manager.v1.RemoteLogManagerService/DescribeLogEnds',
+                request_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribeLogEndsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribeLogEndsResponse.FromString,
+                _registered_method=True)
         self.ListPartitions = channel.unary_stream(
                 '/aquifer.manager.v1.RemoteLogManagerService/ListPartitions',
                 request_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.ListPartitionsRequest.SerializeToString,
@@ -272,6 +277,15 @@ class RemoteLogManagerServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DescribeLogEnds(self, request, context):
+        """Asks the leaders of partitions where their logs end now.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListPartitions(self, request, context):
         """State of all partitions registered with this manager.
 
@@ -397,6 +411,11 @@ def add_RemoteLogManagerServiceServicer_to_server(servicer, server):
                     servicer.DescribePartition,
                     request_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribePartitionRequest.FromString,
                     response_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribePartitionResponse.SerializeToString,
+            ),
+            'DescribeLogEnds': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeLogEnds,
+                    request_deserializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribeLogEndsRequest.FromString,
+                    response_serializer=aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribeLogEndsResponse.SerializeToString,
             ),
             'ListPartitions': grpc.unary_stream_rpc_method_handler(
                     servicer.ListPartitions,
@@ -761,6 +780,33 @@ class RemoteLogManagerService:
             '/aquifer.manager.v1.RemoteLogManagerService/DescribePartition',
             aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribePartitionRequest.SerializeToString,
             aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribePartitionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeLogEnds(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.manager.v1.RemoteLogManagerService/DescribeLogEnds',
+            aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribeLogEndsRequest.SerializeToString,
+            aquifer_dot_manager_dot_v1_dot_remote__log__manager__service__pb2.DescribeLogEndsResponse.FromString,
             options,
             channel_credentials,
             insecure,

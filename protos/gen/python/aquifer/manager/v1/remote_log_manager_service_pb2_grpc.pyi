@@ -120,6 +120,11 @@ class RemoteLogManagerServiceStub:
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): not registered with this manager.
     """
+    DescribeLogEnds: _grpc.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DescribeLogEndsRequest, _remote_log_manager_service_pb2.DescribeLogEndsResponse]
+    """Asks the leaders of partitions where their logs end now.
+
+    Errors: only the common ones.
+    """
     ListPartitions: _grpc.UnaryStreamMultiCallable[_remote_log_manager_service_pb2.ListPartitionsRequest, _remote_log_manager_service_pb2.ListPartitionsResponse]
     """State of all partitions registered with this manager.
 
@@ -251,6 +256,11 @@ class RemoteLogManagerServiceAsyncStub(RemoteLogManagerServiceStub):
 
     Errors:
     * `NOT_FOUND` (PARTITION_NOT_FOUND): not registered with this manager.
+    """
+    DescribeLogEnds: _aio.UnaryUnaryMultiCallable[_remote_log_manager_service_pb2.DescribeLogEndsRequest, _remote_log_manager_service_pb2.DescribeLogEndsResponse]  # type: ignore[assignment]
+    """Asks the leaders of partitions where their logs end now.
+
+    Errors: only the common ones.
     """
     ListPartitions: _aio.UnaryStreamMultiCallable[_remote_log_manager_service_pb2.ListPartitionsRequest, _remote_log_manager_service_pb2.ListPartitionsResponse]  # type: ignore[assignment]
     """State of all partitions registered with this manager.
@@ -452,6 +462,17 @@ class RemoteLogManagerServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `NOT_FOUND` (PARTITION_NOT_FOUND): not registered with this manager.
+        """
+
+    @_abc_1.abstractmethod
+    def DescribeLogEnds(
+        self,
+        request: _remote_log_manager_service_pb2.DescribeLogEndsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_log_manager_service_pb2.DescribeLogEndsResponse, _abc.Awaitable[_remote_log_manager_service_pb2.DescribeLogEndsResponse]]:
+        """Asks the leaders of partitions where their logs end now.
+
+        Errors: only the common ones.
         """
 
     @_abc_1.abstractmethod

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/metadata/v1/kafka_cluster_service.proto\x12\x13\x61quifer.metadata.v1\"\xd3\x01\n\x11KafkaBrokerReport\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\tbroker_id\x18\x02 \x01(\x05\x12\x0f\n\x07stopped\x18\x03 \x01(\x08\x12\x1f\n\x17reads_only_own_segments\x18\x04 \x01(\x08\x12\x32\n\x06topics\x18\x05 \x03(\x0b\x32\".aquifer.metadata.v1.ReportedTopic\x12\x19\n\x11pending_deletions\x18\x06 \x01(\x05\x12\x16\n\x0e\x64\x65letion_error\x18\x07 \x01(\t\"g\n\rReportedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x36\n\x08replicas\x18\x03 \x03(\x0b\x32$.aquifer.metadata.v1.ReportedReplica\"\xcb\x01\n\x0fReportedReplica\x12\x11\n\tpartition\x18\x01 \x01(\x05\x12\x12\n\ndisk_bytes\x18\x02 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\x03 \x01(\x03\x12\x12\n\nloading_ms\x18\x04 \x01(\x03\x12-\n\x03led\x18\x05 \x01(\x0b\x32 .aquifer.metadata.v1.ReportedLog\x12\x36\n\x08\x66\x61ilures\x18\x06 \x03(\x0b\x32$.aquifer.metadata.v1.ReportedFailure\"\xc3\x03\n\x0bReportedLog\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x02 \x01(\x03\x12\x1e\n\x16local_log_start_offset\x18\x03 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x04 \x01(\x03\x12\x15\n\ractive_offset\x18\x05 \x01(\x03\x12\x1d\n\x15highest_remote_offset\x18\x06 \x01(\x03\x12\x18\n\x10local_only_bytes\x18\x07 \x01(\x03\x12\x16\n\x0e\x63opy_lag_bytes\x18\x08 \x01(\x03\x12\x19\n\x11\x63opy_lag_segments\x18\t \x01(\x05\x12\x13\n\x0b\x63opy_lag_ms\x18\n \x01(\x03\x12\x18\n\x10gap_start_offset\x18\x0b \x01(\x03\x12\x16\n\x0egap_end_offset\x18\x0c \x01(\x03\x12I\n\rlatest_epochs\x18\r \x03(\x0b\x32\x32.aquifer.metadata.v1.ReportedLog.LatestEpochsEntry\x1a\x33\n\x11LatestEpochsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\x8d\x01\n\x0fReportedFailure\x12,\n\x04task\x18\x01 \x01(\x0e\x32\x1e.aquifer.metadata.v1.KafkaTask\x12\r\n\x05\x63ount\x18\x02 \x01(\x05\x12\x0e\n\x06\x66or_ms\x18\x03 \x01(\x03\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\r\n\x05\x65rror\x18\x05 \x01(\t\x12\x0e\n\x06offset\x18\x06 \x01(\x03\"R\n\x18ReportKafkaBrokerRequest\x12\x36\n\x06report\x18\x01 \x01(\x0b\x32&.aquifer.metadata.v1.KafkaBrokerReport\"\x1b\n\x19ReportKafkaBrokerResponse\"@\n\x17\x43laimKafkaTopicsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\t\"\xa4\x01\n\x18\x43laimKafkaTopicsResponse\x12T\n\x0cother_owners\x18\x01 \x03(\x0b\x32>.aquifer.metadata.v1.ClaimKafkaTopicsResponse.OtherOwnersEntry\x1a\x32\n\x10OtherOwnersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x19\n\x17ListKafkaBrokersRequest\"\xec\x01\n\x18ListKafkaBrokersResponse\x12\x36\n\x06report\x18\x01 \x01(\x0b\x32&.aquifer.metadata.v1.KafkaBrokerReport\x12\x0e\n\x06\x61ge_ms\x18\x02 \x01(\x03\x12T\n\x0cother_owners\x18\x03 \x03(\x0b\x32>.aquifer.metadata.v1.ListKafkaBrokersResponse.OtherOwnersEntry\x1a\x32\n\x10OtherOwnersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"<\n\x16ListKafkaTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x13\n\x0bwith_counts\x18\x02 \x01(\x08\"\xa2\x01\n\nKafkaTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08segments\x18\x04 \x01(\x03\x12\x1d\n\x15other_plugin_segments\x18\x05 \x01(\x03\x12\x1a\n\x12unchecked_segments\x18\x06 \x01(\x03\x12\x13\n\x0bis_restored\x18\x07 \x01(\x08\"J\n\x17ListKafkaTopicsResponse\x12/\n\x06topics\x18\x01 \x03(\x0b\x32\x1f.aquifer.metadata.v1.KafkaTopic\"U\n\x19\x46orgetKafkaBrokersRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x16\n\tbroker_id\x18\x02 \x01(\x05H\x00\x88\x01\x01\x42\x0c\n\n_broker_id\"I\n\x1a\x46orgetKafkaBrokersResponse\x12\x12\n\nbroker_ids\x18\x01 \x03(\x05\x12\x17\n\x0freleased_topics\x18\x02 \x01(\x03*l\n\tKafkaTask\x12\x1a\n\x16KAFKA_TASK_UNSPECIFIED\x10\x00\x12\x13\n\x0fKAFKA_TASK_COPY\x10\x01\x12\x19\n\x15KAFKA_TASK_EXPIRATION\x10\x02\x12\x13\n\x0fKAFKA_TASK_READ\x10\x03\x32\xd4\x04\n\x13KafkaClusterService\x12r\n\x11ReportKafkaBroker\x12-.aquifer.metadata.v1.ReportKafkaBrokerRequest\x1a..aquifer.metadata.v1.ReportKafkaBrokerResponse\x12o\n\x10\x43laimKafkaTopics\x12,.aquifer.metadata.v1.ClaimKafkaTopicsRequest\x1a-.aquifer.metadata.v1.ClaimKafkaTopicsResponse\x12q\n\x10ListKafkaBrokers\x12,.aquifer.metadata.v1.ListKafkaBrokersRequest\x1a-.aquifer.metadata.v1.ListKafkaBrokersResponse0\x01\x12n\n\x0fListKafkaTopics\x12+.aquifer.metadata.v1.ListKafkaTopicsRequest\x1a,.aquifer.metadata.v1.ListKafkaTopicsResponse0\x01\x12u\n\x12\x46orgetKafkaBrokers\x12..aquifer.metadata.v1.ForgetKafkaBrokersRequest\x1a/.aquifer.metadata.v1.ForgetKafkaBrokersResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/metadata/v1/kafka_cluster_service.proto\x12\x13\x61quifer.metadata.v1\"\xd3\x01\n\x11KafkaBrokerReport\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\tbroker_id\x18\x02 \x01(\x05\x12\x0f\n\x07stopped\x18\x03 \x01(\x08\x12\x1f\n\x17reads_only_own_segments\x18\x04 \x01(\x08\x12\x32\n\x06topics\x18\x05 \x03(\x0b\x32\".aquifer.metadata.v1.ReportedTopic\x12\x19\n\x11pending_deletions\x18\x06 \x01(\x05\x12\x16\n\x0e\x64\x65letion_error\x18\x07 \x01(\t\"g\n\rReportedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x36\n\x08replicas\x18\x03 \x03(\x0b\x32$.aquifer.metadata.v1.ReportedReplica\"\xcb\x01\n\x0fReportedReplica\x12\x11\n\tpartition\x18\x01 \x01(\x05\x12\x12\n\ndisk_bytes\x18\x02 \x01(\x03\x12\x16\n\x0elog_end_offset\x18\x03 \x01(\x03\x12\x12\n\nloading_ms\x18\x04 \x01(\x03\x12-\n\x03led\x18\x05 \x01(\x0b\x32 .aquifer.metadata.v1.ReportedLog\x12\x36\n\x08\x66\x61ilures\x18\x06 \x03(\x0b\x32$.aquifer.metadata.v1.ReportedFailure\"\xc3\x03\n\x0bReportedLog\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x02 \x01(\x03\x12\x1e\n\x16local_log_start_offset\x18\x03 \x01(\x03\x12\x1a\n\x12last_stable_offset\x18\x04 \x01(\x03\x12\x15\n\ractive_offset\x18\x05 \x01(\x03\x12\x1d\n\x15highest_remote_offset\x18\x06 \x01(\x03\x12\x18\n\x10local_only_bytes\x18\x07 \x01(\x03\x12\x16\n\x0e\x63opy_lag_bytes\x18\x08 \x01(\x03\x12\x19\n\x11\x63opy_lag_segments\x18\t \x01(\x05\x12\x13\n\x0b\x63opy_lag_ms\x18\n \x01(\x03\x12\x18\n\x10gap_start_offset\x18\x0b \x01(\x03\x12\x16\n\x0egap_end_offset\x18\x0c \x01(\x03\x12I\n\rlatest_epochs\x18\r \x03(\x0b\x32\x32.aquifer.metadata.v1.ReportedLog.LatestEpochsEntry\x1a\x33\n\x11LatestEpochsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\x8d\x01\n\x0fReportedFailure\x12,\n\x04task\x18\x01 \x01(\x0e\x32\x1e.aquifer.metadata.v1.KafkaTask\x12\r\n\x05\x63ount\x18\x02 \x01(\x05\x12\x0e\n\x06\x66or_ms\x18\x03 \x01(\x03\x12\x0e\n\x06reason\x18\x04 \x01(\t\x12\r\n\x05\x65rror\x18\x05 \x01(\t\x12\x0e\n\x06offset\x18\x06 \x01(\x03\"\xa3\x01\n\x18ReportKafkaBrokerRequest\x12\x36\n\x06report\x18\x01 \x01(\x0b\x32&.aquifer.metadata.v1.KafkaBrokerReport\x12\x11\n\trested_ms\x18\x02 \x01(\x03\x12<\n\x10\x66inal_log_starts\x18\x03 \x03(\x0b\x32\".aquifer.metadata.v1.FinalLogStart\"d\n\rFinalLogStart\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x04 \x01(\x03\"\x1b\n\x19ReportKafkaBrokerResponse\"@\n\x17\x43laimKafkaTopicsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\t\"\xa4\x01\n\x18\x43laimKafkaTopicsResponse\x12T\n\x0cother_owners\x18\x01 \x03(\x0b\x32>.aquifer.metadata.v1.ClaimKafkaTopicsResponse.OtherOwnersEntry\x1a\x32\n\x10OtherOwnersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x19\n\x17ListKafkaBrokersRequest\"\xec\x01\n\x18ListKafkaBrokersResponse\x12\x36\n\x06report\x18\x01 \x01(\x0b\x32&.aquifer.metadata.v1.KafkaBrokerReport\x12\x0e\n\x06\x61ge_ms\x18\x02 \x01(\x03\x12T\n\x0cother_owners\x18\x03 \x03(\x0b\x32>.aquifer.metadata.v1.ListKafkaBrokersResponse.OtherOwnersEntry\x1a\x32\n\x10OtherOwnersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"<\n\x16ListKafkaTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x13\n\x0bwith_counts\x18\x02 \x01(\x08\"\xa2\x01\n\nKafkaTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08segments\x18\x04 \x01(\x03\x12\x1d\n\x15other_plugin_segments\x18\x05 \x01(\x03\x12\x1a\n\x12unchecked_segments\x18\x06 \x01(\x03\x12\x13\n\x0bis_restored\x18\x07 \x01(\x08\"J\n\x17ListKafkaTopicsResponse\x12/\n\x06topics\x18\x01 \x03(\x0b\x32\x1f.aquifer.metadata.v1.KafkaTopic\"U\n\x19\x46orgetKafkaBrokersRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x16\n\tbroker_id\x18\x02 \x01(\x05H\x00\x88\x01\x01\x42\x0c\n\n_broker_id\"I\n\x1a\x46orgetKafkaBrokersResponse\x12\x12\n\nbroker_ids\x18\x01 \x03(\x05\x12\x17\n\x0freleased_topics\x18\x02 \x01(\x03*l\n\tKafkaTask\x12\x1a\n\x16KAFKA_TASK_UNSPECIFIED\x10\x00\x12\x13\n\x0fKAFKA_TASK_COPY\x10\x01\x12\x19\n\x15KAFKA_TASK_EXPIRATION\x10\x02\x12\x13\n\x0fKAFKA_TASK_READ\x10\x03\x32\xd4\x04\n\x13KafkaClusterService\x12r\n\x11ReportKafkaBroker\x12-.aquifer.metadata.v1.ReportKafkaBrokerRequest\x1a..aquifer.metadata.v1.ReportKafkaBrokerResponse\x12o\n\x10\x43laimKafkaTopics\x12,.aquifer.metadata.v1.ClaimKafkaTopicsRequest\x1a-.aquifer.metadata.v1.ClaimKafkaTopicsResponse\x12q\n\x10ListKafkaBrokers\x12,.aquifer.metadata.v1.ListKafkaBrokersRequest\x1a-.aquifer.metadata.v1.ListKafkaBrokersResponse0\x01\x12n\n\x0fListKafkaTopics\x12+.aquifer.metadata.v1.ListKafkaTopicsRequest\x1a,.aquifer.metadata.v1.ListKafkaTopicsResponse0\x01\x12u\n\x12\x46orgetKafkaBrokers\x12..aquifer.metadata.v1.ForgetKafkaBrokersRequest\x1a/.aquifer.metadata.v1.ForgetKafkaBrokersResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,8 +37,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CLAIMKAFKATOPICSRESPONSE_OTHEROWNERSENTRY']._serialized_options = b'8\001'
   _globals['_LISTKAFKABROKERSRESPONSE_OTHEROWNERSENTRY']._loaded_options = None
   _globals['_LISTKAFKABROKERSRESPONSE_OTHEROWNERSENTRY']._serialized_options = b'8\001'
-  _globals['_KAFKATASK']._serialized_start=2272
-  _globals['_KAFKATASK']._serialized_end=2380
+  _globals['_KAFKATASK']._serialized_start=2456
+  _globals['_KAFKATASK']._serialized_end=2564
   _globals['_KAFKABROKERREPORT']._serialized_start=73
   _globals['_KAFKABROKERREPORT']._serialized_end=284
   _globals['_REPORTEDTOPIC']._serialized_start=286
@@ -51,32 +51,34 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REPORTEDLOG_LATESTEPOCHSENTRY']._serialized_end=1049
   _globals['_REPORTEDFAILURE']._serialized_start=1052
   _globals['_REPORTEDFAILURE']._serialized_end=1193
-  _globals['_REPORTKAFKABROKERREQUEST']._serialized_start=1195
-  _globals['_REPORTKAFKABROKERREQUEST']._serialized_end=1277
-  _globals['_REPORTKAFKABROKERRESPONSE']._serialized_start=1279
-  _globals['_REPORTKAFKABROKERRESPONSE']._serialized_end=1306
-  _globals['_CLAIMKAFKATOPICSREQUEST']._serialized_start=1308
-  _globals['_CLAIMKAFKATOPICSREQUEST']._serialized_end=1372
-  _globals['_CLAIMKAFKATOPICSRESPONSE']._serialized_start=1375
-  _globals['_CLAIMKAFKATOPICSRESPONSE']._serialized_end=1539
-  _globals['_CLAIMKAFKATOPICSRESPONSE_OTHEROWNERSENTRY']._serialized_start=1489
-  _globals['_CLAIMKAFKATOPICSRESPONSE_OTHEROWNERSENTRY']._serialized_end=1539
-  _globals['_LISTKAFKABROKERSREQUEST']._serialized_start=1541
-  _globals['_LISTKAFKABROKERSREQUEST']._serialized_end=1566
-  _globals['_LISTKAFKABROKERSRESPONSE']._serialized_start=1569
-  _globals['_LISTKAFKABROKERSRESPONSE']._serialized_end=1805
-  _globals['_LISTKAFKABROKERSRESPONSE_OTHEROWNERSENTRY']._serialized_start=1489
-  _globals['_LISTKAFKABROKERSRESPONSE_OTHEROWNERSENTRY']._serialized_end=1539
-  _globals['_LISTKAFKATOPICSREQUEST']._serialized_start=1807
-  _globals['_LISTKAFKATOPICSREQUEST']._serialized_end=1867
-  _globals['_KAFKATOPIC']._serialized_start=1870
-  _globals['_KAFKATOPIC']._serialized_end=2032
-  _globals['_LISTKAFKATOPICSRESPONSE']._serialized_start=2034
-  _globals['_LISTKAFKATOPICSRESPONSE']._serialized_end=2108
-  _globals['_FORGETKAFKABROKERSREQUEST']._serialized_start=2110
-  _globals['_FORGETKAFKABROKERSREQUEST']._serialized_end=2195
-  _globals['_FORGETKAFKABROKERSRESPONSE']._serialized_start=2197
-  _globals['_FORGETKAFKABROKERSRESPONSE']._serialized_end=2270
-  _globals['_KAFKACLUSTERSERVICE']._serialized_start=2383
-  _globals['_KAFKACLUSTERSERVICE']._serialized_end=2979
+  _globals['_REPORTKAFKABROKERREQUEST']._serialized_start=1196
+  _globals['_REPORTKAFKABROKERREQUEST']._serialized_end=1359
+  _globals['_FINALLOGSTART']._serialized_start=1361
+  _globals['_FINALLOGSTART']._serialized_end=1461
+  _globals['_REPORTKAFKABROKERRESPONSE']._serialized_start=1463
+  _globals['_REPORTKAFKABROKERRESPONSE']._serialized_end=1490
+  _globals['_CLAIMKAFKATOPICSREQUEST']._serialized_start=1492
+  _globals['_CLAIMKAFKATOPICSREQUEST']._serialized_end=1556
+  _globals['_CLAIMKAFKATOPICSRESPONSE']._serialized_start=1559
+  _globals['_CLAIMKAFKATOPICSRESPONSE']._serialized_end=1723
+  _globals['_CLAIMKAFKATOPICSRESPONSE_OTHEROWNERSENTRY']._serialized_start=1673
+  _globals['_CLAIMKAFKATOPICSRESPONSE_OTHEROWNERSENTRY']._serialized_end=1723
+  _globals['_LISTKAFKABROKERSREQUEST']._serialized_start=1725
+  _globals['_LISTKAFKABROKERSREQUEST']._serialized_end=1750
+  _globals['_LISTKAFKABROKERSRESPONSE']._serialized_start=1753
+  _globals['_LISTKAFKABROKERSRESPONSE']._serialized_end=1989
+  _globals['_LISTKAFKABROKERSRESPONSE_OTHEROWNERSENTRY']._serialized_start=1673
+  _globals['_LISTKAFKABROKERSRESPONSE_OTHEROWNERSENTRY']._serialized_end=1723
+  _globals['_LISTKAFKATOPICSREQUEST']._serialized_start=1991
+  _globals['_LISTKAFKATOPICSREQUEST']._serialized_end=2051
+  _globals['_KAFKATOPIC']._serialized_start=2054
+  _globals['_KAFKATOPIC']._serialized_end=2216
+  _globals['_LISTKAFKATOPICSRESPONSE']._serialized_start=2218
+  _globals['_LISTKAFKATOPICSRESPONSE']._serialized_end=2292
+  _globals['_FORGETKAFKABROKERSREQUEST']._serialized_start=2294
+  _globals['_FORGETKAFKABROKERSREQUEST']._serialized_end=2379
+  _globals['_FORGETKAFKABROKERSRESPONSE']._serialized_start=2381
+  _globals['_FORGETKAFKABROKERSRESPONSE']._serialized_end=2454
+  _globals['_KAFKACLUSTERSERVICE']._serialized_start=2567
+  _globals['_KAFKACLUSTERSERVICE']._serialized_end=3163
 # @@protoc_insertion_point(module_scope)

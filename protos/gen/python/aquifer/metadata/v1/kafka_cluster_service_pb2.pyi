@@ -238,7 +238,7 @@ class ReportedLog(_message.Message):
     """The offset after them; 0 without a gap."""
     @_builtins.property
     def latest_epochs(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
-        """Start offset by leader epoch, from the epoch of `highest_remote_offset` on; at most the last 8."""
+        """Start offset by leader epoch, from the epoch of `highest_remote_offset` on; at most the last 64, or 8 from release 0.4.0."""
 
     def __init__(
         self,
@@ -314,22 +314,68 @@ class ReportKafkaBrokerRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REPORT_FIELD_NUMBER: _builtins.int
+    RESTED_MS_FIELD_NUMBER: _builtins.int
+    FINAL_LOG_STARTS_FIELD_NUMBER: _builtins.int
+    rested_ms: _builtins.int
+    """Time from the response to the broker's previous report until it began to measure this one; 0 if that call failed. It dates the
+    log ends, however long this request was under way.
+    """
     @_builtins.property
     def report(self) -> Global___KafkaBrokerReport:
         """The report."""
+
+    @_builtins.property
+    def final_log_starts(self) -> _containers.RepeatedCompositeFieldContainer[Global___FinalLogStart]:
+        """Log starts that rose between the broker's last report as a partition's leader and the end of its leadership."""
 
     def __init__(
         self,
         *,
         report: Global___KafkaBrokerReport | None = ...,
+        rested_ms: _builtins.int = ...,
+        final_log_starts: _abc.Iterable[Global___FinalLogStart] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["final_log_starts", b"final_log_starts", "report", b"report", "rested_ms", b"rested_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportKafkaBrokerRequest: _TypeAlias = ReportKafkaBrokerRequest  # noqa: Y015
+
+@_typing.final
+class FinalLogStart(_message.Message):
+    """The log start of a former leader, which may have no successor to report it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id in Kafka's 22-character form."""
+    partition: _builtins.int
+    """Partition number."""
+    leader_epoch: _builtins.int
+    """The last epoch that it reported as the leader."""
+    log_start_offset: _builtins.int
+    """Log start offset."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        leader_epoch: _builtins.int = ...,
+        log_start_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinalLogStart: _TypeAlias = FinalLogStart  # noqa: Y015
 
 @_typing.final
 class ReportKafkaBrokerResponse(_message.Message):

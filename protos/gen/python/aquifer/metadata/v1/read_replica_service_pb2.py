@@ -25,13 +25,15 @@ _sym_db = _symbol_database.Default()
 from aquifer.common.v1 import health_pb2 as aquifer_dot_common_dot_v1_dot_health__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.aquifer/metadata/v1/read_replica_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\"W\n\x0bSourceTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\"-\n\x17ListSourceTopicsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"v\n\x18ListSourceTopicsResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x14\n\x0c\x61pache_kafka\x18\x02 \x01(\x08\x12\x30\n\x06topics\x18\x03 \x03(\x0b\x32 .aquifer.metadata.v1.SourceTopic\"D\n\x1b\x44\x65scribeSourceRangesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\x12\x12\n\npartitions\x18\x02 \x03(\x05\"\x9f\x01\n\x0bSourceRange\x12\x14\n\x0cstart_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x12\n\nlast_epoch\x18\x03 \x01(\x05\x12\x12\n\nnext_epoch\x18\x04 \x01(\x05\x12\x18\n\x10max_timestamp_ms\x18\x05 \x01(\x03\x12$\n\x04gaps\x18\x06 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\"P\n\x1c\x44\x65scribeSourceRangesResponse\x12\x30\n\x06ranges\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.SourceRange\"3\n\x16\x42indReadReplicaRequest\x12\x19\n\x11source_cluster_id\x18\x01 \x01(\t\"\x19\n\x17\x42indReadReplicaResponse\"G\n\nEpochFloor\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\"\xaf\x01\n\x19\x41lterReplicaTopicsRequest\x12\x14\n\x0c\x62roker_epoch\x18\x01 \x01(\x03\x12\x19\n\x11removed_topic_ids\x18\x02 \x03(\t\x12\x30\n\x06topics\x18\x03 \x03(\x0b\x32 .aquifer.metadata.v1.SourceTopic\x12/\n\x06\x66loors\x18\x04 \x03(\x0b\x32\x1f.aquifer.metadata.v1.EpochFloor\"-\n\x1a\x41lterReplicaTopicsResponse\x12\x0f\n\x07version\x18\x01 \x01(\x03\"|\n\nReplicaLag\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x01(\x05\x12\x16\n\x0eoffsets_behind\x18\x03 \x01(\x03\x12\x1a\n\x12unknown_partitions\x18\x04 \x01(\x05\x12\x17\n\x0ftiered_until_ms\x18\x05 \x01(\x03\"\x94\x01\n\x11ReadReplicaReport\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12.\n\x05total\x18\x02 \x01(\x0b\x32\x1f.aquifer.metadata.v1.ReplicaLag\x12/\n\x06topics\x18\x03 \x03(\x0b\x32\x1f.aquifer.metadata.v1.ReplicaLag\x12\x0f\n\x07pattern\x18\x04 \x01(\t\"R\n\x18ReportReadReplicaRequest\x12\x36\n\x06report\x18\x01 \x01(\x0b\x32&.aquifer.metadata.v1.ReadReplicaReport\"\x1b\n\x19ReportReadReplicaResponse\"\x1c\n\x1a\x44\x65scribeReadReplicaRequest\"\x80\x01\n\x1b\x44\x65scribeReadReplicaResponse\x12\x19\n\x11source_cluster_id\x18\x01 \x01(\t\x12\x36\n\x06report\x18\x02 \x01(\x0b\x32&.aquifer.metadata.v1.ReadReplicaReport\x12\x0e\n\x06\x61ge_ms\x18\x03 \x01(\x03\x32\x86\x02\n\x14ReplicaSourceService\x12q\n\x10ListSourceTopics\x12,.aquifer.metadata.v1.ListSourceTopicsRequest\x1a-.aquifer.metadata.v1.ListSourceTopicsResponse0\x01\x12{\n\x14\x44\x65scribeSourceRanges\x12\x30.aquifer.metadata.v1.DescribeSourceRangesRequest\x1a\x31.aquifer.metadata.v1.DescribeSourceRangesResponse2\xe7\x03\n\x12ReadReplicaService\x12l\n\x0f\x42indReadReplica\x12+.aquifer.metadata.v1.BindReadReplicaRequest\x1a,.aquifer.metadata.v1.BindReadReplicaResponse\x12u\n\x12\x41lterReplicaTopics\x12..aquifer.metadata.v1.AlterReplicaTopicsRequest\x1a/.aquifer.metadata.v1.AlterReplicaTopicsResponse\x12r\n\x11ReportReadReplica\x12-.aquifer.metadata.v1.ReportReadReplicaRequest\x1a..aquifer.metadata.v1.ReportReadReplicaResponse\x12x\n\x13\x44\x65scribeReadReplica\x12/.aquifer.metadata.v1.DescribeReadReplicaRequest\x1a\x30.aquifer.metadata.v1.DescribeReadReplicaResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.aquifer/metadata/v1/read_replica_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\"W\n\x0bSourceTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\"-\n\x17ListSourceTopicsRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"v\n\x18ListSourceTopicsResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x14\n\x0c\x61pache_kafka\x18\x02 \x01(\x08\x12\x30\n\x06topics\x18\x03 \x03(\x0b\x32 .aquifer.metadata.v1.SourceTopic\"D\n\x1b\x44\x65scribeSourceRangesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\x12\x12\n\npartitions\x18\x02 \x03(\x05\"\xd9\x02\n\x0bSourceRange\x12\x14\n\x0cstart_offset\x18\x01 \x01(\x03\x12\x12\n\nend_offset\x18\x02 \x01(\x03\x12\x12\n\nlast_epoch\x18\x03 \x01(\x05\x12\x12\n\nnext_epoch\x18\x04 \x01(\x05\x12\x18\n\x10max_timestamp_ms\x18\x05 \x01(\x03\x12$\n\x04gaps\x18\x06 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12\x0f\n\x07unknown\x18\x07 \x01(\x08\x12\x19\n\x0cleader_epoch\x18\x08 \x01(\x05H\x00\x88\x01\x01\x12G\n\x0clater_epochs\x18\t \x03(\x0b\x32\x31.aquifer.metadata.v1.SourceRange.LaterEpochsEntry\x1a\x32\n\x10LaterEpochsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x42\x0f\n\r_leader_epoch\"P\n\x1c\x44\x65scribeSourceRangesResponse\x12\x30\n\x06ranges\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.SourceRange\"*\n\x18ListSourceChangesRequest\x12\x0e\n\x06\x63ursor\x18\x01 \x01(\x04\"f\n\x19ListSourceChangesResponse\x12\x0e\n\x06\x63ursor\x18\x01 \x01(\x04\x12\x12\n\neverything\x18\x02 \x01(\x08\x12\x11\n\ttopic_ids\x18\x03 \x03(\t\x12\x12\n\npartitions\x18\x04 \x03(\x05\"^\n\x19\x44\x65scribeSourceEndsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\x12\x12\n\npartitions\x18\x02 \x03(\x05\x12\x1a\n\x12received_within_ms\x18\x03 \x01(\r\"X\n\tSourceEnd\x12\r\n\x05index\x18\x01 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x02 \x01(\x05\x12\x16\n\x0elog_end_offset\x18\x03 \x01(\x03\x12\x0e\n\x06\x61ge_ms\x18\x04 \x01(\x03\"J\n\x1a\x44\x65scribeSourceEndsResponse\x12,\n\x04\x65nds\x18\x01 \x03(\x0b\x32\x1e.aquifer.metadata.v1.SourceEnd\"3\n\x16\x42indReadReplicaRequest\x12\x19\n\x11source_cluster_id\x18\x01 \x01(\t\"\x19\n\x17\x42indReadReplicaResponse\"G\n\nEpochFloor\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\"\xaf\x01\n\x19\x41lterReplicaTopicsRequest\x12\x14\n\x0c\x62roker_epoch\x18\x01 \x01(\x03\x12\x19\n\x11removed_topic_ids\x18\x02 \x03(\t\x12\x30\n\x06topics\x18\x03 \x03(\x0b\x32 .aquifer.metadata.v1.SourceTopic\x12/\n\x06\x66loors\x18\x04 \x03(\x0b\x32\x1f.aquifer.metadata.v1.EpochFloor\"-\n\x1a\x41lterReplicaTopicsResponse\x12\x0f\n\x07version\x18\x01 \x01(\x03\"|\n\nReplicaLag\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x01(\x05\x12\x16\n\x0eoffsets_behind\x18\x03 \x01(\x03\x12\x1a\n\x12unknown_partitions\x18\x04 \x01(\x05\x12\x17\n\x0ftiered_until_ms\x18\x05 \x01(\x03\"\x94\x01\n\x11ReadReplicaReport\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12.\n\x05total\x18\x02 \x01(\x0b\x32\x1f.aquifer.metadata.v1.ReplicaLag\x12/\n\x06topics\x18\x03 \x03(\x0b\x32\x1f.aquifer.metadata.v1.ReplicaLag\x12\x0f\n\x07pattern\x18\x04 \x01(\t\"R\n\x18ReportReadReplicaRequest\x12\x36\n\x06report\x18\x01 \x01(\x0b\x32&.aquifer.metadata.v1.ReadReplicaReport\"\x1b\n\x19ReportReadReplicaResponse\"\x1c\n\x1a\x44\x65scribeReadReplicaRequest\"\x80\x01\n\x1b\x44\x65scribeReadReplicaResponse\x12\x19\n\x11source_cluster_id\x18\x01 \x01(\t\x12\x36\n\x06report\x18\x02 \x01(\x0b\x32&.aquifer.metadata.v1.ReadReplicaReport\x12\x0e\n\x06\x61ge_ms\x18\x03 \x01(\x03\x32\xf1\x03\n\x14ReplicaSourceService\x12q\n\x10ListSourceTopics\x12,.aquifer.metadata.v1.ListSourceTopicsRequest\x1a-.aquifer.metadata.v1.ListSourceTopicsResponse0\x01\x12{\n\x14\x44\x65scribeSourceRanges\x12\x30.aquifer.metadata.v1.DescribeSourceRangesRequest\x1a\x31.aquifer.metadata.v1.DescribeSourceRangesResponse\x12r\n\x11ListSourceChanges\x12-.aquifer.metadata.v1.ListSourceChangesRequest\x1a..aquifer.metadata.v1.ListSourceChangesResponse\x12u\n\x12\x44\x65scribeSourceEnds\x12..aquifer.metadata.v1.DescribeSourceEndsRequest\x1a/.aquifer.metadata.v1.DescribeSourceEndsResponse2\xe7\x03\n\x12ReadReplicaService\x12l\n\x0f\x42indReadReplica\x12+.aquifer.metadata.v1.BindReadReplicaRequest\x1a,.aquifer.metadata.v1.BindReadReplicaResponse\x12u\n\x12\x41lterReplicaTopics\x12..aquifer.metadata.v1.AlterReplicaTopicsRequest\x1a/.aquifer.metadata.v1.AlterReplicaTopicsResponse\x12r\n\x11ReportReadReplica\x12-.aquifer.metadata.v1.ReportReadReplicaRequest\x1a..aquifer.metadata.v1.ReportReadReplicaResponse\x12x\n\x13\x44\x65scribeReadReplica\x12/.aquifer.metadata.v1.DescribeReadReplicaRequest\x1a\x30.aquifer.metadata.v1.DescribeReadReplicaResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.metadata.v1.read_replica_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_SOURCERANGE_LATEREPOCHSENTRY']._loaded_options = None
+  _globals['_SOURCERANGE_LATEREPOCHSENTRY']._serialized_options = b'8\001'
   _globals['_SOURCETOPIC']._serialized_start=103
   _globals['_SOURCETOPIC']._serialized_end=190
   _globals['_LISTSOURCETOPICSREQUEST']._serialized_start=192
@@ -41,33 +43,45 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DESCRIBESOURCERANGESREQUEST']._serialized_start=359
   _globals['_DESCRIBESOURCERANGESREQUEST']._serialized_end=427
   _globals['_SOURCERANGE']._serialized_start=430
-  _globals['_SOURCERANGE']._serialized_end=589
-  _globals['_DESCRIBESOURCERANGESRESPONSE']._serialized_start=591
-  _globals['_DESCRIBESOURCERANGESRESPONSE']._serialized_end=671
-  _globals['_BINDREADREPLICAREQUEST']._serialized_start=673
-  _globals['_BINDREADREPLICAREQUEST']._serialized_end=724
-  _globals['_BINDREADREPLICARESPONSE']._serialized_start=726
-  _globals['_BINDREADREPLICARESPONSE']._serialized_end=751
-  _globals['_EPOCHFLOOR']._serialized_start=753
-  _globals['_EPOCHFLOOR']._serialized_end=824
-  _globals['_ALTERREPLICATOPICSREQUEST']._serialized_start=827
-  _globals['_ALTERREPLICATOPICSREQUEST']._serialized_end=1002
-  _globals['_ALTERREPLICATOPICSRESPONSE']._serialized_start=1004
-  _globals['_ALTERREPLICATOPICSRESPONSE']._serialized_end=1049
-  _globals['_REPLICALAG']._serialized_start=1051
-  _globals['_REPLICALAG']._serialized_end=1175
-  _globals['_READREPLICAREPORT']._serialized_start=1178
-  _globals['_READREPLICAREPORT']._serialized_end=1326
-  _globals['_REPORTREADREPLICAREQUEST']._serialized_start=1328
-  _globals['_REPORTREADREPLICAREQUEST']._serialized_end=1410
-  _globals['_REPORTREADREPLICARESPONSE']._serialized_start=1412
-  _globals['_REPORTREADREPLICARESPONSE']._serialized_end=1439
-  _globals['_DESCRIBEREADREPLICAREQUEST']._serialized_start=1441
-  _globals['_DESCRIBEREADREPLICAREQUEST']._serialized_end=1469
-  _globals['_DESCRIBEREADREPLICARESPONSE']._serialized_start=1472
-  _globals['_DESCRIBEREADREPLICARESPONSE']._serialized_end=1600
-  _globals['_REPLICASOURCESERVICE']._serialized_start=1603
-  _globals['_REPLICASOURCESERVICE']._serialized_end=1865
-  _globals['_READREPLICASERVICE']._serialized_start=1868
-  _globals['_READREPLICASERVICE']._serialized_end=2355
+  _globals['_SOURCERANGE']._serialized_end=775
+  _globals['_SOURCERANGE_LATEREPOCHSENTRY']._serialized_start=708
+  _globals['_SOURCERANGE_LATEREPOCHSENTRY']._serialized_end=758
+  _globals['_DESCRIBESOURCERANGESRESPONSE']._serialized_start=777
+  _globals['_DESCRIBESOURCERANGESRESPONSE']._serialized_end=857
+  _globals['_LISTSOURCECHANGESREQUEST']._serialized_start=859
+  _globals['_LISTSOURCECHANGESREQUEST']._serialized_end=901
+  _globals['_LISTSOURCECHANGESRESPONSE']._serialized_start=903
+  _globals['_LISTSOURCECHANGESRESPONSE']._serialized_end=1005
+  _globals['_DESCRIBESOURCEENDSREQUEST']._serialized_start=1007
+  _globals['_DESCRIBESOURCEENDSREQUEST']._serialized_end=1101
+  _globals['_SOURCEEND']._serialized_start=1103
+  _globals['_SOURCEEND']._serialized_end=1191
+  _globals['_DESCRIBESOURCEENDSRESPONSE']._serialized_start=1193
+  _globals['_DESCRIBESOURCEENDSRESPONSE']._serialized_end=1267
+  _globals['_BINDREADREPLICAREQUEST']._serialized_start=1269
+  _globals['_BINDREADREPLICAREQUEST']._serialized_end=1320
+  _globals['_BINDREADREPLICARESPONSE']._serialized_start=1322
+  _globals['_BINDREADREPLICARESPONSE']._serialized_end=1347
+  _globals['_EPOCHFLOOR']._serialized_start=1349
+  _globals['_EPOCHFLOOR']._serialized_end=1420
+  _globals['_ALTERREPLICATOPICSREQUEST']._serialized_start=1423
+  _globals['_ALTERREPLICATOPICSREQUEST']._serialized_end=1598
+  _globals['_ALTERREPLICATOPICSRESPONSE']._serialized_start=1600
+  _globals['_ALTERREPLICATOPICSRESPONSE']._serialized_end=1645
+  _globals['_REPLICALAG']._serialized_start=1647
+  _globals['_REPLICALAG']._serialized_end=1771
+  _globals['_READREPLICAREPORT']._serialized_start=1774
+  _globals['_READREPLICAREPORT']._serialized_end=1922
+  _globals['_REPORTREADREPLICAREQUEST']._serialized_start=1924
+  _globals['_REPORTREADREPLICAREQUEST']._serialized_end=2006
+  _globals['_REPORTREADREPLICARESPONSE']._serialized_start=2008
+  _globals['_REPORTREADREPLICARESPONSE']._serialized_end=2035
+  _globals['_DESCRIBEREADREPLICAREQUEST']._serialized_start=2037
+  _globals['_DESCRIBEREADREPLICAREQUEST']._serialized_end=2065
+  _globals['_DESCRIBEREADREPLICARESPONSE']._serialized_start=2068
+  _globals['_DESCRIBEREADREPLICARESPONSE']._serialized_end=2196
+  _globals['_REPLICASOURCESERVICE']._serialized_start=2199
+  _globals['_REPLICASOURCESERVICE']._serialized_end=2696
+  _globals['_READREPLICASERVICE']._serialized_start=2699
+  _globals['_READREPLICASERVICE']._serialized_end=3186
 # @@protoc_insertion_point(module_scope)

@@ -143,12 +143,35 @@ class SourceRange(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class LaterEpochsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     START_OFFSET_FIELD_NUMBER: _builtins.int
     END_OFFSET_FIELD_NUMBER: _builtins.int
     LAST_EPOCH_FIELD_NUMBER: _builtins.int
     NEXT_EPOCH_FIELD_NUMBER: _builtins.int
     MAX_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
+    UNKNOWN_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    LATER_EPOCHS_FIELD_NUMBER: _builtins.int
     start_offset: _builtins.int
     """The first offset."""
     end_offset: _builtins.int
@@ -159,9 +182,17 @@ class SourceRange(_message.Message):
     """A leader epoch that is known to begin at `end_offset`, so that tiered records from there on were truncated; otherwise -1."""
     max_timestamp_ms: _builtins.int
     """Largest timestamp in the last segment; -1 if unknown."""
+    unknown: _builtins.bool
+    """The database does not know the partition, or no leader of Apache Kafka has reported it. The other fields then mean nothing."""
+    leader_epoch: _builtins.int
+    """The epoch of its latest known leader. Unset for a topic that only read replicas have, and by release 0.4.0."""
     @_builtins.property
     def gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
         """Recorded losses."""
+
+    @_builtins.property
+    def later_epochs(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """Start offset by leader epoch, for the epochs after `last_epoch`. For broker nodes, only those that may have truncated the log."""
 
     def __init__(
         self,
@@ -172,12 +203,17 @@ class SourceRange(_message.Message):
         next_epoch: _builtins.int = ...,
         max_timestamp_ms: _builtins.int = ...,
         gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
+        unknown: _builtins.bool = ...,
+        leader_epoch: _builtins.int | None = ...,
+        later_epochs: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "gaps", b"gaps", "last_epoch", b"last_epoch", "max_timestamp_ms", b"max_timestamp_ms", "next_epoch", b"next_epoch", "start_offset", b"start_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch", "end_offset", b"end_offset", "gaps", b"gaps", "last_epoch", b"last_epoch", "later_epochs", b"later_epochs", "leader_epoch", b"leader_epoch", "max_timestamp_ms", b"max_timestamp_ms", "next_epoch", b"next_epoch", "start_offset", b"start_offset", "unknown", b"unknown"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
+    _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
 
 Global___SourceRange: _TypeAlias = SourceRange  # noqa: Y015
 
@@ -204,6 +240,158 @@ class DescribeSourceRangesResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeSourceRangesResponse: _TypeAlias = DescribeSourceRangesResponse  # noqa: Y015
+
+@_typing.final
+class ListSourceChangesRequest(_message.Message):
+    """Asks what has changed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CURSOR_FIELD_NUMBER: _builtins.int
+    cursor: _builtins.int
+    """From the previous response; 0 for the first call."""
+    def __init__(
+        self,
+        *,
+        cursor: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSourceChangesRequest: _TypeAlias = ListSourceChangesRequest  # noqa: Y015
+
+@_typing.final
+class ListSourceChangesResponse(_message.Message):
+    """Partitions, as two lists of equal length."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CURSOR_FIELD_NUMBER: _builtins.int
+    EVERYTHING_FIELD_NUMBER: _builtins.int
+    TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    cursor: _builtins.int
+    """For the next request."""
+    everything: _builtins.bool
+    """Any partition may have changed, and the lists are empty: the cursor is not one of this database, or over 20,000 have changed."""
+    @_builtins.property
+    def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The topic id of each."""
+
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The number of each."""
+
+    def __init__(
+        self,
+        *,
+        cursor: _builtins.int = ...,
+        everything: _builtins.bool = ...,
+        topic_ids: _abc.Iterable[_builtins.str] | None = ...,
+        partitions: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor", "everything", b"everything", "partitions", b"partitions", "topic_ids", b"topic_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSourceChangesResponse: _TypeAlias = ListSourceChangesResponse  # noqa: Y015
+
+@_typing.final
+class DescribeSourceEndsRequest(_message.Message):
+    """Partitions, as two lists of equal length with at most 2,000 entries."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    RECEIVED_WITHIN_MS_FIELD_NUMBER: _builtins.int
+    received_within_ms: _builtins.int
+    """Reports that arrived earlier are not read."""
+    @_builtins.property
+    def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The topic id of each."""
+
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The number of each."""
+
+    def __init__(
+        self,
+        *,
+        topic_ids: _abc.Iterable[_builtins.str] | None = ...,
+        partitions: _abc.Iterable[_builtins.int] | None = ...,
+        received_within_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions", "received_within_ms", b"received_within_ms", "topic_ids", b"topic_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeSourceEndsRequest: _TypeAlias = DescribeSourceEndsRequest  # noqa: Y015
+
+@_typing.final
+class SourceEnd(_message.Message):
+    """Where a leader's log ended."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    LOG_END_OFFSET_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
+    """Index of the partition in the request."""
+    leader_epoch: _builtins.int
+    """The leader's epoch."""
+    log_end_offset: _builtins.int
+    """Log end offset."""
+    age_ms: _builtins.int
+    """It was measured at most this long ago."""
+    def __init__(
+        self,
+        *,
+        index: _builtins.int = ...,
+        leader_epoch: _builtins.int = ...,
+        log_end_offset: _builtins.int = ...,
+        age_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "index", b"index", "leader_epoch", b"leader_epoch", "log_end_offset", b"log_end_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SourceEnd: _TypeAlias = SourceEnd  # noqa: Y015
+
+@_typing.final
+class DescribeSourceEndsResponse(_message.Message):
+    """The ends that are known."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ends(self) -> _containers.RepeatedCompositeFieldContainer[Global___SourceEnd]:
+        """A partition has several while a replaced leader still reports it."""
+
+    def __init__(
+        self,
+        *,
+        ends: _abc.Iterable[Global___SourceEnd] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ends", b"ends"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DescribeSourceEndsResponse: _TypeAlias = DescribeSourceEndsResponse  # noqa: Y015
 
 @_typing.final
 class BindReadReplicaRequest(_message.Message):

@@ -26,7 +26,8 @@ if _version_not_supported:
 
 
 class ReplicaSourceServiceStub:
-    """What a read replica asks the metadata service of its source. No RPC changes anything.
+    """What a read replica asks the metadata service of its source. No RPC changes anything. A caller whose database position the
+    database lacks is refused with DATABASE_OUTDATED, which affects no other caller.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
@@ -48,10 +49,21 @@ class ReplicaSourceServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceRangesRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceRangesResponse.FromString,
                 _registered_method=True)
+        self.ListSourceChanges = channel.unary_unary(
+                '/aquifer.metadata.v1.ReplicaSourceService/ListSourceChanges',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.ListSourceChangesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.ListSourceChangesResponse.FromString,
+                _registered_method=True)
+        self.DescribeSourceEnds = channel.unary_unary(
+                '/aquifer.metadata.v1.ReplicaSourceService/DescribeSourceEnds',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceEndsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceEndsResponse.FromString,
+                _registered_method=True)
 
 
 class ReplicaSourceServiceServicer:
-    """What a read replica asks the metadata service of its source. No RPC changes anything.
+    """What a read replica asks the metadata service of its source. No RPC changes anything. A caller whose database position the
+    database lacks is refused with DATABASE_OUTDATED, which affects no other caller.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
@@ -76,6 +88,25 @@ class ReplicaSourceServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListSourceChanges(self, request, context):
+        """Names the partitions whose range may have changed since an earlier call. It misses some changes that only remove rows, such as
+        that of a gap, so callers also repeat `DescribeSourceRanges` at a low rate.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeSourceEnds(self, request, context):
+        """Gives the log ends in the latest reports of Apache Kafka's leaders. Those of broker nodes come from a manager's `DescribeLogEnds`.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ReplicaSourceServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -89,6 +120,16 @@ def add_ReplicaSourceServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceRangesRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceRangesResponse.SerializeToString,
             ),
+            'ListSourceChanges': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSourceChanges,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.ListSourceChangesRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.ListSourceChangesResponse.SerializeToString,
+            ),
+            'DescribeSourceEnds': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeSourceEnds,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceEndsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceEndsResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'aquifer.metadata.v1.ReplicaSourceService', rpc_method_handlers)
@@ -98,7 +139,8 @@ def add_ReplicaSourceServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ReplicaSourceService:
-    """What a read replica asks the metadata service of its source. No RPC changes anything.
+    """What a read replica asks the metadata service of its source. No RPC changes anything. A caller whose database position the
+    database lacks is refused with DATABASE_OUTDATED, which affects no other caller.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
@@ -148,6 +190,60 @@ class ReplicaSourceService:
             '/aquifer.metadata.v1.ReplicaSourceService/DescribeSourceRanges',
             aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceRangesRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceRangesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSourceChanges(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ReplicaSourceService/ListSourceChanges',
+            aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.ListSourceChangesRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.ListSourceChangesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeSourceEnds(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ReplicaSourceService/DescribeSourceEnds',
+            aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceEndsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_read__replica__service__pb2.DescribeSourceEndsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -27,7 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ReplicaSourceServiceStub:
-    """What a read replica asks the metadata service of its source. No RPC changes anything.
+    """What a read replica asks the metadata service of its source. No RPC changes anything. A caller whose database position the
+    database lacks is refused with DATABASE_OUTDATED, which affects no other caller.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
@@ -48,10 +49,22 @@ class ReplicaSourceServiceStub:
 
     Errors: none beyond the service's.
     """
+    ListSourceChanges: _grpc.UnaryUnaryMultiCallable[_read_replica_service_pb2.ListSourceChangesRequest, _read_replica_service_pb2.ListSourceChangesResponse]
+    """Names the partitions whose range may have changed since an earlier call. It misses some changes that only remove rows, such as
+    that of a gap, so callers also repeat `DescribeSourceRanges` at a low rate.
+
+    Errors: none beyond the service's.
+    """
+    DescribeSourceEnds: _grpc.UnaryUnaryMultiCallable[_read_replica_service_pb2.DescribeSourceEndsRequest, _read_replica_service_pb2.DescribeSourceEndsResponse]
+    """Gives the log ends in the latest reports of Apache Kafka's leaders. Those of broker nodes come from a manager's `DescribeLogEnds`.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class ReplicaSourceServiceAsyncStub(ReplicaSourceServiceStub):
-    """What a read replica asks the metadata service of its source. No RPC changes anything.
+    """What a read replica asks the metadata service of its source. No RPC changes anything. A caller whose database position the
+    database lacks is refused with DATABASE_OUTDATED, which affects no other caller.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
@@ -69,9 +82,21 @@ class ReplicaSourceServiceAsyncStub(ReplicaSourceServiceStub):
 
     Errors: none beyond the service's.
     """
+    ListSourceChanges: _aio.UnaryUnaryMultiCallable[_read_replica_service_pb2.ListSourceChangesRequest, _read_replica_service_pb2.ListSourceChangesResponse]  # type: ignore[assignment]
+    """Names the partitions whose range may have changed since an earlier call. It misses some changes that only remove rows, such as
+    that of a gap, so callers also repeat `DescribeSourceRanges` at a low rate.
+
+    Errors: none beyond the service's.
+    """
+    DescribeSourceEnds: _aio.UnaryUnaryMultiCallable[_read_replica_service_pb2.DescribeSourceEndsRequest, _read_replica_service_pb2.DescribeSourceEndsResponse]  # type: ignore[assignment]
+    """Gives the log ends in the latest reports of Apache Kafka's leaders. Those of broker nodes come from a manager's `DescribeLogEnds`.
+
+    Errors: none beyond the service's.
+    """
 
 class ReplicaSourceServiceServicer(metaclass=_abc_1.ABCMeta):
-    """What a read replica asks the metadata service of its source. No RPC changes anything.
+    """What a read replica asks the metadata service of its source. No RPC changes anything. A caller whose database position the
+    database lacks is refused with DATABASE_OUTDATED, which affects no other caller.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
@@ -96,6 +121,29 @@ class ReplicaSourceServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_read_replica_service_pb2.DescribeSourceRangesResponse, _abc.Awaitable[_read_replica_service_pb2.DescribeSourceRangesResponse]]:
         """Gives the offsets of partitions that a read replica may serve.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def ListSourceChanges(
+        self,
+        request: _read_replica_service_pb2.ListSourceChangesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_read_replica_service_pb2.ListSourceChangesResponse, _abc.Awaitable[_read_replica_service_pb2.ListSourceChangesResponse]]:
+        """Names the partitions whose range may have changed since an earlier call. It misses some changes that only remove rows, such as
+        that of a gap, so callers also repeat `DescribeSourceRanges` at a low rate.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def DescribeSourceEnds(
+        self,
+        request: _read_replica_service_pb2.DescribeSourceEndsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_read_replica_service_pb2.DescribeSourceEndsResponse, _abc.Awaitable[_read_replica_service_pb2.DescribeSourceEndsResponse]]:
+        """Gives the log ends in the latest reports of Apache Kafka's leaders. Those of broker nodes come from a manager's `DescribeLogEnds`.
 
         Errors: none beyond the service's.
         """

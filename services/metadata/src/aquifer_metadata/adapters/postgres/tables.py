@@ -608,6 +608,8 @@ kafka_broker = Table(
     Column("reported_at", DateTime(timezone=True), nullable=False),
     Column("topic_ids", ARRAY(Uuid), nullable=False),
     Column("report", LargeBinary, nullable=False),
+    # The report's offsets were read at this time or later. Null for a broker's first report.
+    Column("measured_at", DateTime(timezone=True)),
 )
 
 kafka_topic = Table(

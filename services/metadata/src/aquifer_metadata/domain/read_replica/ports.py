@@ -5,6 +5,7 @@ from typing import NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata.read_replica import (
     EpochFloor,
+    SourceChanges,
     SourceRange,
     SourceTopic,
     SourceTopics,
@@ -20,6 +21,17 @@ class ReadReplicaState(NamedTuple):
     age_ms: int = 0
 
 
+class RecentReport(NamedTuple):
+    """The encoded report of a broker of Apache Kafka, and the most time that can have passed since it was measured.
+
+    `topic_ids` are the requested topics that belong to the broker's cluster.
+    """
+
+    report: bytes
+    age_ms: int
+    topic_ids: Sequence[KafkaUuid]
+
+
 class ReadReplicaSource(Protocol):
     """The database of the cluster that a read replica follows."""
 
@@ -28,6 +40,14 @@ class ReadReplicaSource(Protocol):
 
     async def ranges(self, partitions: Sequence[tuple[KafkaUuid, int]]) -> list[SourceRange]:
         """Returns the offsets of each partition that a read replica may serve."""
+
+    async def changes(self, cursor: int) -> SourceChanges:
+        """Returns the partitions whose range may have changed. See `ListSourceChanges`."""
+
+    async def recent_reports(
+        self, topic_ids: Sequence[KafkaUuid], within_ms: int
+    ) -> list[RecentReport]:
+        """Returns the reports that arrived within that time from the brokers of Apache Kafka that have one of the topics."""
 
 
 class ReadReplicaStore(Protocol):

@@ -4,7 +4,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.gaps import Gap
-from aquifer_core.cluster_metadata.read_replica import SourceRange, SourceTopic, SourceTopics
+from aquifer_core.cluster_metadata.read_replica import (
+    SourceChanges,
+    SourceRange,
+    SourceTopic,
+    SourceTopics,
+)
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
 from aquifer_core.errors import InvalidConfigurationError, UnavailableError
 from aquifer_core.ids import KafkaUuid
@@ -15,9 +20,11 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.read_replica.changes import changes_since
 from aquifer_metadata.adapters.postgres.read_replica.guards import source_of
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
+from aquifer_metadata.domain.read_replica.ports import RecentReport
 from aquifer_metadata.domain.read_replica.ranges import TieredEpoch, served_range
 
 _SHOWN_CLUSTERS: Final = 10
@@ -54,7 +61,8 @@ _RANGES: Final = text(f"""
 SELECT greatest(0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset, least(
     (SELECT min(start_offset) FROM remote_log_segment x WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}),
     (SELECT min(start_offset) FROM offset_gap x WHERE {_OWN}))) AS start_offset,
-  k.latest_epochs, p.resumed_at,
+  k.latest_epochs, p.resumed_at, coalesce(p.leader_epoch, k.leader_epoch) AS leader_epoch,
+  EXISTS (SELECT FROM kafka_topic t WHERE t.topic_id = w.topic_id AND restored_from IS NOT NULL) AS is_restored,
   (SELECT json_agg(json_build_array(h.leader_epoch, h.highest_offset,
       (SELECT min(start_offset) FROM remote_log_segment_epoch x WHERE {_OF_EPOCH}),
       (SELECT max_timestamp_ms FROM remote_log_segment WHERE segment_id = (
@@ -65,6 +73,13 @@ FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) WITH ORDINAL
 LEFT JOIN remote_log_partition r USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
 LEFT JOIN kafka_partition k USING (topic_id, partition) LEFT JOIN topic_partition p USING (topic_id, partition)
 ORDER BY position
+""")
+_RECENT_REPORTS: Final = text("""
+SELECT report, ceil(1000 * extract(epoch FROM now() - measured_at))::bigint AS age_ms, owned.topic_ids
+FROM kafka_broker b, (
+  SELECT cluster_id, array_agg(topic_id) AS topic_ids FROM kafka_topic WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) GROUP BY 1) owned
+WHERE b.cluster_id = owned.cluster_id AND reported_at > now() - CAST(:within_ms AS bigint) * interval '1 ms'
+  AND measured_at <= now() AND b.topic_ids && owned.topic_ids
 """)
 
 
@@ -109,6 +124,23 @@ class SqlReadReplicaSource:
 
         return await self._database.read(work)
 
+    async def changes(self, cursor: int) -> SourceChanges:
+
+        async def work(connection: AsyncConnection) -> SourceChanges:
+            await check_not_recovering(connection)
+            return await changes_since(connection, cursor)
+
+        return await self._database.read(work)
+
+    async def recent_reports(
+        self, topic_ids: Sequence[KafkaUuid], within_ms: int
+    ) -> list[RecentReport]:
+        values = {"topic_ids": list(map(to_uuid, topic_ids)), "within_ms": within_ms}
+        return [
+            RecentReport(row.report, row.age_ms, list(map(from_uuid, row.topic_ids)))
+            for row in await self._database.rows(_RECENT_REPORTS, values)
+        ]
+
 
 def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
     used = [cluster for cluster in clusters if cluster.is_used]
@@ -134,10 +166,19 @@ def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:
 
 
 def _range(row: Row[Any]) -> SourceRange:
+    leader_epochs = dict(row.latest_epochs or row.resumed_at or ())
     served = served_range(
         list(map(TieredEpoch._make, row.tiered or ())),
         start_offset=row.start_offset,
-        leader_epochs=dict(row.latest_epochs or row.resumed_at or ()),
+        leader_epochs=leader_epochs,
         is_lineage=bool(row.latest_epochs),
     )
-    return served._replace(gaps=tuple(sorted(map(Gap._make, row.gaps)))) if row.gaps else served
+    return served._replace(
+        gaps=tuple(sorted(map(Gap._make, row.gaps or ()))),
+        # Segments alone show neither the log start nor the records that were given up.
+        is_known=row.leader_epoch is not None or row.is_restored,
+        leader_epoch=-1 if row.leader_epoch is None else row.leader_epoch,
+        later_epochs=tuple(
+            sorted(entry for entry in leader_epochs.items() if entry[0] > served.last_epoch)
+        ),
+    )

@@ -45,6 +45,8 @@ UPDATE topic_partition p SET leader_epoch = f.leader_epoch, partition_epoch = pa
 FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS int[])) f (topic_id, partition, leader_epoch)
 WHERE (p.topic_id, p.partition) = (f.topic_id, f.partition) AND p.leader_epoch < f.leader_epoch RETURNING p.topic_id
 """)
+_EPOCH_LEAD: Final = 1 << 20
+"""Keeps a partition's epoch above those of later elections at the source, which a consumer may bring along when it moves over."""
 _OWN_DATABASE: Final = "give the replica a metadata service with an empty database, and name it in aquifer.metadata.endpoints"
 
 
@@ -131,7 +133,7 @@ async def _add(
         before = present.get(source_topic.topic_id, ())
         numbers = range(len(before), source_topic.partitions)
         # Clients ignore a leader epoch below one that they have seen: in a batch, or before the topic was last removed.
-        epoch = source_topic.leader_epoch + changes.version
+        epoch = source_topic.leader_epoch + _EPOCH_LEAD + changes.version
         made = homes.created(numbers, brokers, present=before, load=load)
         made = tuple(replace(info, leader_epoch=epoch) for info in made)
         load.update(info.leader for info in made)

@@ -13,16 +13,23 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.domain.kafka_clusters import KafkaTopic, LedPartition, StoredReport
+from aquifer_metadata.domain.kafka_clusters import (
+    FinalLogStart,
+    KafkaTopic,
+    LedPartition,
+    StoredReport,
+)
 
 LAST_REASON: Final = "(SELECT reason FROM remote_log_segment_event e WHERE e.segment_id = s.segment_id ORDER BY sequence DESC LIMIT 1)"
 """SQL for the reason of the last event of the segment `s`. Pruning keeps that event."""
 
+# A broker measures a report only after the previous one was answered.
 _REPORT: Final = text("""
 INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report)
 VALUES (:cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report)
 ON CONFLICT (cluster_id, broker_id) DO UPDATE
-SET reported_at = excluded.reported_at, topic_ids = excluded.topic_ids, report = excluded.report
+SET reported_at = excluded.reported_at, topic_ids = excluded.topic_ids, report = excluded.report,
+  measured_at = least(now(), kafka_broker.reported_at + CAST(:rested_ms AS int) * interval '1 ms')
 """)
 # Unchanged rows are not even locked, since nearly all of a report is repeated.
 _KEEP_LED: Final = text("""
@@ -36,6 +43,16 @@ ORDER BY 1, 2
 ON CONFLICT (topic_id, partition) DO UPDATE
 SET leader_epoch = excluded.leader_epoch, log_start_offset = excluded.log_start_offset, latest_epochs = excluded.latest_epochs
 WHERE excluded.leader_epoch >= k.leader_epoch
+""")
+_RAISE_STARTS: Final = text("""
+WITH raised AS (
+  SELECT k.topic_id, k.partition, (r ->> 3)::bigint AS log_start_offset
+  FROM jsonb_array_elements(CAST(:rows AS jsonb)) r
+  JOIN kafka_partition k ON (k.topic_id, k.partition, k.leader_epoch) = ((r ->> 0)::uuid, (r ->> 1)::int, (r ->> 2)::int)
+  JOIN kafka_topic t ON t.topic_id = k.topic_id AND t.cluster_id = :cluster_id
+  WHERE k.log_start_offset < (r ->> 3)::bigint ORDER BY 1, 2 FOR UPDATE OF k)
+UPDATE kafka_partition k SET log_start_offset = raised.log_start_offset FROM raised
+WHERE (k.topic_id, k.partition) = (raised.topic_id, raised.partition)
 """)
 # In a fixed order, so that concurrent claims do not deadlock.
 _CLAIM: Final = text("""
@@ -92,12 +109,16 @@ class SqlKafkaClusters:
         topic_ids: Sequence[KafkaUuid],
         report: bytes,
         led: Sequence[LedPartition] = (),
+        *,
+        final_starts: Sequence[FinalLogStart] = (),
+        rested_ms: int = 0,
     ) -> None:
         values = {
             "cluster_id": cluster_id,
             "broker_id": broker_id,
             "topic_ids": list(map(to_uuid, topic_ids)),
             "report": report,
+            "rested_ms": rested_ms,
         }
         rows = {(partition.topic_id, partition.partition): partition for partition in led}.values()
         encoded = json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in rows])
@@ -106,6 +127,9 @@ class SqlKafkaClusters:
             await connection.execute(_REPORT, values)
             if rows:
                 await connection.execute(_KEEP_LED, {"cluster_id": cluster_id, "rows": encoded})
+            if final_starts:
+                starts = json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in final_starts])
+                await connection.execute(_RAISE_STARTS, {"cluster_id": cluster_id, "rows": starts})
 
         await self._database.write(work)
 

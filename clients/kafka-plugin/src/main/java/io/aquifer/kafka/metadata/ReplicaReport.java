@@ -26,7 +26,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 final class ReplicaReport {
     private static final String OUTSIDE = "Kafka's copy task fails outside the plugin; find `Error occurred while copying`"
             + " or `Custom metadata size` in the broker's log";
-    private static final int LATEST_EPOCHS = 8;
+    private static final int LATEST_EPOCHS = 64;
 
     private final TopicIdPartition partition;
     private final boolean isLeader;
@@ -102,7 +102,7 @@ final class ReplicaReport {
         log.setHighestRemoteOffset(next > logStart && view.isReady() ? next - 1 : -1)
                 .setLocalOnlyBytes(log.getCopyLagBytes() + Files.size(files.segments().get(active)));
         // Read replicas learn from them that an unclean election has given up tiered records.
-        Long from = files.epochsByStart().floorKey(next - 1);
+        Long from = view.isReady() ? files.epochsByStart().floorKey(next - 1) : null;
         files.epochsByStart().tailMap(from == null ? 0 : from, true).descendingMap().entrySet().stream().limit(LATEST_EPOCHS)
                 .forEach(each -> log.putLatestEpochs(each.getValue(), each.getKey()));
         try {

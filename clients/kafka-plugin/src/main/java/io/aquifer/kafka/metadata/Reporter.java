@@ -6,6 +6,7 @@ import aquifer.metadata.v1.KafkaClusterServiceGrpc;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.KafkaBrokerReport;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportKafkaBrokerRequest;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedFailure;
+import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedLog;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedReplica;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedTopic;
 import com.google.protobuf.InvalidProtocolBufferException;
@@ -27,6 +28,7 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.OptionalLong;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
@@ -53,7 +55,10 @@ final class Reporter implements AutoCloseable {
     private final Telemetry telemetry;
     private final Settings settings;
     private final Worker worker = new Worker("aquifer-report", this::pass);
+    private final FinalLogStarts finalStarts;
     private volatile KafkaBrokerReport sent;
+    /** When the last report was answered; empty if its call failed. */
+    private OptionalLong answeredNanos = OptionalLong.empty();
 
     /** Starts reporting, unless the plugin runs outside a broker. */
     Reporter(Caller caller, TopicClaims claims, Sources sources, Telemetry telemetry, Settings settings) {
@@ -62,6 +67,7 @@ final class Reporter implements AutoCloseable {
         this.sources = sources;
         this.telemetry = telemetry;
         this.settings = settings;
+        finalStarts = new FinalLogStarts(sources.logDirs);
         if (settings.clusterId().isPresent() && settings.brokerNumber().isPresent()) {
             worker.start();
         }
@@ -78,7 +84,8 @@ final class Reporter implements AutoCloseable {
         worker.close();
         if (sent != null) {
             try (Operation operation = telemetry.routine("report")) {
-                send(operation, caller.within(FAREWELL), sent.toBuilder().setStopped(true).build());
+                send(operation, caller.within(FAREWELL), ReportKafkaBrokerRequest.newBuilder()
+                        .setReport(sent.toBuilder().setStopped(true)).addAllFinalLogStarts(finalStarts.measure(Map.of())));
             } catch (RpcException error) {
                 LoggerFactory.getLogger(Reporter.class).debug("The stop was not reported: {}", error.getMessage());
             }
@@ -92,12 +99,19 @@ final class Reporter implements AutoCloseable {
         long startNanos = System.nanoTime();
         Map<TopicIdPartition, ReplicaReport> replicas = new HashMap<>(sources.replicas);
         KafkaBrokerReport report = measure(replicas);
+        Map<TopicIdPartition, ReportedLog> led = FinalLogStarts.ledIn(report);
+        ReportKafkaBrokerRequest.Builder request = ReportKafkaBrokerRequest.newBuilder().setReport(report)
+                .setRestedMs(TimeUnit.NANOSECONDS.toMillis(startNanos - answeredNanos.orElse(startNanos)))
+                .addAllFinalLogStarts(finalStarts.measure(led));
+        answeredNanos = OptionalLong.empty();
         Duration rest = Duration.ofNanos(Math.min(INTERVAL.toNanos(), Math.max(MIN_PAUSE.toNanos(), REST_FACTOR * (System.nanoTime() - startNanos))));
         try (Operation operation = telemetry.routine("report")) {
             try {
                 claims.renew(operation, caller, replicas.keySet().stream().map(TopicIdPartition::topicId).collect(Collectors.toSet()));
-                send(operation, caller, report);
+                send(operation, caller, request);
+                answeredNanos = OptionalLong.of(System.nanoTime());
                 sent = report;
+                finalStarts.reported(led);
             } catch (RpcException error) {
                 // The watches log an outage, and an older service takes no reports.
                 if (!error.isEndpointDown() && error.code() != Code.UNIMPLEMENTED) {
@@ -150,8 +164,7 @@ final class Reporter implements AutoCloseable {
         return report.build();
     }
 
-    private static void send(Operation operation, Caller through, KafkaBrokerReport report) throws RpcException {
-        through.unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(),
-                ReportKafkaBrokerRequest.newBuilder().setReport(report).build());
+    private static void send(Operation operation, Caller through, ReportKafkaBrokerRequest.Builder request) throws RpcException {
+        through.unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(), request.build());
     }
 }
