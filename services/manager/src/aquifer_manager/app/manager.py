@@ -220,6 +220,9 @@ class Manager:
             ("logs", parts.observer.observe, settings.observe_interval_ms / 1000),
         ):
             await stack.enter_async_context(self._loop(name, body, interval_s))
+        starts = self._loop("log starts", parts.raised_starts.record, task_interval_s)
+        parts.raised_starts.on_pending = starts.wake
+        await stack.enter_async_context(starts)
         if metadata.uses_metadata_topic:
             registered = parts.registry.partitions
             await stack.enter_async_context(

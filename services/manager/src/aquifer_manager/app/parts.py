@@ -22,6 +22,7 @@ from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
 from aquifer_manager.domain.partitions.expected_describes import ExpectedDescribes
 from aquifer_manager.domain.partitions.leader_log import DeclareStarts, LeaderLogs
 from aquifer_manager.domain.partitions.log_observer import LogObserver
+from aquifer_manager.domain.partitions.raised_starts import RaisedStarts
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.topic_config import RetentionOverrides
@@ -154,6 +155,7 @@ class PartsFactory:
                 clock=self._clock,
             ),
             observer=LogObserver(self._registry, self._brokers, clock=self._clock),
+            raised_starts=RaisedStarts(self._metadata),
             explainer=Explainer(
                 self._registry,
                 scheduler,

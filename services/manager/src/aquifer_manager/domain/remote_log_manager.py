@@ -10,6 +10,7 @@ from aquifer_core.capabilities.task_pauses import PauseTarget
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.local_log import LogDescription
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 
 from aquifer_manager.domain.copy.leader_repairs import LeaderRepairs
@@ -18,6 +19,7 @@ from aquifer_manager.domain.explain.explainer import Explainer
 from aquifer_manager.domain.explain.reasons import Explanation
 from aquifer_manager.domain.partitions.assignment import RegisteredPartition
 from aquifer_manager.domain.partitions.log_observer import LogObserver
+from aquifer_manager.domain.partitions.raised_starts import RaisedStarts
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.view import CopyLag, PartitionView, lag_of, view_of
 from aquifer_manager.domain.ports import BrokerConnections
@@ -49,6 +51,7 @@ class ManagerParts:
     scrub: ScrubTask
     repairs: LeaderRepairs
     observer: LogObserver
+    raised_starts: RaisedStarts
     explainer: Explainer
     pauses: PausedTasks
     clock: Clock
@@ -70,6 +73,7 @@ class RemoteLogManager:
         self._scrub = parts.scrub
         self.repairs = parts.repairs
         self._observer = parts.observer
+        self._raised_starts = parts.raised_starts
         self._explainer = parts.explainer
         self._pauses = parts.pauses
         self._pauses.watch(self._resumed)
@@ -157,8 +161,13 @@ class RemoteLogManager:
             delete_remote=delete_remote,
         )
 
-    def delete_records(self, tip: TopicIdPartition) -> None:
-        """Makes expiration due at once after a log start was raised, and does not wait for it."""
+    def delete_records(
+        self, tip: TopicIdPartition, leader_epoch: int = -1, log_start_offset: int = 0
+    ) -> None:
+        """Has a raised log start recorded, and makes expiration due at once. It waits for neither."""
+        leader = self._registry.observed_leader(tip)
+        if log_start_offset > 0 and leader is not None and leader.leader_epoch == leader_epoch:
+            self._raised_starts.add(tip, leader_epoch, log_start_offset)
         self._scheduler.due_now([TaskKey(tip, TaskType.EXPIRATION)])
 
     async def scrub(
@@ -218,6 +227,10 @@ class RemoteLogManager:
         partition = self._registry.require(tip)
         await self._observer.observe_one(tip)
         return self._view(partition)
+
+    async def current_logs(self, partitions: Sequence[TopicIdPartition]) -> list[LogDescription]:
+        """See `LogObserver.current_logs`."""
+        return await self._observer.current_logs(partitions)
 
     async def explain(
         self,

@@ -7,6 +7,7 @@ from typing import Any, Final
 import grpc.aio
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
 from aquifer.manager.v1 import remote_log_manager_service_pb2_grpc as pb_grpc
+from aquifer_core.bounds.services import SOURCE_RANGES
 from aquifer_core.cluster_metadata.metadata_topic import check_same_backend
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_rpc import convert
@@ -138,7 +139,9 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     async def DeleteRecords(
         self, request: pb.DeleteRecordsRequest, context: Context
     ) -> pb.DeleteRecordsResponse:
-        self._manager.delete_records(messages.tip_of(request))
+        self._manager.delete_records(
+            messages.tip_of(request), request.leader_epoch, request.log_start_offset
+        )
         return pb.DeleteRecordsResponse()
 
     async def CopySegmentAgain(
@@ -161,6 +164,22 @@ class RemoteLogManagerServicer(pb_grpc.RemoteLogManagerServiceServicer):
     ) -> pb.DescribePartitionResponse:
         view = await self._manager.describe_partition(messages.tip_of(request))
         return pb.DescribePartitionResponse(partition=messages.view_to_pb(view))
+
+    async def DescribeLogEnds(
+        self, request: pb.DescribeLogEndsRequest, context: Context
+    ) -> pb.DescribeLogEndsResponse:
+        SOURCE_RANGES.check(len(request.partitions))
+        logs = await self._manager.current_logs(list(map(convert.tip_from_pb, request.partitions)))
+        return pb.DescribeLogEndsResponse(
+            ends=[
+                pb.LeaderLogEnd(
+                    topic_id_partition=convert.tip_to_pb(log.topic_id_partition),
+                    leader_epoch=log.leader_epoch,
+                    log_end_offset=log.log_end_offset,
+                )
+                for log in logs
+            ]
+        )
 
     async def ListPartitions(
         self, request: pb.ListPartitionsRequest, context: Context

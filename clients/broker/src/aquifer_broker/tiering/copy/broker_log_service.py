@@ -57,6 +57,17 @@ class BrokerLogs:
         self.producers_behind: Callable[[], Sequence[ProducerBehind]] = tuple
         self.sign_in_findings: Callable[[], Awaitable[Sequence[Finding]]] = _no_findings
 
+    async def catch_up(self, topic_id_partition: TopicIdPartition) -> bool:
+        """Waits until a leader's log has every record that was acknowledged; False if that fails, or it is not led here."""
+        hosted = self._hosted(topic_id_partition)
+        if hosted is None or not hosted.is_leader:
+            return False
+        try:
+            await hosted.log.catch_up()
+        except AquiferError:
+            return False
+        return True
+
     def describe(self, query: LogQuery) -> LogDescription | None:
         """State of a log; None when it is not hosted here, or cannot be served now."""
         hosted = self._hosted(query.topic_id_partition)

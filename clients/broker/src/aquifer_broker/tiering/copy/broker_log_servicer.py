@@ -1,5 +1,6 @@
 """gRPC servicer of BrokerLogService."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any, Final
@@ -40,9 +41,13 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         self, request: pb.DescribeLogsRequest, context: Context
     ) -> pb.DescribeLogsResponse:
         queries = [log_query_from_pb(query) for query in request.logs]
+        awaited = [query.topic_id_partition for query in queries if query.catch_up]
+        caught_up = await asyncio.gather(*map(self._logs.catch_up, awaited))
+        behind = {tip for tip, is_done in zip(awaited, caught_up, strict=True) if not is_done}
         logs, size_bytes = [], 0
         for query in queries:
-            logs.append(log_description_to_pb(query.topic_id_partition, self._logs.describe(query)))
+            log = None if query.topic_id_partition in behind else self._logs.describe(query)
+            logs.append(log_description_to_pb(query.topic_id_partition, log))
             size_bytes += logs[-1].ByteSize()
             LOG_DESCRIPTIONS.check(size_bytes)
         return pb.DescribeLogsResponse(logs=logs)

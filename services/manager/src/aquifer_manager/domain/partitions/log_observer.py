@@ -2,6 +2,8 @@
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -19,6 +21,7 @@ logger = structlog.get_logger(__name__)
 
 _LOGS_PER_CALL: Final = 500
 _MAX_SEGMENTS: Final = 1000
+_CURRENT_WAIT_S: Final = 3.0
 
 
 class LogObserver:
@@ -35,7 +38,9 @@ class LogObserver:
         Raises:
             AquiferError: of the last broker that did not respond.
         """
-        by_address = self._by_address()
+        by_address = self._by_address(
+            partition.topic_id_partition for partition in self._registry.partitions()
+        )
         results = await asyncio.gather(
             *(self._observe_all(address, some) for address, some in by_address.items()),
             return_exceptions=True,
@@ -61,10 +66,29 @@ class LogObserver:
         except AquiferError as error:
             logger.debug("log_not_observed", topic=tip.topic, partition=tip.partition, error=error)
 
-    def _by_address(self) -> dict[str, list[Assignment]]:
+    async def current_logs(self, partitions: Iterable[TopicIdPartition]) -> list[LogDescription]:
+        """Describes the leaders' logs as they are now. Those of a broker that does not respond soon are left out."""
+        described: list[LogDescription] = []
+
+        async def ask(address: str, assignments: list[Assignment]) -> None:
+            queries = [
+                LogQuery(topic_id_partition=assignment.topic_id_partition, catch_up=True)
+                for assignment in assignments
+            ]
+            with suppress(AquiferError, TimeoutError):
+                async with asyncio.timeout(_CURRENT_WAIT_S):
+                    for start in range(0, len(queries), _LOGS_PER_CALL):
+                        some = queries[start : start + _LOGS_PER_CALL]
+                        logs = await self._brokers.logs_at(address).describe_logs(some)
+                        described.extend(log for log in logs if log is not None and log.leader)
+
+        await asyncio.gather(*(ask(*broker) for broker in self._by_address(partitions).items()))
+        return described
+
+    def _by_address(self, partitions: Iterable[TopicIdPartition]) -> dict[str, list[Assignment]]:
         by_address: dict[str, list[Assignment]] = defaultdict(list)
-        for partition in self._registry.partitions():
-            assignment = self._registry.observed_leader(partition.topic_id_partition)
+        for tip in partitions:
+            assignment = self._registry.observed_leader(tip)
             if assignment is not None:
                 by_address[assignment.address].append(assignment)
         return by_address
