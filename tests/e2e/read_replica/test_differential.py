@@ -179,6 +179,12 @@ async def test_read_committed_stops_before_a_transaction_whose_marker_is_not_tie
     assert b"open" not in await topic.copy.values(served, 1)
 
 
+async def test_a_consumer_waits_for_untiered_offsets_and_is_reset_beyond_them(source):
+    topic = await source.topic()
+    await topic.copy.offset(LATEST)
+    await topic.copy.assert_log_ends_at(await topic.write(2))
+
+
 async def test_topics_partitions_deletion_and_recreation_are_followed(source):
     other = await source.topic(name="not-served")
     untiered = await source.topic(remote_storage_enable="false")
@@ -194,15 +200,19 @@ async def test_topics_partitions_deletion_and_recreation_are_followed(source):
     second = Served(source.replica.bootstrap, topic.topic, 1)
     await eventually(lambda: second.offset(LATEST), SETTLE_S, 0.1)
 
-    await topic.delete()
-
     async def is_gone():
         return not await topic.copy.exists()
 
-    await eventually(is_gone, SETTLE_S, 0.1)
-    await topic.create((1,))
-    await topic.write(3, "new")
-    await topic.tier("new")
+    async with topic.copy.connected() as fetch:
+        assert (await fetch(2)).records
+        await topic.delete()
+        await eventually(is_gone, SETTLE_S, 0.1)
+        await topic.create((1,))
+        await topic.write(3, "new")
+        await topic.tier("new")
+        # The new topic has this offset by now, but the source would have reset a running consumer.
+        assert (await fetch(2)).error_code is ErrorCode.offset_out_of_range
+        assert (await fetch(0)).records
     served = await assert_same_as_source(topic, topic.copy, 8)
     assert all(each.startswith(b"new") for each in await topic.copy.values(served))
     assert len((await topic.copy.described())[0].partitions) == 1
@@ -260,14 +270,20 @@ async def test_it_starts_and_serves_while_every_broker_of_the_source_is_down(sou
         return lags[topic.topic] == end - await topic.copy.offset(LATEST) > 0
 
     await eventually(behind, SETTLE_S, 1)
-    for broker_id in (3, 2, 1):
+    for broker_id in (3, 2):
         await source.stop(broker_id)
+    await topic.delete_records(2)
+    await source.stop(1)
     async with running_replica(source.suite, name="late") as late:
-        assert await Served(late.bootstrap, topic.topic).offset(EARLIEST) == 1
-        records = await asyncio.to_thread(
-            consume, late.bootstrap, topic.topic, served.stop, start=1
-        )
-    assert [each.value for each in records][: len(expected)] == expected
+        copy = Served(late.bootstrap, topic.topic)
+        assert await copy.offset(EARLIEST) == 2
+        async with copy.connected() as fetch:
+            assert (await fetch(end + 5)).error_code is ErrorCode.none
+            records = await asyncio.to_thread(
+                consume, late.bootstrap, topic.topic, served.stop, start=2
+            )
+            assert (await fetch(end + 5)).error_code is ErrorCode.none
+    assert [each.value for each in records][: len(expected) - 1] == expected[1:]
 
 
 async def test_the_trash_gives_deleted_segments_to_the_replica(source):

@@ -24,8 +24,10 @@ from fixtures.clients.kafka_traffic import (
 from fixtures.clients.tokens import SigningKey, key_set
 from fixtures.http_stub import http_stub
 from fixtures.polling import eventually
+from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.console import running_console
 from fixtures.stack.read_replica import (
+    EARLIEST,
     LATEST,
     SETTLE_S,
     Served,
@@ -34,7 +36,7 @@ from fixtures.stack.read_replica import (
     running_replica,
     start_replica,
 )
-from fixtures.stack.replica_source import SourceTopic
+from fixtures.stack.replica_source import SMALL_SEGMENTS, SourceTopic
 from fixtures.stack.suite import assert_nothing_unforeseen, quick_settings, running_suite
 from kio.schema.errors import ErrorCode
 
@@ -171,6 +173,34 @@ async def test_a_consumer_waits_beyond_the_end_and_outlasts_its_broker(suite, to
                 produce, topic.bootstrap, topic.topic, records_of(50, seed=1)
             )
             assert await asyncio.to_thread(consumer.pull, 250) == topic.records[190:] + more
+
+
+async def test_the_end_of_a_coordinated_log_and_a_deletion_during_a_pause_are_followed(
+    suite, topic
+):
+    command = AdminCommand(
+        **{name: suite.stack.address(name) for name in ("metadata", "storage", "manager")}
+    )
+    await command.json("partitions", "pause", topic.topic, "--reason", "an investigation")
+    await topic.delete_records(10)
+    await topic.copy.until_offset(EARLIEST, 10)
+    await topic.copy.assert_log_ends_at(await topic.write(2))
+    await command.json("partitions", "resume", topic.topic)
+
+
+async def test_many_open_partitions_are_followed_by_their_changes(suite, replica):
+    """Each of the two brokers has too many to ask for all their ranges."""
+    topic, count = SourceTopic(suite.bootstrap, replica), 220
+    configs = SMALL_SEGMENTS | {"segment.ms": "1000"}
+    await topic.admin(
+        ApiKey.CREATE_TOPICS, 7, topics=[new_topic(topic.topic, configs, num_partitions=count)]
+    )
+    await eventually(topic.copy.exists, SETTLE_S, 0.2)
+    for number in range(count):
+        await Served(replica.bootstrap, topic.topic, number).offset(LATEST)
+    for _ in range(2):
+        await topic.copy.until_offset(LATEST, await topic.write(1))
+    await topic.delete()
 
 
 async def test_status_and_the_console_show_the_lag_and_an_outage_of_the_source(

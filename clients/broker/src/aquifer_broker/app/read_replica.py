@@ -14,6 +14,7 @@ from aquifer_core.errors import (
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.client.witness import DatabaseWitness
 
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.parts import Foundation
@@ -23,6 +24,7 @@ from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
 from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
+from aquifer_broker.read_replica.log_ends import SourceLogEnds
 from aquifer_broker.read_replica.partitions import SourcePartitions
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.read_replica.topics import SourceTopicsFollower
@@ -66,13 +68,13 @@ async def start_read_replica(
     properties = metadata_properties(config, "", uses_metadata_topic=False)
     role = RemoteRoleConfig.parse(properties)
 
-    async def channel(*endpoints: str, is_source: bool = False) -> Channel:
-        return await enter(connect(endpoints, settings=role.client_settings(), is_source=is_source))
+    async def channel(*endpoints: str, witness: DatabaseWitness | None = None) -> Channel:
+        return await enter(connect(endpoints, settings=role.client_settings(), witness=witness))
 
     # Whatever the broker's credential allows, these channels can only read.
     with ClusterIdentity(as_read_replica=True).presented():
         source = SourceClient(
-            await channel(*role.endpoints, is_source=True),
+            await channel(*role.endpoints, witness=await enter(DatabaseWitness([]))),
             [await channel(endpoint) for endpoint in config.manager_endpoints],
         )
         cluster_id = await acquire_id(partial(_bind, config, source, own))
@@ -88,6 +90,8 @@ async def start_read_replica(
         )
     reading = RemoteReading(running, config, manager, storage, metadata)
     dynamic.follow(reading.reconfigure)
+    log_ends = SourceLogEnds(source)
+    await enter(log_ends.loop)
     partitions = SourcePartitions(
         base.partitions,
         node_id=config.node_id,
@@ -95,6 +99,7 @@ async def start_read_replica(
         source=source,
         own=own,
         ends=TieredEnds(metadata, storage),
+        log_ends=log_ends,
         clock=base.clock,
     )
     running.push_async_callback(partitions.close)

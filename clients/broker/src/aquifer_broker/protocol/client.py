@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 ANONYMOUS: Final = "User:ANONYMOUS"
 
@@ -62,6 +62,7 @@ class Client:
         asked_versions: it has sent ApiVersions on this connection.
         may_pause: a throttle time would delay nothing but diskless batches, and cause no warning.
         redirected: the partitions for which its last fetch without a leader epoch got another read replica.
+        positions: what it has asked of the partitions of a read replica.
         routes: how its producer was routed, by coordinated partition.
         principal: None until the client has authenticated.
         sasl: the authentication in progress.
@@ -85,6 +86,7 @@ class Client:
         "may_pause",
         "muted_until_s",
         "port",
+        "positions",
         "principal",
         "redirected",
         "remote_until_s",
@@ -106,6 +108,7 @@ class Client:
         self.asked_versions = False
         self.may_pause = True
         self.redirected: set[object] = set()
+        self.positions: dict[object, Any] = {}
         self.routes: dict[tuple[bytes, int], Route] = {}
         self.long_polls_ended = False
         self.muted_until_s = 0.0

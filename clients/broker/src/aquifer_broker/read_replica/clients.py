@@ -1,10 +1,14 @@
 """Clients of the source's services, and of the read replica's own metadata service."""
 
+import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from aquifer.manager.v1.remote_log_manager_service_pb2 import ListPartitionsRequest
+from aquifer.manager.v1.remote_log_manager_service_pb2 import (
+    DescribeLogEndsRequest,
+    ListPartitionsRequest,
+)
 from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import RemoteLogManagerServiceStub
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ListKafkaBrokersRequest
@@ -16,6 +20,7 @@ from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
 from aquifer_core.bounds.services import SOURCE_RANGES
 from aquifer_core.cluster_metadata.read_replica import (
     EpochFloor,
+    SourceChanges,
     SourceRange,
     SourceTopic,
     SourceTopics,
@@ -24,6 +29,7 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 from aquifer_rpc.convert.read_replica import (
     source_range_from_pb,
     source_topic_from_pb,
@@ -32,7 +38,15 @@ from aquifer_rpc.convert.read_replica import (
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.kafka_reports import replicas_of
 
+from aquifer_broker.replication.source_log import MeasuredEnd
+
+if TYPE_CHECKING:
+    from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
+        RemoteLogManagerServiceAsyncStub,
+    )
+
 _DEADLINE_S: Final = 10.0
+_ENDS_DEADLINE_S: Final = 4.0
 _ALTER_DEADLINE_S: Final = 30.0
 
 LogEnds = dict[tuple[str, int], int]
@@ -64,7 +78,9 @@ class SourceClient:
         topics = tuple(source_topic_from_pb(topic) for page in pages for topic in page.topics)
         return SourceTopics(pages[0].cluster_id, pages[0].apache_kafka, topics)
 
-    async def ranges(self, partitions: Sequence[TopicIdPartition]) -> list[SourceRange]:
+    async def ranges(
+        self, partitions: Sequence[TopicIdPartition], *, retry: bool = True
+    ) -> list[SourceRange]:
         """See `DescribeSourceRanges`."""
         ranges: list[SourceRange] = []
         for start in range(0, len(partitions), SOURCE_RANGES.most):
@@ -74,10 +90,75 @@ class SourceClient:
                 partitions=[tip.partition for tip in some],
             )
             response = await call_unary(
-                self._stub.DescribeSourceRanges, request, deadline_s=_DEADLINE_S
+                self._stub.DescribeSourceRanges, request, deadline_s=_DEADLINE_S, retry=retry
             )
             ranges += map(source_range_from_pb, response.ranges)
         return ranges
+
+    async def changes(self, cursor: int) -> SourceChanges:
+        """See `ListSourceChanges`. With a service of release 0.4.0, any partition may have changed."""
+        request = pb.ListSourceChangesRequest(cursor=cursor)
+        try:
+            response = await call_unary(
+                self._stub.ListSourceChanges, request, deadline_s=_DEADLINE_S, retry=False
+            )
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return SourceChanges(0, None)
+            raise
+        changed = zip(map(KafkaUuid.parse, response.topic_ids), response.partitions, strict=True)
+        return SourceChanges(response.cursor, None if response.everything else tuple(changed))
+
+    async def measured_ends(
+        self, partitions: Sequence[TopicIdPartition], reported_within_s: float
+    ) -> list[tuple[TopicIdPartition, MeasuredEnd]]:
+        """Returns the log ends of at most 2,000 partitions, from Apache Kafka's latest reports and from the leaders of broker nodes.
+
+        The partitions of a service that fails are missing.
+        """
+        asked_s = asyncio.get_running_loop().time()
+
+        async def of_kafka() -> list[tuple[TopicIdPartition, MeasuredEnd]]:
+            request = pb.DescribeSourceEndsRequest(
+                topic_ids=[str(tip.topic_id) for tip in partitions],
+                partitions=[tip.partition for tip in partitions],
+                received_within_ms=int(1000 * reported_within_s),
+            )
+            response = await call_unary(
+                self._stub.DescribeSourceEnds, request, deadline_s=_ENDS_DEADLINE_S, retry=False
+            )
+            return [
+                (
+                    partitions[end.index],
+                    MeasuredEnd(end.leader_epoch, end.log_end_offset, asked_s - end.age_ms / 1000),
+                )
+                for end in response.ends
+            ]
+
+        async def of_nodes(
+            manager: "RemoteLogManagerServiceAsyncStub",
+        ) -> list[tuple[TopicIdPartition, MeasuredEnd]]:
+            request = DescribeLogEndsRequest(partitions=map(tip_to_pb, partitions))
+            response = await call_unary(
+                manager.DescribeLogEnds, request, deadline_s=_ENDS_DEADLINE_S, retry=False
+            )
+            return [
+                (
+                    tip_from_pb(end.topic_id_partition),
+                    MeasuredEnd(end.leader_epoch, end.log_end_offset, asked_s),
+                )
+                for end in response.ends
+            ]
+
+        ends = []
+        for answer in await asyncio.gather(
+            of_kafka(), *map(of_nodes, self._managers), return_exceptions=True
+        ):
+            if not isinstance(answer, BaseException):
+                ends += answer
+            elif not isinstance(answer, AquiferError):
+                raise answer
+        return ends
 
     async def kafka_log_ends(self, cluster_id: str) -> LogEnds:
         """Returns the log end offsets that Apache Kafka's brokers last reported."""

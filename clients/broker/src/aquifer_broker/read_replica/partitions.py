@@ -9,8 +9,8 @@ from typing import Final
 import structlog
 from aquifer_core.bounds.services import SOURCE_RANGES
 from aquifer_core.cluster_metadata.read_replica import EpochFloor, SourceRange
-from aquifer_core.errors import AquiferError
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.errors import AquiferError, ErrorReason
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -18,6 +18,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
+from aquifer_broker.read_replica.log_ends import SourceLogEnds
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.read_only import ReadOnlyPartition
@@ -29,6 +30,10 @@ _WAIT_S: Final = 10.0
 _LOAD_DEADLINE_S: Final = 60.0
 _CONCURRENT_LOADS: Final = 64
 _IDLE_S: Final = 300.0
+_MAX_POLLED_DIRECTLY: Final = 100
+"""Up to this many ranges cost the source less than its search for changes."""
+_RECHECK_S: Final = 120.0
+"""How often the range of a partition is read although the source has named no change."""
 
 
 @dataclass(slots=True)
@@ -39,6 +44,7 @@ class _OpenPartition:
     source_range: SourceRange
     end: TieredEnd
     read_s: float
+    checked_s: float
 
 
 class SourcePartitions:
@@ -53,6 +59,7 @@ class SourcePartitions:
         source: SourceClient,
         own: ReadReplicaClient,
         ends: TieredEnds,
+        log_ends: SourceLogEnds,
         clock: Clock,
     ) -> None:
         self._partitions = partitions
@@ -61,9 +68,14 @@ class SourcePartitions:
         self._source = source
         self._own = own
         self._ends = ends
+        self._log_ends = log_ends
         self._clock = clock
         self._open: dict[TopicIdPartition, _OpenPartition] = {}
         self._loads: dict[TopicIdPartition, asyncio.Task[None]] = {}
+        self._changed: set[TopicIdPartition] = set()
+        self._cursor = 0
+        # `checked_epoch` of the closed partitions. A paused consumer must notice an election that it has slept through.
+        self._closed: dict[KafkaUuid, dict[int, int | None]] = {}
         self._load_slots = asyncio.Semaphore(_CONCURRENT_LOADS)
         self._ranges: RequestBatcher[TopicIdPartition, SourceRange] = RequestBatcher(
             source.ranges,
@@ -102,14 +114,45 @@ class SourcePartitions:
     async def _refresh(self) -> None:
         self._close_unused()
         await self._raise_epochs()
-        settled = [(tip, opened) for tip, opened in self._open.items() if tip not in self._loads]
-        ranges = await self._source.ranges([tip for tip, _ in settled])
+        try:
+            await self._note_changes()
+            await self._follow_changed()
+        except AquiferError as error:
+            if error.reason is ErrorReason.DATABASE_OUTDATED:
+                for tip, opened in self._open.items():
+                    _suspend(opened)
+                    self._changed.add(tip)
+            raise
+
+    async def _note_changes(self) -> None:
+        """Notes the partitions whose range may have changed, including those that are being opened."""
+        changed = None
+        if len(self._open) > _MAX_POLLED_DIRECTLY:
+            self._cursor, changed = await self._source.changes(self._cursor)
+        else:
+            self._cursor = 0
+        if changed is None:
+            self._changed.update(self._open, self._loads)
+        for topic_id, number in changed or ():
+            if topic := self._view.topic_by_id(topic_id):
+                self._changed.add(topic.id_of(number))
+        self._changed = {tip for tip in self._changed if tip in self._open or tip in self._loads}
+
+    async def _follow_changed(self) -> None:
+        settled = [(tip, self._open[tip]) for tip in self._changed if tip not in self._loads]
+        ranges = await self._source.ranges([tip for tip, _ in settled], retry=False)
         for (tip, opened), tiered in zip(settled, ranges, strict=True):
+            self._changed.discard(tip)
+            opened.checked_s = time.monotonic()
             if tiered == opened.source_range or self._hosted(tip) is not opened:
+                continue
+            if not tiered.is_known:
+                _suspend(opened)
                 continue
             if tiered.start_offset > opened.hosted.log.log_start_offset:
                 # Deleted records must not wait for the store.
-                opened.hosted.follow(tiered.start_offset, opened.end)
+                raised = opened.source_range._replace(start_offset=tiered.start_offset)
+                opened.hosted.follow(raised, opened.end)
             self._load(tip, tiered)
 
     def _close_unused(self) -> None:
@@ -122,6 +165,15 @@ class SourcePartitions:
             ):
                 self._partitions.discard_tail(opened.hosted, reopen=False)
                 del self._open[tip]
+                hosted = opened.hosted
+                is_checked = hosted.leader_epoch >= hosted.epoch_floor
+                closed = self._closed.setdefault(tip.topic_id, {})
+                closed[tip.partition] = hosted.checked_epoch if is_checked else -1
+            elif now_s - opened.checked_s > _RECHECK_S:
+                self._changed.add(tip)
+        for topic_id in tuple(self._closed):
+            if self._view.topic_by_id(topic_id) is None:
+                del self._closed[topic_id]
 
     async def _raise_epochs(self) -> None:
         floors = [
@@ -145,6 +197,8 @@ class SourcePartitions:
         try:
             async with asyncio.timeout(_LOAD_DEADLINE_S):
                 tiered = tiered or await self._ranges.answer(tip)
+                if not tiered.is_known:
+                    return
                 opened = self._hosted(tip)
                 if opened is not None and _has_same_end(tiered, opened.source_range):
                     end = opened.end
@@ -153,6 +207,7 @@ class SourcePartitions:
                         end = await self._ends.read(tip, tiered)
         except (AquiferError, TimeoutError) as error:
             logger.warning("source_partition_not_read", partition=str(tip), error=repr(error))
+            self._changed.add(tip)
         else:
             self._apply(tip, tiered, end)
 
@@ -161,17 +216,30 @@ class SourcePartitions:
             hosted = self._partitions.host_read_only(RemoteOnlyLog(tip, self._clock))
             if hosted is None:
                 return
-            opened = self._open[tip] = _OpenPartition(hosted, tiered, end, time.monotonic())
+            hosted.checked_epoch = self._closed.get(tip.topic_id, {}).pop(tip.partition, None)
+            self._log_ends.watch(hosted)
+            now_s = time.monotonic()
+            opened = self._open[tip] = _OpenPartition(hosted, tiered, end, now_s, now_s)
         opened.source_range, opened.end = tiered, end
         hosted = opened.hosted
         hosted.log.losses.gaps = lambda: tiered.gaps
-        hosted.follow(tiered.start_offset, end)
+        hosted.follow(tiered, end)
         self._partitions.reconsider(hosted)
         if hosted.leader_epoch < hosted.epoch_floor:
             self.loop.wake()
 
 
+def _suspend(opened: _OpenPartition) -> None:
+    opened.source_range = opened.source_range._replace(is_known=False)
+    opened.hosted.suspend()
+
+
 def _has_same_end(tiered: SourceRange, before: SourceRange) -> bool:
-    """Whether at most the start has risen, or a gap was recorded."""
-    is_same = tiered._replace(start_offset=before.start_offset, gaps=before.gaps) == before
+    """Whether at most the start has risen, a gap was recorded, or an epoch has begun after the tiered records."""
+    is_same = before == tiered._replace(
+        start_offset=before.start_offset,
+        gaps=before.gaps,
+        leader_epoch=before.leader_epoch,
+        later_epochs=before.later_epochs,
+    )
     return is_same and tiered.start_offset >= before.start_offset

@@ -1,20 +1,23 @@
 """A partition of a read replica on its home."""
 
+from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.cluster_metadata.topology import PartitionInfo
-from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.remote_log.lineage import first_difference
 
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.partition import Partition, PartitionContext, Role
+from aquifer_broker.replication.source_log import SourceLog
 
 
 class ReadOnlyPartition(CoordinatedPartition):
     """Serves the source's tiered records. Its leader epoch is the read replica's own, while its batches and its lineage have the source's.
 
     Attributes:
+        source: What is known of the source's log. The partition serves only while that is known.
         epoch_floor: It serves only in this leader epoch or a later one. Clients ignore a leader whose epoch is below one of a
             batch, and check their position for truncation only when the epoch rises.
+        checked_epoch: The source's newest epoch, against which the floor makes clients check their position; None at first.
     """
 
     log: RemoteOnlyLog
@@ -23,29 +26,41 @@ class ReadOnlyPartition(CoordinatedPartition):
 
     def __init__(self, log: RemoteOnlyLog, info: PartitionInfo, context: PartitionContext) -> None:
         super().__init__(log, info, context)
+        self.source = SourceLog(log.topic_id_partition, context.now_s)
         self.epoch_floor = 0
+        self.checked_epoch: int | None = None
 
-    def follow(self, start_offset: int, end: TieredEnd) -> None:
-        """Takes the source's offsets, and stops if that needs a higher leader epoch."""
+    def follow(self, tiered: SourceRange, end: TieredEnd) -> None:
+        """Takes the source's range and the state at its end, and stops if that needs a higher leader epoch."""
         log = self.log
-        if end.lineage:
-            self.epoch_floor = max(self.epoch_floor, end.lineage[-1].epoch)
-            first = max(start_offset, log.log_start_offset, end.lineage[0].start_offset)
-            served = log.leader_epochs.entries
+        self.source.follow(tiered, end.lineage)
+        newest = self.source.newest_epoch
+        must_check = self.checked_epoch not in (None, newest)
+        if end.lineage and (served := log.leader_epochs.entries):
+            first = max(tiered.start_offset, log.log_start_offset, end.lineage[0].start_offset)
             last = log.log_end_offset - 1
-            if served and first_difference(served, end.lineage, first, last) is not None:
-                self.epoch_floor = max(self.epoch_floor, self.leader_epoch + 1)
+            must_check |= first_difference(served, end.lineage, first, last) is not None
+        self.checked_epoch = newest
+        self.epoch_floor = max(
+            self.epoch_floor,
+            newest,
+            tiered.leader_epoch,
+            self.leader_epoch + 1 if must_check else 0,
+        )
         if self.leader_epoch < self.epoch_floor:
             self.stop()
-        log.follow(start_offset, end)
+        log.follow(tiered.start_offset, end)
+
+    def suspend(self) -> None:
+        """Stops until the next `follow`, because the source no longer knows the partition. Consumers get a retriable error."""
+        self.source.forget()
+        self.stop()
 
     def start(self, *, may_lead: bool) -> None:
-        serves = may_lead and self.is_assigned_leader and self.leader_epoch >= self.epoch_floor
+        is_current = self.source.is_known and self.leader_epoch >= self.epoch_floor
+        serves = may_lead and self.is_assigned_leader and is_current
         self._become(Role.LEADER if serves else Role.INACTIVE)
 
     def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
-        """The newest epoch goes on at the source, so no position in it is truncated."""
-        latest = self.log.latest_epoch
-        if epoch >= (latest or 0):
-            return epoch, LONG_MAX
-        return self.log.end_offset_for_epoch(epoch)
+        """Answers from the source's lineage, which reaches beyond the tiered records."""
+        return self.source.end_offset_for_epoch(epoch)

@@ -18,7 +18,9 @@ from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.read_only import ReadOnlyPartition
 from aquifer_broker.replication.replica import Replica
+from aquifer_broker.replication.source_log import Positions
 
 logger = structlog.get_logger(__name__)
 
@@ -193,13 +195,15 @@ class OffsetForLeaderEpochHandler(ApiHandler):
         )
         topics = []
         for requested in call.body.topics:
-            look_up = partial(self._partition, behind, requested.topic)
+            look_up = partial(self._partition, call.client.positions, behind, requested.topic)
             partitions = await call.pace.map(look_up, requested.partitions)
             topics.append({"topic": requested.topic, "partitions": partitions})
             await call.pace.pause()
         return {"topics": topics}
 
-    def _partition(self, behind: Container[_Key], topic: str, requested: Any) -> dict[str, Any]:
+    def _partition(
+        self, positions: Positions, behind: Container[_Key], topic: str, requested: Any
+    ) -> dict[str, Any]:
         hosted = self._services.partitions.serving(
             topic, requested.partition, requested.current_leader_epoch
         )
@@ -210,6 +214,13 @@ class OffsetForLeaderEpochHandler(ApiHandler):
             return {**answer, "error_code": hosted}
         if requested.leader_epoch == hosted.leader_epoch and hosted.writes_batches:
             epoch, end_offset = hosted.leader_epoch, hosted.log.log_end_offset
+        elif requested.leader_epoch != hosted.leader_epoch and isinstance(
+            hosted, ReadOnlyPartition
+        ):
+            found = hosted.source.checked_epoch_end(positions, requested.leader_epoch)
+            if found is None:
+                return {**answer, "error_code": ErrorCode.not_leader_or_follower}
+            epoch, end_offset = found
         else:
             epoch, end_offset = hosted.end_offset_for_epoch(requested.leader_epoch)
         return {

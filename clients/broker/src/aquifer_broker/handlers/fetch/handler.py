@@ -172,6 +172,7 @@ class _ConsumerFetch:
             isolation=self._isolation,
             max_bytes=max_bytes,
             reader=client,
+            positions=client.positions,
             may_follow=call.version >= RACK_SINCE,
             has_zone=has_zone,
             consumer=consumer,
@@ -228,6 +229,7 @@ class _ConsumerFetch:
         services, call, is_remote = self._services, self._call, fetch_pass.has_remote
         services.hot.fetched(call.client, local=fetch_pass.local_bytes > 0, remote=is_remote)
         throttle_ms = await read_remote(services, reads) if is_remote else 0
+        fetch_pass.responded()
         by_topic: dict[str, int] = {}
         for read in reads:
             if read.records and (tip := read.target.topic) is not None:

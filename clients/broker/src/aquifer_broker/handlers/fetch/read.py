@@ -21,8 +21,10 @@ from aquifer_broker.log.values import FetchIsolation, LogOffsets
 from aquifer_broker.protocol.error_codes import error_code_of
 from aquifer_broker.protocol.writer import BufferChain
 from aquifer_broker.replication.partition import Partition, Role
+from aquifer_broker.replication.read_only import ReadOnlyPartition
 from aquifer_broker.replication.replica import Replica
 from aquifer_broker.replication.selector import RackConsumer
+from aquifer_broker.replication.source_log import Positions, SourceLog
 
 logger = structlog.get_logger(__name__)
 
@@ -112,10 +114,11 @@ class FetchPass:
         may_follow: bool = False,
         has_zone: bool = False,
         consumer: RackConsumer | None = None,
+        positions: Positions | None = None,
     ) -> None:
         """`may_follow` says that the reader's protocol version can read from followers, and `consumer` that it has a rack.
 
-        With `has_zone`, it may take this broker for the leader of a diskless partition.
+        With `has_zone`, it may take this broker for the leader of a diskless partition. `positions` are those of its connection.
         """
         self._services = services
         self._reader = reader
@@ -135,6 +138,8 @@ class FetchPass:
         self._has_waited = False
         self._has_zone = has_zone
         self._consumer = consumer
+        self._positions = {} if positions is None else positions
+        self._lost: list[SourceLog] = []
 
     def __enter__(self) -> Self:
         return self
@@ -174,6 +179,11 @@ class FetchPass:
         if read.diverging or read.error is ErrorCode.offset_out_of_range:
             await self._confirm_out_of_range(read, hosted)
         return read
+
+    def responded(self) -> None:
+        """Notes that the consumer gets the outcomes of this pass."""
+        for source in self._lost:
+            source.was_reset(self._positions)
 
     def resume(self, read: PartitionRead, offset: int) -> bool:
         """Makes an earlier read that reached the bound the next one, without repeating its checks. That is the usual step of a consumer.
@@ -235,9 +245,18 @@ class FetchPass:
             read.error = hosted
             if hosted is ErrorCode.not_leader_or_follower and self._opens_on_demand(read.target):
                 self.maybe_stale.append(read)
+        elif not hosted.writes_batches and self._is_lost(hosted, read.target.fetch_offset):
+            read.error = ErrorCode.offset_out_of_range
         else:
             read.hosted = hosted
         return read.hosted
+
+    def _is_lost(self, hosted: Partition, offset: int) -> bool:
+        """Whether the source of a read replica would reset the consumer."""
+        if isinstance(hosted, ReadOnlyPartition) and hosted.source.is_lost(self._positions, offset):
+            self._lost.append(hosted.source)
+            return True
+        return False
 
     def _sends_away(self, target: FetchTarget) -> bool:
         topic = self._services.view.topic(target.topic.topic) if target.topic else None

@@ -55,7 +55,7 @@ class RemoteOnlyLog(Tail):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
-        """Reads like `Tail.read`, except that an offset beyond the end is not out of range: the source may have it, so its consumer waits."""
+        """Reads like `Tail.read`, except that an offset beyond the end is not out of range: only `SourceLog` can tell whether the source has it."""
         offset = min(fetch_offset, self.log_end_offset)
         return await super().read(
             offset, max_bytes, min_one_batch=min_one_batch, isolation=isolation
