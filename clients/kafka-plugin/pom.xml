@@ -143,6 +143,7 @@
             <include>aquifer/errors/v1/*.proto</include>
             <include>aquifer/storage/v1/*.proto</include>
             <include>aquifer/metadata/v1/remote_log_metadata_service.proto</include>
+            <include>aquifer/metadata/v1/segment_watch_service.proto</include>
             <include>aquifer/metadata/v1/kafka_cluster_service.proto</include>
           </includes>
         </configuration>

@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `everyday`, `far`, `growth`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
@@ -10,7 +10,7 @@ python -m bench merge           its parts are replay and compaction, which take 
 python -m bench replica         its parts are cold and many
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
-AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far`, `kafka` and `replica`.
+AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far`, `kafka`, `kafka_start` and `replica`.
 
 The file is written after every part. A part that fails is reported, the others continue, and the
 exit code is not zero.
@@ -41,6 +41,8 @@ from bench.everyday import parts as everyday
 from bench.far import parts as far
 from bench.growth import measure as measure_growth
 from bench.kafka.plugin import measure as measure_kafka
+from bench.kafka.replicas import measure as measure_kafka_replicas
+from bench.kafka.start import measure as measure_kafka_start
 from bench.manager.parts import PARTS as MANAGER_PARTS
 from bench.merge import PARTS as MERGE_PARTS
 from bench.metadata.service import measure as measure_metadata
@@ -87,6 +89,8 @@ AREAS: dict[str, dict[str, Measure]] = {
     "share": {"": measure_share},
     "growth": {"": measure_growth},
     "kafka": {"": measure_kafka},
+    "kafka_replicas": {"": measure_kafka_replicas},
+    "kafka_start": {"": measure_kafka_start},
     "far": {part: partial(far.measure, [part]) for part in far.PARTS},
     "replica": dict(REPLICA_PARTS),
     "everyday": {part: partial(everyday.measure, [part]) for part in everyday.PARTS},
@@ -107,6 +111,8 @@ LONG = frozenset(
         "pauses",
         "far",
         "growth",
+        "kafka_replicas",
+        "kafka_start",
         "manager",
         "merge",
         "replica",

@@ -17,7 +17,7 @@ from aquifer_standalone.stack import Stack, StackSettings
 from aquifer_standalone.supervisor import Supervisor
 from aquifer_standalone.zones.stack import ZonedStack, zone_client
 from bench.diskless import _wait_until_idle as wait_until_idle
-from bench.kafka.sides import _cpu_s as cpu_s
+from bench.kafka.sides import cpu_s_of as cpu_s
 from bench.load import create_topic
 from bench.replication import _scaled as scaled
 

@@ -32,7 +32,7 @@ class Side:
 
     def cpu_s(self) -> float:
         """Processor time, user and system, of its processes and all their children so far."""
-        return sum(_cpu_s(child.pid) for child in self.processes if child.pid is not None)
+        return sum(cpu_s_of(child.pid) for child in self.processes if child.pid is not None)
 
     async def copied(self, topic: str, partitions: int) -> dict[int, int]:
         """Wait until every rolled segment is remote: partition -> base offset of its active segment."""
@@ -79,7 +79,8 @@ class Side:
         return {number: each.offset for number, each in found.items()}
 
 
-def _cpu_s(pid: int) -> float:
+def cpu_s_of(pid: int) -> float:
+    """Processor time, user and system, of a process and all its children so far."""
     process = psutil.Process(pid)
     total = 0.0
     for each in (process, *process.children(recursive=True)):

@@ -40,6 +40,9 @@ from aquifer.metadata.v1.remote_store_service_pb2_grpc import (
 from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import (
     add_SegmentReplacementServiceServicer_to_server,
 )
+from aquifer.metadata.v1.segment_watch_service_pb2_grpc import (
+    add_SegmentWatchServiceServicer_to_server,
+)
 from aquifer.metadata.v1.transaction_service_pb2_grpc import (
     add_TransactionServiceServicer_to_server,
 )
@@ -120,6 +123,7 @@ from aquifer_metadata.servicer.read_replica_servicer import (
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
 from aquifer_metadata.servicer.segment_replacement_servicer import SegmentReplacementServicer
+from aquifer_metadata.servicer.segment_watch_servicer import SegmentWatchServicer
 from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
 from aquifer_metadata.servicer.trash_servicer import TrashServicer
 from aquifer_metadata.servicer.wal_metadata_servicer import WalMetadataServicer
@@ -132,6 +136,7 @@ _DAY_MS = 24 * 3600 * 1000
 _ENDLESS_METHODS = (
     "/aquifer.metadata.v1.ClusterMetadataService/WatchClusterMetadata",
     "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition",
+    "/aquifer.metadata.v1.SegmentWatchService/WatchSegments",
 )
 
 
@@ -180,7 +185,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             ),
             SupervisedLoop("older processes", older.flush, interval_s=2.0),
             *_serve_cluster(settings, server, database, signal),
-            *_serve_remote_logs(settings, server, database, signal),
+            *_serve_remote_logs(settings, server, database, signal, detector),
             *_serve_other_clusters(server, database, signal),
             _serve_trash(settings, server, database, signal),
             _serve_conversions(server, database, signal),
@@ -343,7 +348,11 @@ def _serve_cluster(
 
 
 def _serve_remote_logs(
-    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
+    settings: MetadataSettings,
+    server: GrpcServer,
+    database: Database,
+    signal: ChangeSignal,
+    detector: RollbackDetector,
 ) -> list[SupervisedLoop]:
     """Adds the services for segment metadata, and returns their loops."""
     store = RemoteStoreServicer(
@@ -355,6 +364,8 @@ def _serve_remote_logs(
     manager = _remote_log_manager(settings, database, signal)
     segments = RemoteLogHistoryServicer(manager, manager.past, topic.ownership)
     server.add(add_RemoteLogMetadataServiceServicer_to_server, segments)
+    watch = SegmentWatchServicer(manager.watches, topic.ownership, lambda: detector.identity)
+    server.add(add_SegmentWatchServiceServicer_to_server, watch)
     server.add(add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager))
     return [
         SupervisedLoop(

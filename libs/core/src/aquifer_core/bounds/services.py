@@ -29,6 +29,13 @@ OPEN_STREAMS: Final = Bound(
 PARTITION_WATCHES: Final = Bound(
     "Open WatchPartitions streams of a manager", 100, "streams", "Close some."
 )
+WATCH_REQUEST: Final = Bound("Partitions in a WatchSegments request", 2_000, "partitions", _SPLIT)
+WATCHED_PARTITIONS: Final = Bound(
+    "Replicas that a metadata process watches",
+    1_000_000,
+    "replicas",
+    "Add a replica of the metadata service.",
+)
 STREAM_STALL: Final = Bound(
     "Pause of a streaming gRPC caller", 30, "seconds", "Send and read without pausing."
 )

@@ -119,6 +119,9 @@ _SERVICES: Final = {
         "UpdateTaskPauses": Rule(_MANAGER | _OPERATOR, audited=True),
         "ListTaskPauses": Rule(_ANY),
     },
+    "aquifer.metadata.v1.SegmentWatchService": {
+        "WatchSegments": Rule(_ANY),
+    },
     "aquifer.metadata.v1.SegmentReplacementService": {
         "GetReplacementObstacle": Rule(_ANY),
         "BeginReplacement": Rule(_MANAGER, audited=True),

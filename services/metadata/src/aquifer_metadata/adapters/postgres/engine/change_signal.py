@@ -8,7 +8,7 @@ database-wide lock at commit.
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
 from typing import Any, Self
 
@@ -58,7 +58,7 @@ class ChangeSignal:
         self._pause_s = pause_s
         self._sent_s = float("-inf")
         self._waiting: dict[str, set[asyncio.Event]] = defaultdict(set)
-        self._polled: dict[str, set[asyncio.Event]] = defaultdict(set)
+        self._followers: list[Callable[[str], None]] = []
         self._poll: SupervisedLoop | None = None
         self._unsent: set[str] = set()
         self._sender = SupervisedLoop("change sender", self._send, interval_s=1.0)
@@ -81,13 +81,13 @@ class ChangeSignal:
         self._unsent.add(key)
         self._sender.wake()
 
-    def subscribe(self, key: str, *, polled: bool = False) -> "Subscription":
-        """Context manager that subscribes to changes of a key.
+    def subscribe(self, key: str) -> "Subscription":
+        """Context manager that subscribes to changes of a key."""
+        return Subscription(self._waiting, key)
 
-        Args:
-            polled: after missed notifications, the poll determines whether this key changed.
-        """
-        return Subscription(self._polled if polled else self._waiting, key)
+    def follow(self, follower: Callable[[str], None]) -> None:
+        """Calls a function with the key of every change that is signalled. It must poll for the missed ones."""
+        self._followers.append(follower)
 
     async def poll_with(self, loop: SupervisedLoop) -> None:
         """Runs the polling loop until this signal is closed, and wakes it whenever notifications were lost. Idempotent."""
@@ -103,9 +103,10 @@ class ChangeSignal:
         for key in keys:
             if key == _ANY:
                 self._wake_everybody()
-            for waiting in (self._waiting, self._polled):
-                for event in waiting.get(key, ()):
-                    event.set()
+            for event in self._waiting.get(key, ()):
+                event.set()
+            for follower in self._followers:
+                follower(key)
 
     def _wake_everybody(self) -> None:
         for events in self._waiting.values():
@@ -178,7 +179,7 @@ class Subscription:
             del self._waiting[self._key]
 
     async def wait(self, at_most_s: float | None = None) -> None:
-        """Waits for a change since the last call, or the timeout; None relies on the shared poll."""
+        """Waits for a change since the last call, or the timeout."""
         try:
             async with asyncio.timeout(at_most_s):
                 await self._event.wait()

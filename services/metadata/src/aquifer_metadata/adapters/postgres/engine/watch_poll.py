@@ -1,20 +1,19 @@
-"""Polls for missed notifications on behalf of all watches in a process."""
+"""Wakes the watches of partitions in a process, and polls for missed notifications on behalf of them all."""
 
 import uuid
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final
+from typing import Final, Protocol
 
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
+from aquifer_metadata.adapters.postgres.engine.history_tail import HistoryTail
 
 _BATCH: Final = 1_000
 """Partitions per statement."""
@@ -24,68 +23,104 @@ SELECT q.number, p.version
 FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:versions AS bigint[])) WITH ORDINALITY
   AS q (topic_id, partition, version, number)
 JOIN remote_log_partition p ON p.topic_id = q.topic_id AND p.partition = q.partition
-WHERE p.version > q.version
+WHERE p.version <> q.version
 """)
+
+
+class Waiter(Protocol):
+    """What a change wakes, such as an `asyncio.Event`."""
+
+    def set(self) -> None:
+        """Notes that there may be a change."""
 
 
 @dataclass(slots=True)
 class _Watched:
-    """A partition, how many watches it has, and the version up to which they were woken."""
+    """A partition, its watches, and the version up to which they were woken."""
 
-    topic_id: uuid.UUID
-    partition: int
-    signal: str
+    tip: TopicIdPartition
+    waiters: list[Waiter]
     version: int
-    watches: int = 0
+
+    def wake(self) -> None:
+        for waiter in self.waiters:
+            waiter.set()
 
 
 class WatchPoll:
-    """Polls watched partitions, a thousand per statement, and wakes the watches of those that changed.
+    """Polls the end of the history, and wakes the watches of the partitions that changed.
 
+    Only where that is unknown, as at the start or after an outage, does it compare the watched partitions, a thousand per statement.
     Starts with the first watch and stops with the signal; runs no queries without watchers.
     """
 
     def __init__(self, database: Database, signal: ChangeSignal, *, poll_s: float) -> None:
         self._database = database
         self._signal = signal
+        self._tail = HistoryTail(database)
         self._watched: dict[str, _Watched] = {}
         self._loop = SupervisedLoop(
             "poll of watched partitions", self._poll_once, interval_s=poll_s, backoff_max_s=poll_s
         )
+        signal.follow(self._notified)
 
-    @contextmanager
-    def watching(self, tip: TopicIdPartition, version: int) -> Iterator[None]:
-        """Wakes a watch when its partition passes a version. The watch must already be subscribed to the signal."""
+    def add(self, tip: TopicIdPartition, waiter: Waiter, version: int = 0) -> None:
+        """Wakes a waiter for every change of a partition from now on. It needs none up to the version."""
+        watched = self._watched.setdefault(partition_signal(tip), _Watched(tip, [], version))
+        watched.version = min(watched.version, version)
+        watched.waiters.append(waiter)
+
+    def remove(self, tip: TopicIdPartition, waiter: Waiter) -> None:
+        """Undoes `add`."""
         key = partition_signal(tip)
-        watched = self._watched.get(key)
-        if watched is None:
-            row = partition_key(tip)
-            watched = _Watched(row.topic_id, row.partition, key, version)
-            self._watched[key] = watched
-        watched.watches += 1
-        try:
-            yield
-        finally:
-            watched.watches -= 1
-            if not watched.watches:
-                del self._watched[key]
+        self._watched[key].waiters.remove(waiter)
+        if not self._watched[key].waiters:
+            del self._watched[key]
+
+    def has_read(self, tip: TopicIdPartition, version: int) -> None:
+        """Spares the only waiter of a partition the wakes for a version that it has read from the database."""
+        watched = self._watched[partition_signal(tip)]
+        if len(watched.waiters) == 1:
+            watched.version = version
 
     async def run(self) -> None:
         """Ensures that the poll is running; idempotent."""
         await self._signal.poll_with(self._loop)
 
+    def _notified(self, key: str) -> None:
+        if watched := self._watched.get(key):
+            watched.wake()
+
     async def _poll_once(self) -> None:
-        watched = iter(list(self._watched.values()))
-        while batch := list(islice(watched, _BATCH)):
-            for watcher, version in await self._moved(batch):
-                # A change that was already notified is repeated at most once.
-                watcher.version = version
-                self._signal.wake(watcher.signal)
+        if not self._watched:
+            self._tail.forget()
+            return
+        try:
+            entries = await self._tail.read()
+            if entries is None:
+                await self._compare_all()
+        except BaseException:
+            self._tail.forget()
+            raise
+        for entry in entries or ():
+            tip = TopicIdPartition(KafkaUuid(entry.topic_id.bytes), "-", entry.partition)
+            watched = self._watched.get(partition_signal(tip))
+            # A change that was already notified is repeated at most once.
+            if watched and entry.version > watched.version:
+                watched.version = entry.version
+                watched.wake()
+
+    async def _compare_all(self) -> None:
+        partitions = iter(list(self._watched.values()))
+        while batch := list(islice(partitions, _BATCH)):
+            for watched, version in await self._moved(batch):
+                watched.version = version
+                watched.wake()
 
     async def _moved(self, batch: Sequence[_Watched]) -> list[tuple[_Watched, int]]:
         values = {
-            "topic_ids": [watcher.topic_id for watcher in batch],
-            "partitions": [watcher.partition for watcher in batch],
+            "topic_ids": [uuid.UUID(bytes=watcher.tip.topic_id.raw) for watcher in batch],
+            "partitions": [watcher.tip.partition for watcher in batch],
             "versions": [watcher.version for watcher in batch],
         }
 

@@ -26,6 +26,7 @@ from aquifer_core.state import RemotePartitionDeleteState
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.watch_poll import WatchPoll
 from aquifer_metadata.adapters.postgres.remote_log.deletions import RemoteLogDeletions
 from aquifer_metadata.adapters.postgres.remote_log.history import RemoteLogHistoryReader
 from aquifer_metadata.adapters.postgres.remote_log.lookups import RemoteLogLookups
@@ -35,9 +36,11 @@ from aquifer_metadata.adapters.postgres.remote_log.reads import RemoteLogReads
 from aquifer_metadata.adapters.postgres.remote_log.replacements import SqlReplacements
 from aquifer_metadata.adapters.postgres.remote_log.retention import RemoteLogRetention
 from aquifer_metadata.adapters.postgres.remote_log.runs import RemoteLogRuns
+from aquifer_metadata.adapters.postgres.remote_log.segment_watch import SqlSegmentWatches
 from aquifer_metadata.adapters.postgres.remote_log.summaries import RemoteLogSummaries
 from aquifer_metadata.adapters.postgres.remote_log.task_pauses import SqlTaskPauses
 from aquifer_metadata.adapters.postgres.remote_log.watch import RemoteLogWatch
+from aquifer_metadata.adapters.postgres.remote_log.watch_pages import WatchPages
 from aquifer_metadata.adapters.postgres.remote_log.writes import RemoteLogWrites
 
 _DAY_MS = 24 * 3600 * 1000
@@ -86,7 +89,9 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self._deletions = RemoteLogDeletions(
             database, clock, page_size=page_size, undelete_grace_ms=undelete_grace_ms
         )
-        self._watch = RemoteLogWatch(database, signal, poll_s=watch_poll_s, page_size=page_size)
+        poll = WatchPoll(database, signal, poll_s=watch_poll_s)
+        self._watch = RemoteLogWatch(database, poll, page_size=page_size)
+        self.watches = SqlSegmentWatches(WatchPages(database, page_size=page_size), poll)
         self.forgetting = RemoteLogPurging(database, clock, batch_size=forget_batch)
         self.pruning = RemoteLogPruning(database, clock, kept_ms=history_ms, batch_size=prune_batch)
         self.past = RemoteLogHistoryReader(database)

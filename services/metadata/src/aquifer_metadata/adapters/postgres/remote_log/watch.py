@@ -12,11 +12,6 @@ from aquifer_core.ports import PartitionChange
 from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import text
 
-from aquifer_metadata.adapters.postgres.engine.change_signal import (
-    ChangeSignal,
-    Subscription,
-    partition_signal,
-)
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.watch_poll import WatchPoll
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
@@ -58,12 +53,15 @@ UNION ALL
 ORDER BY version
 """)
 
-_EVENTS = text("""
+EVENTS_OF: Final = """
 SELECT e.version, e.segment_id, e.to_state, e.broker_id, e.event_timestamp_ms, e.custom_metadata, e.delete_state,
   e.earliest_log_offset, coalesce(to_jsonb(s) - 'custom_metadata', e.gone_segment, (
     SELECT g.gone_segment FROM remote_log_segment_event g
     WHERE g.segment_id = e.segment_id AND g.gone_segment IS NOT NULL LIMIT 1)) AS segment
-FROM remote_log_segment_event e LEFT JOIN remote_log_segment s ON s.segment_id = e.segment_id
+FROM remote_log_segment_event e LEFT JOIN remote_log_segment s ON s.segment_id = e.segment_id"""
+"""The start of a query for the rows of `change_from_event`."""
+
+_EVENTS = text(f"""{EVENTS_OF}
 WHERE e.topic_id = :topic_id AND e.partition = :partition AND e.version > :after
 ORDER BY e.version LIMIT :page_size
 """)
@@ -72,12 +70,9 @@ ORDER BY e.version LIMIT :page_size
 class RemoteLogWatch:
     """Streams of changes that can be resumed from any version."""
 
-    def __init__(
-        self, database: Database, signal: ChangeSignal, *, poll_s: float, page_size: int
-    ) -> None:
+    def __init__(self, database: Database, poll: WatchPoll, *, page_size: int) -> None:
         self._database = database
-        self._signal = signal
-        self._poll = WatchPoll(database, signal, poll_s=poll_s)
+        self._poll = poll
         self._page_size = page_size
         # Keeps thousands of watches that start after a restart from exhausting the pool.
         self._reads = asyncio.Semaphore(_READS_AT_ONCE)
@@ -86,38 +81,44 @@ class RemoteLogWatch:
         self, tip: TopicIdPartition, from_version: int
     ) -> AsyncIterator[PartitionChange]:
         await self._poll.run()
-        with self._signal.subscribe(partition_signal(tip), polled=True) as subscription:
+        woken = asyncio.Event()
+        self._poll.add(tip, woken, from_version)
+        try:
             until, history_from = await self._versions(tip)
             if 0 < from_version < history_from:
                 raise OffsetOutOfRangeError(
                     f"changes of {tip} up to version {history_from} were pruned from the history; watch from 0",
                     metadata={"offset": str(from_version)},
                 )
-            with self._poll.watching(tip, until):
-                if from_version == 0:
-                    async for change in self._present(tip, until):
-                        yield change
-                version = from_version or until
-                if version >= until:
-                    await subscription.wait()
-                events = self._events(tip, version, subscription)
-                async with aclosing(events):
-                    async for change in events:
-                        yield change
+            self._poll.has_read(tip, until)
+            if from_version == 0:
+                async for change in self._present(tip, until):
+                    yield change
+            version = from_version or until
+            if version >= until:
+                await woken.wait()
+                woken.clear()
+            events = self._events(tip, version, woken)
+            async with aclosing(events):
+                async for change in events:
+                    yield change
+        finally:
+            self._poll.remove(tip, woken)
 
     async def _events(
-        self, tip: TopicIdPartition, version: int, subscription: Subscription
+        self, tip: TopicIdPartition, version: int, woken: asyncio.Event
     ) -> AsyncGenerator[PartitionChange, None]:
         """Yields the history after a version, then new changes."""
         while True:
             rows = await self._rows(_EVENTS, tip, after=version, page_size=self._page_size)
             for row in rows:
                 version = row["version"]
-                changed = _change(tip, row)
+                changed = change_from_event(tip, row)
                 if changed is not None:
                     yield changed
             if not rows:
-                await subscription.wait()
+                await woken.wait()
+                woken.clear()
 
     async def _present(self, tip: TopicIdPartition, until: int) -> AsyncIterator[PartitionChange]:
         """The current state in version order; concurrently changed segments appear with their later version."""
@@ -151,7 +152,7 @@ class RemoteLogWatch:
             return await self._database.mappings(statement, partition_key(tip).values | parameters)
 
 
-def _change(tip: TopicIdPartition, row: Columns) -> PartitionChange | None:
+def change_from_event(tip: TopicIdPartition, row: Columns) -> PartitionChange | None:
     """Converts a history entry to a change; None if the segment was purged with its partition."""
     if row["segment_id"] is None:
         return _partition_change(row)

@@ -40,8 +40,8 @@ import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 
 /**
  * The metadata service with local views of the partitions of this broker. Queries are answered from the views, through a
- * {@link GapGuard}. The service is asked only about deleted segments: once for the highest offset of an epoch, and when
- * a view lacks offsets of the replica. Thread-safe.
+ * {@link GapGuard}. The service is asked only about deleted segments, when a view lacks offsets of the replica.
+ * Thread-safe.
  */
 public final class MetadataClient implements AutoCloseable {
     private static final Duration FOREGROUND_WAIT = Duration.ofMillis(500);
@@ -79,6 +79,8 @@ public final class MetadataClient implements AutoCloseable {
         endpoints.showIn(telemetry);
         telemetry.gauge("Partitions", "metadata.partitions", views::count);
         telemetry.gauge("PartitionsReady", "metadata.partitions.ready", views::readyCount);
+        telemetry.gauge("PartitionsCurrent", "metadata.partitions.current", views::currentCount);
+        telemetry.gauge("WatchFailures", "metadata.watch.failures", views::failedStreams);
         telemetry.gauge("PartitionsIncomplete", "metadata.partitions.incomplete",
                 () -> replicas.values().stream().filter(each -> each.guard().hasGaps()).count());
         telemetry.gauge("DeletionsPending", "metadata.deletions.pending", deletions::count);
@@ -158,13 +160,8 @@ public final class MetadataClient implements AutoCloseable {
 
     /** Highest copied offset of the epoch. A gap does not fail it: too low a value makes Kafka keep and copy more. */
     public Optional<Long> highestOffset(TopicIdPartition partition, int epoch) throws RemoteStorageException {
-        PartitionView view = loaded(partition, false);
-        Optional<Long> known = view.highest(epoch);
-        if (known.isEmpty()) {
-            GetHighestOffsetForEpochResponse answer = askHighest(partition, epoch, false);
-            known = Optional.of(view.rememberHighest(epoch, answer.hasOffset() ? answer.getOffset() : -1));
-        }
-        return Optional.of(guarded(partition, false).highestCopied(epoch, known.get())).filter(highest -> highest >= 0);
+        long known = loaded(partition, false).highest(epoch);
+        return Optional.of(guarded(partition, false).highestCopied(epoch, known)).filter(highest -> highest >= 0);
     }
 
     /** Every segment that is not deleted, by start offset. */
@@ -188,10 +185,9 @@ public final class MetadataClient implements AutoCloseable {
         endpoints.close();
     }
 
-    private GetHighestOffsetForEpochResponse askHighest(TopicIdPartition partition, int epoch, boolean withDeleted)
-            throws RemoteStorageException {
+    private GetHighestOffsetForEpochResponse askHighest(TopicIdPartition partition, int epoch) throws RemoteStorageException {
         GetHighestOffsetForEpochRequest request = GetHighestOffsetForEpochRequest.newBuilder()
-                .setTopicIdPartition(Segments.toProto(partition)).setLeaderEpoch(epoch).setWithDeletedOffset(withDeleted).build();
+                .setTopicIdPartition(Segments.toProto(partition)).setLeaderEpoch(epoch).setWithDeletedOffset(true).build();
         try (Operation operation = telemetry.begin("highestOffset", partition.toString())) {
             try {
                 return caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getGetHighestOffsetForEpochMethod(), request);
@@ -205,8 +201,8 @@ public final class MetadataClient implements AutoCloseable {
         return new GapGuard(partition, view, logDirs, epoch -> {
             String key = "The deleted offset of " + partition + " in epoch " + epoch + " at revision " + view.revision();
             GetHighestOffsetForEpochResponse answer = KafkaCaller.isForeground()
-                    ? prefetcher.get(key, FOREGROUND_WAIT, () -> askHighest(partition, epoch, true))
-                    : askHighest(partition, epoch, true);
+                    ? prefetcher.get(key, FOREGROUND_WAIT, () -> askHighest(partition, epoch))
+                    : askHighest(partition, epoch);
             return answer.hasDeletedOffset() ? answer.getDeletedOffset() : -1;
         });
     }

@@ -21,6 +21,7 @@ import io.aquifer.kafka.storage.StorageLink;
 import io.aquifer.kafka.telemetry.Failures;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutorService;
@@ -75,7 +76,7 @@ final class MetadataWrites implements AutoCloseable {
         this.visibleWaitMs = settings.number(Property.VISIBLE_WAIT_MS);
     }
 
-    /** The writes that the service refused or did not answer. */
+    /** The writes that the service refused or did not answer, or that the view did not show in time. */
     Failures failures() {
         return failures;
     }
@@ -133,16 +134,24 @@ final class MetadataWrites implements AutoCloseable {
         CompletableFuture<Void> written = new CompletableFuture<>();
         boolean isCopy = wanted.segmentState() == RemoteLogSegmentState.COPY_SEGMENT_STARTED
                 || wanted.segmentState() == RemoteLogSegmentState.COPY_SEGMENT_FINISHED;
+        KafkaTask task = isCopy ? KAFKA_TASK_COPY : KAFKA_TASK_EXPIRATION;
+        Optional<SegmentWatch.Failure> unwatched = view.failure();
+        if (wanted.segmentState() == RemoteLogSegmentState.COPY_SEGMENT_STARTED && unwatched.isPresent()) {
+            // The copy would hold one of Kafka's few threads while it waited in vain for its own write.
+            return CompletableFuture.failedFuture(failures.failed(partition, task,
+                    new RemoteStorageException("the segment metadata of " + partition + " cannot be watched: " + unwatched.get().text())));
+        }
         inFlight.add(partition);
         written.whenComplete((nothing, error) -> inFlight.remove(partition));
         try {
-            executor.execute(new Turn(() -> run(name, partition, subject, isCopy ? KAFKA_TASK_COPY : KAFKA_TASK_EXPIRATION, call, written), written));
+            executor.execute(new Turn(() -> run(name, partition, subject, task, call, written), written));
         } catch (RejectedExecutionException error) {
             written.completeExceptionally(new RemoteStorageException(CLOSED));
         }
         return written
                 .thenCompose(nothing -> shown(view, partition, wanted))
-                .exceptionallyCompose(error -> CompletableFuture.failedFuture(readable(name, subject, error)));
+                .thenRun(() -> failures.succeeded(partition, task))
+                .exceptionallyCompose(error -> CompletableFuture.failedFuture(readable(name, partition, subject, task, error)));
     }
 
     private void run(String name, TopicIdPartition partition, String subject, KafkaTask task, Write call, CompletableFuture<Void> written) {
@@ -150,7 +159,6 @@ final class MetadataWrites implements AutoCloseable {
             try {
                 claims.require(operation, partition);
                 call.run(operation);
-                failures.succeeded(partition, task);
                 written.complete(null);
             } catch (RpcException | RuntimeException error) {
                 written.completeExceptionally(operation.failed(failures.failed(partition, task, error)));
@@ -166,11 +174,11 @@ final class MetadataWrites implements AutoCloseable {
         return wanted.future().orTimeout(visibleWaitMs, TimeUnit.MILLISECONDS);
     }
 
-    private RemoteStorageException readable(String name, String subject, Throwable error) {
+    private RemoteStorageException readable(String name, TopicIdPartition partition, String subject, KafkaTask task, Throwable error) {
         Throwable cause = error instanceof CompletionException && error.getCause() != null ? error.getCause() : error;
         if (cause instanceof TimeoutException) {
-            return new RemoteStorageException(name + " of " + subject + " did not appear in this broker's cache within "
-                    + visibleWaitMs + " ms; the write may have succeeded");
+            return failures.failed(partition, task, new RemoteStorageException(name + " of " + subject
+                    + " did not appear in this broker's cache within " + visibleWaitMs + " ms; the write may have succeeded"));
         }
         return StorageErrors.of(name + " of " + subject, cause);
     }

@@ -12,10 +12,9 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemotePartitionDeleteState;
 
-/** A partition's state as received by one watch and its renewals. Not thread-safe; guarded by its view. */
+/** A partition's state as received by one load and the changes after it. Not thread-safe; guarded by its view. */
 final class PartitionContents {
     private static final int GONE_REMEMBERED = 1_000;
-    private static final long NEVER_ASKED = -2;
 
     private final Map<Uuid, RemoteLogSegmentMetadata> segments = new HashMap<>();
     private final Map<Integer, EpochIndex> epochs = new HashMap<>();
@@ -29,11 +28,9 @@ final class PartitionContents {
         }
     };
     private RemotePartitionDeleteState deleteState;
-    private long version;
 
     /** Applies a segment change; backward transitions are ignored. */
-    void apply(RemoteLogSegmentMetadata segment, long changeVersion) {
-        passed(changeVersion);
+    void apply(RemoteLogSegmentMetadata segment) {
         Uuid id = segment.remoteLogSegmentId().id();
         RemoteLogSegmentMetadata before = segments.get(id);
         if (gone.containsKey(id) || (before != null && before.state().id() > segment.state().id())) {
@@ -49,8 +46,7 @@ final class PartitionContents {
     }
 
     /** Applies a step of the partition's deletion. */
-    void apply(RemotePartitionDeleteState state, long changeVersion) {
-        passed(changeVersion);
+    void apply(RemotePartitionDeleteState state) {
         deleteState = state;
         if (isDeleted()) {
             segments.clear();
@@ -59,14 +55,9 @@ final class PartitionContents {
         }
     }
 
-    /** Advances the version for a change that Kafka does not need. */
-    void passed(long changeVersion) {
-        version = Math.max(version, changeVersion);
-    }
-
-    /** Last version received; 0 for none. */
-    long version() {
-        return version;
+    /** Applies the service's highest offset of an epoch, which includes deleted segments. */
+    void applyHighest(int epoch, long offset) {
+        highestFromService.put(epoch, offset);
     }
 
     /** Whether the deletion of the partition's remote data has finished. */
@@ -113,19 +104,10 @@ final class PartitionContents {
         return sorted(found);
     }
 
-    /** Highest offset ever finished in the epoch, -1 for none; empty while the service has not been asked. */
-    Optional<Long> highest(int epoch) {
-        long asked = highestFromService.getOrDefault(epoch, NEVER_ASKED);
-        if (asked == NEVER_ASKED) {
-            return Optional.empty();
-        }
+    /** Highest offset ever finished in the epoch; -1 for none. */
+    long highest(int epoch) {
         EpochIndex index = epochs.get(epoch);
-        return Optional.of(Math.max(asked, index == null ? -1 : index.highest()));
-    }
-
-    /** Caches the service's highest offset, which includes deleted segments; -1 for none. */
-    void rememberHighest(int epoch, long offset) {
-        highestFromService.put(epoch, offset);
+        return Math.max(highestFromService.getOrDefault(epoch, -1L), index == null ? -1 : index.highest());
     }
 
     /** Number of segments that are not deleted. */

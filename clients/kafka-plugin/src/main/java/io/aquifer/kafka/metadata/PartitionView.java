@@ -1,63 +1,52 @@
 package io.aquifer.kafka.metadata;
 
 import java.util.List;
-import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
-import org.apache.kafka.common.Uuid;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemotePartitionDeleteState;
 
 /**
- * This broker's in-memory view of one partition's remote segments. Only the watch changes it, in version order. While a
- * restarted watch reloads, queries use the previous state. Thread-safe.
+ * This broker's in-memory view of one partition's remote segments. Only the watch changes it, in version order. During
+ * a reload, queries use the previous state. Thread-safe.
  */
 final class PartitionView {
     private final VisibilityWaits waits = new VisibilityWaits();
     private PartitionContents arriving = new PartitionContents();
     private PartitionContents shown = arriving;
-    private int load;
     private long revision;
     private boolean ready;
+    private boolean current;
+    private SegmentWatch.Failure failure;
 
     /** Applies a segment change. */
-    synchronized void apply(RemoteLogSegmentMetadata segment, long changeVersion) {
-        arriving.apply(segment, changeVersion);
+    synchronized void apply(RemoteLogSegmentMetadata segment) {
+        arriving.apply(segment);
         revision++;
         waits.changed(this::shows);
     }
 
     /** Applies a step of the partition's deletion. */
-    synchronized void apply(RemotePartitionDeleteState state, long changeVersion) {
-        arriving.apply(state, changeVersion);
+    synchronized void apply(RemotePartitionDeleteState state) {
+        arriving.apply(state);
         waits.changed(this::shows);
     }
 
-    /** Advances the version for a change that Kafka does not need. */
-    synchronized void passed(long changeVersion) {
-        arriving.passed(changeVersion);
+    /** Applies the service's highest offset of an epoch, which includes deleted segments. */
+    synchronized void applyHighest(int epoch, long offset) {
+        arriving.applyHighest(epoch, offset);
     }
 
-    /** Last version received; 0 for none. */
-    synchronized long version() {
-        return arriving.version();
-    }
-
-    /** Changes whenever the segments do; unlike the version, also across reloads. */
+    /** Changes whenever the segments do, also across reloads. */
     synchronized long revision() {
         return revision;
     }
 
-    /** Starts a reload from version 0. */
+    /** Starts a reload. */
     synchronized void beginAgain() {
         arriving = new PartitionContents();
-        load++;
-    }
-
-    /** Generation of the current load. */
-    synchronized int load() {
-        return load;
+        current = false;
     }
 
     /** Whether everything that existed when the partition was assigned is here. Never becomes false again. */
@@ -65,16 +54,38 @@ final class PartitionView {
         return ready;
     }
 
-    /** Completes a load, unless a newer one has superseded it. */
-    synchronized void markReady(int finishedLoad) {
-        if (finishedLoad != load) {
-            return;
+    /** Whether it has caught up on the watch's current stream. */
+    synchronized boolean isCurrent() {
+        return current;
+    }
+
+    /** Why the watch fails for this partition alone, if it does. */
+    synchronized Optional<SegmentWatch.Failure> failure() {
+        return Optional.ofNullable(failure);
+    }
+
+    /** Notes that no change is outstanding, which completes a load. */
+    synchronized void markCaughtUp() {
+        current = true;
+        failure = null;
+        if (!ready || shown != arriving) {
+            shown = arriving;
+            ready = true;
+            revision++;
+            notifyAll();
+            waits.changed(this::shows);
         }
-        shown = arriving;
-        ready = true;
-        revision++;
-        notifyAll();
-        waits.changed(this::shows);
+    }
+
+    /** Notes that its stream has ended. */
+    synchronized void markBehind() {
+        current = false;
+    }
+
+    /** Notes that the watch has failed for this partition. */
+    synchronized void markFailed(String text) {
+        current = false;
+        failure = new SegmentWatch.Failure(text, failure == null ? System.nanoTime() : failure.sinceNanos());
     }
 
     /** Waits until it is ready; false on timeout. */
@@ -110,15 +121,9 @@ final class PartitionView {
         return shown.list(epoch);
     }
 
-    /** Highest offset ever finished in the epoch, -1 for none; empty while the service has not been asked. */
-    synchronized Optional<Long> highest(int epoch) {
+    /** Highest offset ever finished in the epoch, deleted segments included; -1 for none. */
+    synchronized long highest(int epoch) {
         return shown.highest(epoch);
-    }
-
-    /** Caches the service's highest offset (-1 for none), which includes deleted segments; returns the current highest. */
-    synchronized long rememberHighest(int epoch, long offset) {
-        shown.rememberHighest(epoch, offset);
-        return shown.highest(epoch).orElse(offset);
     }
 
     /** Number of segments that are not deleted. */
@@ -135,12 +140,6 @@ final class PartitionView {
     synchronized void await(VisibilityWaits.Wanted wanted) {
         waits.add(wanted);
         waits.changed(this::shows);
-    }
-
-    /** Whether every listed segment has arrived in the listed state or a later one. */
-    synchronized boolean reaches(Map<Uuid, RemoteLogSegmentState> listed) {
-        return arriving.isDeleted()
-                || listed.entrySet().stream().allMatch(each -> arriving.hasReached(each.getKey(), each.getValue()));
     }
 
     private boolean shows(VisibilityWaits.Wanted wanted) {

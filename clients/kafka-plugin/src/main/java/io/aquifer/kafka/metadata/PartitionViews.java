@@ -1,6 +1,5 @@
 package io.aquifer.kafka.metadata;
 
-import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.rpc.Endpoints;
 import java.util.Map;
@@ -11,51 +10,61 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ScheduledExecutorService;
 import org.apache.kafka.common.TopicIdPartition;
 
-/** The partitions that this broker leads or follows, each with its view and the watch that keeps it fresh. */
+/** The views of the partitions that this broker leads or follows, and the watch that keeps them current. */
 final class PartitionViews {
-    private record Watched(PartitionView view, PartitionWatch watch) {
-    }
+    private final Map<TopicIdPartition, PartitionView> all = new ConcurrentHashMap<>();
+    private final SegmentWatch watch;
 
-    private final Map<TopicIdPartition, Watched> all = new ConcurrentHashMap<>();
-    private final WatchConnections connections;
-    private final LoadQueue loads;
-
+    /**
+     * @param scheduler has one thread.
+     */
     PartitionViews(Endpoints endpoints, ScheduledExecutorService scheduler, Settings settings) {
-        connections = new WatchConnections(endpoints, scheduler, settings);
-        loads = new LoadQueue(settings.number(Property.LOADS_AT_ONCE));
+        watch = new SegmentWatch(endpoints, scheduler, settings);
     }
 
     /** The partition's view, without blocking. A new one starts to load when {@code after} completes. */
     PartitionView assign(TopicIdPartition partition, CompletableFuture<Void> after) {
         PartitionView view = new PartitionView();
-        PartitionWatch watch = new PartitionWatch(partition, view, connections, () -> begin(partition, view));
-        Watched known = all.putIfAbsent(partition, new Watched(view, watch));
+        PartitionView known = all.putIfAbsent(partition, view);
         if (known != null) {
-            return known.view();
+            return known;
         }
-        after.thenRun(() -> begin(partition, view));
+        after.thenRun(() -> watch.add(partition, view, () -> all.get(partition) == view));
         return view;
     }
 
     /** Stops watching partitions, without blocking. */
     void stop(Set<TopicIdPartition> partitions) {
         for (TopicIdPartition partition : partitions) {
-            Watched removed = all.remove(partition);
+            PartitionView removed = all.remove(partition);
             if (removed != null) {
-                removed.watch().close();
-                removed.view().stop(partition + " is no longer assigned to this broker");
+                watch.remove(removed);
+                removed.stop(partition + " is no longer assigned to this broker");
             }
         }
     }
 
-    /** Stops all watches. */
+    /** Stops watching all partitions. The stream ends with the endpoints. */
     void close() {
         stop(Set.copyOf(all.keySet()));
     }
 
     /** The view of an assigned partition. */
     Optional<PartitionView> view(TopicIdPartition partition) {
-        return Optional.ofNullable(all.get(partition)).map(Watched::view);
+        return Optional.ofNullable(all.get(partition));
+    }
+
+    /** Why the watch fails, or else why it does for the partition that has been failing longest. */
+    Optional<SegmentWatch.Failure> failure() {
+        return watch.failure().or(() -> all.entrySet().stream()
+                .flatMap(entry -> entry.getValue().failure().stream()
+                        .map(failure -> new SegmentWatch.Failure(entry.getKey().topicPartition() + ": " + failure.text(), failure.sinceNanos())))
+                .min((first, second) -> Long.signum(first.sinceNanos() - second.sinceNanos())));
+    }
+
+    /** Number of the watch's streams that have failed. */
+    long failedStreams() {
+        return watch.failedStreams();
     }
 
     /** Number of partitions. */
@@ -65,25 +74,16 @@ final class PartitionViews {
 
     /** Number of ready partitions. */
     long readyCount() {
-        return all.values().stream().filter(each -> each.view().isReady()).count();
+        return all.values().stream().filter(PartitionView::isReady).count();
+    }
+
+    /** Number of partitions that have caught up on the current stream. */
+    long currentCount() {
+        return all.values().stream().filter(PartitionView::isCurrent).count();
     }
 
     /** Number of segments of all partitions. */
     long segmentCount() {
-        return all.values().stream().mapToLong(each -> each.view().size()).sum();
-    }
-
-    private void begin(TopicIdPartition partition, PartitionView view) {
-        Watched watched = all.get(partition);
-        if (watched != null && watched.view() == view) {
-            connections.later(() -> loads.submit(() -> load(partition, watched)), 0);
-        }
-    }
-
-    private void load(TopicIdPartition partition, Watched watched) {
-        PartitionLoad load = new PartitionLoad(
-                partition, watched.view(), connections, () -> all.get(partition) == watched, loads);
-        watched.watch().open();
-        load.start();
+        return all.values().stream().mapToLong(PartitionView::size).sum();
     }
 }

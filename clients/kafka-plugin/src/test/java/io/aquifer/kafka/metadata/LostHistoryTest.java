@@ -61,16 +61,15 @@ class LostHistoryTest {
         Eventually.eventually("the new segment has arrived", () -> found(250).equals(Optional.of(third)));
         assertEquals(List.of(second, third), listed());
         assertEquals(Optional.empty(), found(50));
-        assertEquals(List.of(0L, 2L, 0L), service.watchedFrom());
+        assertEquals(List.of(0L, 2L), service.watchedFrom());
         service.breakWatch();
-        Eventually.eventually("the watch goes on from what it has now", () -> service.watchedFrom().equals(List.of(0L, 2L, 0L, 10L)));
+        Eventually.eventually("the watch goes on from what it has now", () -> service.watchedFrom().equals(List.of(0L, 2L, 10L)));
     }
 
     @Test
     void queriesUsePreviousStateDuringReload() throws Exception {
-        int before = service.listings();
         cutOffWhileTheFirstSegmentGoes();
-        Eventually.eventually("a listing says what is to come", () -> service.listings() > before);
+        Eventually.eventually("the reload has begun", () -> service.watchedFrom().size() == 2);
         for (int round = 0; round < 20; round++) {
             assertTrue(manager.isReady(partition));
             assertEquals(List.of(first, second), listed());
@@ -83,12 +82,21 @@ class LostHistoryTest {
     @Test
     void watchThatFailsDuringReloadResumes() throws Exception {
         cutOffWhileTheFirstSegmentGoes();
-        Eventually.eventually("the watch began again", () -> service.watchedFrom().equals(List.of(0L, 2L, 0L)));
+        Eventually.eventually("the watch began again", () -> service.watchedFrom().equals(List.of(0L, 2L)));
         service.forget(1, 0);
         service.breakWatch();
-        Eventually.eventually("the watch goes on", () -> service.watchedFrom().size() == 4);
+        Eventually.eventually("the watch goes on", () -> service.watchedFrom().size() == 3);
         service.release();
         Eventually.eventually("the new segment has arrived", () -> listed().equals(List.of(second, third)));
+    }
+
+    @Test
+    void rebuiltDatabaseVoidsTheCursorEvenIfItsVersionsAreAhead() throws Exception {
+        service.breakWatch();
+        service.rebuild();
+        service.put(1, finished(third, 200));
+        service.put(3, finished(second, 100));
+        Eventually.eventually("the view has only the new database's segments", () -> listed().equals(List.of(second, third)));
     }
 
     /** Version 2 is the last that the broker knows; the history goes back to version 9. The third segment is held back. */

@@ -37,7 +37,7 @@ class MetadataTroubleTest {
     @Test
     void aPartitionThatIsStillLoadingIsAnErrorThatClientsRetryAsWithKafkasOwnManager() throws Exception {
         try (ScriptedMetadata service = new ScriptedMetadata(); GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {
-            service.failListingsOf(partition.topic());
+            service.failLoadsOf(partition.topic());
             manager.configure(Map.of("aquifer.metadata.endpoints", service.address(), "aquifer.metadata.ready.wait.ms", "50"));
             manager.onPartitionLeadershipChanges(Set.of(partition), Set.of());
             assertFalse(manager.isReady(partition));

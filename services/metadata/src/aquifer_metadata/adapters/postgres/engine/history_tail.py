@@ -1,0 +1,114 @@
+"""Finds the partitions that changed by reading the end of the history, at a cost that follows the changes."""
+
+import time
+import uuid
+from typing import Final, NamedTuple
+
+from sqlalchemy import text
+
+from aquifer_metadata.adapters.postgres.engine.database import Database
+
+_PAGE: Final = 2_000
+_MAX_PAGES: Final = 10
+"""Beyond so many pages, comparing the watched partitions is cheaper."""
+_LOOK_BACK: Final = 1_000
+"""A start reads so many earlier entries, to find the numbers of open transactions."""
+_GAP_KEPT_S: Final = 600.0
+_MAX_GAPS: Final = 1_000
+_LAST_SEQUENCE: Final = 2**63 - 1
+
+_NEWEST: Final = text("""
+WITH newest AS (SELECT max(sequence) AS sequence FROM remote_log_segment_event) SELECT coalesce(sequence, 0) FROM newest
+""")
+_ENTRIES: Final = text("""
+SELECT e.* FROM unnest(CAST(:firsts AS bigint[]), CAST(:lasts AS bigint[])) WITH ORDINALITY AS r (first, last, number),
+LATERAL (
+  SELECT sequence, topic_id, partition, version FROM remote_log_segment_event
+  WHERE sequence BETWEEN r.first AND r.last ORDER BY sequence LIMIT :page) e
+ORDER BY r.number, e.sequence LIMIT :page
+""")
+
+
+class Entry(NamedTuple):
+    """An entry of the history."""
+
+    sequence: int
+    topic_id: uuid.UUID
+    partition: int
+    version: int
+
+
+class _Gap(NamedTuple):
+    """Sequence numbers without an entry."""
+
+    first: int
+    last: int
+    since_s: float
+
+
+class HistoryTail:
+    """Follows the history by sequence number.
+
+    Transactions commit in another order than they take their numbers, so skipped numbers are asked for again, for longer than
+    a transaction can last. The newest entry is read again too, and is gone if the database was replaced.
+    """
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._next: int | None = None
+        self._newest: Entry | None = None
+        self._gaps: list[_Gap] = []
+
+    def forget(self) -> None:
+        """Makes the next `read` start at the end of the history."""
+        self._next, self._newest, self._gaps = None, None, []
+
+    async def read(self) -> list[Entry] | None:
+        """Returns the entries since the last call, or None if they are unknown. After a failure, call `forget`."""
+        found: list[Entry] = []
+        for _ in range(_MAX_PAGES):
+            if self._next is None:
+                break
+            entries = await self._entries(self._next)
+            is_full = len(entries) == _PAGE
+            if self._newest is not None:
+                if self._newest not in entries:
+                    break
+                entries.remove(self._newest)
+            self._passed(entries, self._next)
+            found += entries
+            if not is_full:
+                return found
+        self.forget()
+        self._next = max(1, await self._database.scalar(_NEWEST) - _LOOK_BACK)
+        self._passed(await self._entries(self._next), self._next)
+        return None
+
+    async def _entries(self, following: int) -> list[Entry]:
+        first = following if self._newest is None else self._newest.sequence
+        values = {
+            "firsts": [*(gap.first for gap in self._gaps), first],
+            "lasts": [*(gap.last for gap in self._gaps), _LAST_SEQUENCE],
+            "page": _PAGE,
+        }
+        return [Entry(*row) for row in await self._database.rows(_ENTRIES, values)]
+
+    def _passed(self, entries: list[Entry], following: int) -> None:
+        """Moves past new entries, which are in order, and leaves the numbers that they skip as gaps."""
+        now_s = time.monotonic()
+        ranges = [gap for gap in self._gaps if now_s - gap.since_s < _GAP_KEPT_S]
+        if entries and entries[-1].sequence >= following:
+            self._newest, self._next = entries[-1], entries[-1].sequence + 1
+            ranges.append(_Gap(following, entries[-1].sequence, now_s))
+        seen = [entry.sequence for entry in reversed(entries)]
+        gaps = []
+        for first, last, since_s in ranges:
+            start = first
+            while seen and seen[-1] <= last:
+                sequence = seen.pop()
+                if sequence > start:
+                    gaps.append(_Gap(start, sequence - 1, since_s))
+                start = max(start, sequence + 1)
+            if start <= last:
+                gaps.append(_Gap(start, last, since_s))
+        self._gaps = gaps[-_MAX_GAPS:]

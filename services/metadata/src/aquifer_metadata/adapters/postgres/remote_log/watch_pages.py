@@ -1,0 +1,165 @@
+"""Reads the next page of many watched partitions with one statement."""
+
+import asyncio
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, Final, Protocol
+
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import PartitionChange
+from aquifer_core.state import RemotePartitionDeleteState
+from sqlalchemy import text
+
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.remote_log.rows import (
+    METADATA_COLUMNS,
+    Columns,
+    segment_from_row,
+)
+from aquifer_metadata.adapters.postgres.remote_log.watch import EVENTS_OF, change_from_event
+from aquifer_metadata.domain.segment_watch import Cursor, PartitionUpdate
+
+_FORGOTTEN: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
+_PAGES_PER_STATEMENT: Final = 3
+# Loads have their own connections, so that a starting broker does not delay the changes that others wait for.
+_MAX_LOADS: Final = 2
+_MAX_CHANGE_READS: Final = 3
+
+_ASKED: Final = """
+unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:versions AS bigint[]), CAST(:loaded AS bigint[]))
+  WITH ORDINALITY AS q (topic_id, partition, version, loaded, number)
+LEFT JOIN LATERAL (SELECT * FROM remote_log_partition WHERE topic_id = q.topic_id AND partition = q.partition LIMIT 1) p ON true"""
+_STATE: Final = "q.number, coalesce(p.version, 0) AS current, coalesce(p.history_from_version, 0) AS history_from"
+
+_CHANGES: Final = text(f"""
+SELECT {_STATE}, e.* FROM {_ASKED}
+LEFT JOIN LATERAL ({EVENTS_OF}
+  WHERE p.version > q.version AND e.topic_id = q.topic_id AND e.partition = q.partition AND e.version > q.version
+  ORDER BY e.version LIMIT :page_size) e ON true
+WHERE coalesce(p.version, 0) <> q.version
+ORDER BY q.number, e.version LIMIT :max_rows
+""")
+_SEGMENTS: Final = text(f"""
+SELECT {_STATE}, p.delete_state, s.* FROM {_ASKED}
+LEFT JOIN LATERAL (
+  SELECT s.version, {METADATA_COLUMNS} FROM remote_log_segment s
+  WHERE p.delete_state IS DISTINCT FROM {_FORGOTTEN} AND s.topic_id = q.topic_id AND s.partition = q.partition
+    AND s.version > coalesce(q.loaded, 0) AND s.version <= coalesce(q.version, p.version)
+  ORDER BY s.version LIMIT :page_size) s ON true
+ORDER BY q.number, s.version LIMIT :max_rows
+""")
+_HIGHEST: Final = text(f"""
+SELECT q.number, h.epochs, h.offsets FROM {_ASKED},
+LATERAL (
+  SELECT array_agg(leader_epoch) AS epochs, array_agg(highest_offset) AS offsets FROM remote_log_epoch
+  WHERE topic_id = q.topic_id AND partition = q.partition) h
+WHERE h.epochs IS NOT NULL AND p.delete_state IS DISTINCT FROM {_FORGOTTEN}
+""")
+
+
+class Asked(Protocol):
+    """A partition, and how much of it the caller has."""
+
+    id: int
+    tip: TopicIdPartition
+    topic_id: uuid.UUID
+    cursor: Cursor | None
+
+
+_Convert = Callable[[Asked, Sequence[Columns], bool], PartitionUpdate]
+
+
+class WatchPages:
+    """Each method returns one update for each of the first partitions, as many as its limit of rows allows."""
+
+    def __init__(self, database: Database, *, page_size: int) -> None:
+        self._database = database
+        self._page_size = page_size
+        self._max_rows = page_size * _PAGES_PER_STATEMENT
+        self._loads = asyncio.Semaphore(_MAX_LOADS)
+        self._change_reads = asyncio.Semaphore(_MAX_CHANGE_READS)
+
+    async def changes(self, batch: Sequence[Asked]) -> list[PartitionUpdate]:
+        """Reads the history after the cursors of loaded partitions."""
+        async with self._change_reads:
+            rows = await self._rows(_CHANGES, batch)
+        return list(self._updates(batch, rows, _after_changes))
+
+    async def segments(self, batch: Sequence[Asked]) -> list[PartitionUpdate]:
+        """Begins or continues the loads of partitions."""
+        async with self._loads:
+            updates = list(self._updates(batch, await self._rows(_SEGMENTS, batch), _after_load))
+            loaded = [
+                index
+                for index, update in enumerate(updates)
+                if update.cursor and update.cursor.version and update.cursor.loaded_version is None
+            ]
+            rows = await self._rows(_HIGHEST, [batch[index] for index in loaded]) if loaded else ()
+        for row in rows:
+            index = loaded[row["number"] - 1]
+            highest = sorted(zip(row["epochs"], row["offsets"], strict=True))
+            updates[index] = updates[index]._replace(highest_offsets=highest)
+        return updates
+
+    async def _rows(self, statement: Any, batch: Sequence[Asked]) -> Sequence[Columns]:
+        values = {
+            "topic_ids": [asked.topic_id for asked in batch],
+            "partitions": [asked.tip.partition for asked in batch],
+            "versions": [asked.cursor and asked.cursor.version for asked in batch],
+            "loaded": [asked.cursor and asked.cursor.loaded_version for asked in batch],
+            "page_size": self._page_size,
+            "max_rows": self._max_rows,
+        }
+        return await self._database.mappings(statement, values)
+
+    def _updates(
+        self, batch: Sequence[Asked], rows: Sequence[Columns], convert: _Convert
+    ) -> Iterator[PartitionUpdate]:
+        pages = {number: list(page) for number, page in groupby(rows, itemgetter("number"))}
+        cut_at = rows[-1]["number"] if len(rows) == self._max_rows else None
+        for number, asked in enumerate(batch[:cut_at], 1):
+            page, cursor = pages.get(number), asked.cursor
+            if page is None:
+                yield PartitionUpdate(asked.id, cursor=cursor, caught_up=True)
+            elif cursor and not page[0]["history_from"] <= cursor.version <= page[0]["current"]:
+                yield PartitionUpdate(asked.id, reset=True)
+            elif page[0]["version"] is None:
+                yield convert(asked, page, False)
+            else:
+                try:
+                    yield convert(asked, page, len(page) == self._page_size or number == cut_at)
+                except (AquiferError, KeyError, TypeError, ValueError) as error:
+                    text = f"the database has an invalid segment of {asked.tip}: {error}"
+                    yield PartitionUpdate(asked.id, error=text)
+
+
+def _after_changes(asked: Asked, page: Sequence[Columns], has_more: bool) -> PartitionUpdate:
+    changes = (change_from_event(asked.tip, row) for row in page if row["version"] is not None)
+    return PartitionUpdate(
+        asked.id,
+        changes=[change for change in changes if change is not None],
+        cursor=Cursor(page[-1]["version" if has_more else "current"]),
+        caught_up=not has_more,
+    )
+
+
+def _after_load(asked: Asked, page: Sequence[Columns], has_more: bool) -> PartitionUpdate:
+    """A segment that changes between two pages is in neither, so the partition catches up only with the history after them."""
+    last = page[-1]
+    version = asked.cursor.version if asked.cursor else last["current"]
+    changes = [
+        PartitionChange(version=row["version"], segment=segment_from_row(asked.tip, row))
+        for row in page
+        if row["version"] is not None
+    ]
+    if has_more:
+        return PartitionUpdate(asked.id, changes=changes, cursor=Cursor(version, last["version"]))
+    if last["delete_state"] is not None:
+        state = RemotePartitionDeleteState(last["delete_state"])
+        changes.append(PartitionChange(version=version, delete_state=state))
+    return PartitionUpdate(
+        asked.id, changes=changes, cursor=Cursor(version), caught_up=version == last["current"]
+    )
