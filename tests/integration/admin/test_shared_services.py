@@ -2,7 +2,10 @@
 
 import builders
 import pytest
+from aquifer_metadata.app import running_server
+from aquifer_metadata.settings import RemoteLogSettings
 from contract.remote_storage_manager import copied
+from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.storage.key_rings import new_key_ring
 from fixtures.storage.linked_storage import linked_services
 
@@ -67,3 +70,21 @@ async def test_a_key_is_needed_until_the_whole_store_is_rewrapped(services, tmp_
         unknown = await services.admin.run("keys", "usage", "old")
         assert unknown.code == 1
         assert corrupt.name in unknown.err
+
+
+async def test_segments_that_nothing_could_serve_stay_in_the_trash(metadata_dsn, tmp_path):
+    """With Kafka's own metadata manager, only the storage service hears of a segment."""
+    with_trash = {"remote_log": RemoteLogSettings(undelete_grace_s=3600)}
+    async with (
+        running_server(metadata_settings(metadata_dsn).model_copy(update=with_trash)) as server,
+        linked_services(f"127.0.0.1:{server.port}", tmp_path) as services,
+        services.storage() as storage,
+    ):
+        segment = builders.segment()
+        await storage.copy_log_segment_data(segment.metadata, segment.data)
+        await storage.delete_log_segment_data(segment.metadata)
+        name = segment.metadata.topic_id_partition.topic
+        refused = await services.admin.run("trash", "restore", name, "--as", "back")
+        assert (refused.code, "nothing could serve" in refused.err) == (1, True), refused
+        [row] = (await services.admin.json("trash", "list", name))["segments"]
+        assert row["segments"] == 1

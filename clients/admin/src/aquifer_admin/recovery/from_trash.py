@@ -12,11 +12,12 @@ from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,
     InvalidRequestError,
+    PreconditionError,
     RemoteResourceNotFoundError,
 )
 from aquifer_core.text.escaping import shell_arguments, shell_word
 
-from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
 from aquifer_admin.output.progress import Advance, Progress, unobserved
 from aquifer_admin.output.values import as_time
 from aquifer_admin.recovery.rebuild_plan import Action, PlannedSegment, PlannedSegments
@@ -125,6 +126,7 @@ async def restore_segments(
     Raises:
         RemoteResourceNotFoundError: The trash has no such segments.
         InvalidRequestError: Several topics of the name have some.
+        PreconditionError: Neither broker nodes nor a read replica could serve the new topic.
     """
     rows = [
         segment
@@ -148,6 +150,11 @@ async def restore_segments(
         )
     except RemoteResourceNotFoundError:
         raise (_only_whole(name) if trash.topics else _nothing(name, topic_id)) from None
+    if not (target.kafka_cluster_id or has_broker_nodes(await metadata.snapshot())):
+        raise PreconditionError(
+            f"nothing could serve the segments of {name!r}, so they stay in the trash: no broker node has registered, and no"
+            " Apache Kafka cluster is known to own them. If Kafka keeps its segment metadata itself, start a broker node and repeat"
+        )
     segments: list[StoredSegment] = []
     failures: list[str] = []
     advance = progress("writing manifests", None)
