@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
 from typing import Any, Final, TypeAlias
 
 import grpc
@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 from aquifer_rpc.auth.authorizer import Authorizer, CallAccess
 from aquifer_rpc.server.audited_changes import auditing_changes
 from aquifer_rpc.server.guard import CallGuard, GuardedCall
-from aquifer_rpc.server.replica_limits import ReadReplicaLimits, serves_read_replica
+from aquifer_rpc.server.replica_limits import ReadReplicaLimits, Sending, serves_read_replica
 from aquifer_rpc.server.request_limits import check_elements
 from aquifer_rpc.server.response_size import DEFAULT_MESSAGE_BYTES, split_page
 from aquifer_rpc.server.rpc_record import RpcRecord
@@ -146,16 +146,17 @@ class ServedMethods(grpc.GenericRpcHandler):
                 return
             if guard is not None:
                 answers = guard.stream(_guarded(method, context, access), answers)
-            write, is_limited = context.write, serves_read_replica()
+            write = context.write
             async with AsyncExitStack() as stack:
                 if hasattr(answers, "aclose"):
                     await stack.enter_async_context(aclosing(answers))
+                sending = await stack.enter_async_context(self._rate_limit(method, request))
                 async for answer in answers:
                     if access is not None:
                         access.check()  # a revoked credential ends its open streams
                     visible = answer if access is None else access.visible(answer)
-                    if is_limited:
-                        await self._read_replicas.sending(visible)
+                    if sending is not None:
+                        await sending(visible)
                     try:
                         for part in split_page(visible, max_bytes):
                             await (unless_stalled(write(part)) if must_keep_up else write(part))
@@ -166,6 +167,10 @@ class ServedMethods(grpc.GenericRpcHandler):
                         raise
 
         return self._rebuilt(drive, method, handler)
+
+    def _rate_limit(self, method: str, request: Any) -> AbstractAsyncContextManager[Sending | None]:
+        is_limited = serves_read_replica()
+        return self._read_replicas.streaming(method, request) if is_limited else nullcontext()
 
     def _guard_of(self, method: str) -> CallGuard | None:
         return None if method.startswith("/grpc.") else self._guard

@@ -28,6 +28,7 @@ from aquifer_rpc.request_context import (
     incoming_trace,
     text_metadata,
 )
+from aquifer_rpc.server.replica_limits import replica_pause_s
 from aquifer_rpc.telemetry import semconv
 
 logger = structlog.get_logger(__name__)
@@ -148,7 +149,8 @@ class RpcRecord:
 
     def _log(self, duration_s: float) -> None:
         level = _LEVELS.get(self.code, logging.INFO)
-        if self.code is StatusCode.OK and self._names.quiet:
+        is_paced = replica_pause_s(self._error) is not None
+        if is_paced or (self.code is StatusCode.OK and self._names.quiet):
             level = logging.DEBUG
         fields: dict[str, Any] = {
             "method": self._method,

@@ -17,6 +17,7 @@ from aquifer_broker.tiering.reads.purgatory import RemoteReads
 from aquifer_broker.tiering.reads.rate_limit import RateLimitedFetchPath
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.reads.stall_detection import StallDetector, WatchedFetchPath
+from aquifer_broker.tiering.reads.turns import ReadTurns
 
 _READ_DEADLINE_S: Final = 30.0
 # Longer than a slow store's read, shorter than client timeouts. The read continues, and the next fetch gets its result.
@@ -44,8 +45,9 @@ class RemoteReading:
         metadata: RemoteLogMetadataManager,
         *,
         backpressure: ReadBackpressure | None = None,
+        turns: ReadTurns | None = None,
     ) -> None:
-        """Closing `running` cancels the reads in flight."""
+        """Closing `running` cancels the reads in flight. Only a read replica needs `turns`."""
         settings = config.read(_Settings)
         self._manager = manager
         self._metadata = metadata
@@ -60,6 +62,7 @@ class RemoteReading:
             deadline_s=_READ_DEADLINE_S,
             read_ahead_bytes=settings.read_ahead_bytes,
             backpressure=backpressure,
+            turns=turns,
             allows_read_ahead=self._path.allows_read_ahead,
         )
         running.push_async_callback(self._reads.close)

@@ -4,6 +4,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 import structlog
@@ -20,12 +21,16 @@ from aquifer_broker.tiering.reads.read_size import ReaderPosition, ReadSizer
 from aquifer_broker.tiering.reads.record_run import RecordRun, RunPart
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch, following
 from aquifer_broker.tiering.reads.shares import ReadShares
+from aquifer_broker.tiering.reads.turns import ReadTurns
 
 logger = structlog.get_logger(__name__)
 
 _TRACER: Final = trace.get_tracer("aquifer_broker")
 
 _RETRY_AFTER_MS: Final = 100
+# A consumer repeats an expired fetch at once, but may ask for other partitions first.
+_WANTED_FOR_S: Final = 2.0
+_KEPT_UNDER_LIMIT_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +47,10 @@ class _ReadResult:
     run: RecordRun
     took_s: float
 
+    @property
+    def size_bytes(self) -> int:
+        return self.run.size_bytes
+
 
 @dataclass(slots=True, eq=False)
 class _Read:
@@ -50,7 +59,12 @@ class _Read:
     task: asyncio.Task[_ReadResult]
     reserved_bytes: int
     permit: Permit
+    asked_s: float
     waiting: int = field(default=0)
+
+    def was_asked_within(self, seconds: float) -> bool:
+        """Whether a fetch waits for this read, or did so recently."""
+        return self.waiting > 0 or asyncio.get_running_loop().time() - self.asked_s < seconds
 
     def serves(self, request: RemoteFetch) -> bool:
         """Whether this read's result covers the start of the request."""
@@ -60,9 +74,15 @@ class _Read:
             and mine.isolation == request.isolation
             and mine.local_log_start_offset == request.local_log_start_offset
             and mine.lineage == request.lineage
-            and (mine.min_one_batch or not request.min_one_batch)
             and self._covers(request.fetch_offset)
+            and not (self.task.done() and self.lacks_first_batch(request))
         )
+
+    def lacks_first_batch(self, request: RemoteFetch) -> bool:
+        """Whether this finished read has left out a large first batch that the request must get."""
+        if self.request.min_one_batch or not request.min_one_batch:
+            return False
+        return not self.task.result().size_bytes
 
     def _covers(self, fetch_offset: int) -> bool:
         start = self.request.fetch_offset
@@ -84,7 +104,7 @@ class RemoteReads:
     Sequential consumers get read-ahead: one large read is much cheaper than many small ones, and the next
     starts while the previous is consumed. All reads share one byte budget, at most half of it for read-ahead.
     New reads are rejected beyond the budget, `max_reads` or the reader's share (see `ReadShares`). With local
-    traffic, a read may also wait for a permit.
+    traffic, a read may also wait for a permit. On a read replica it may wait for its turn, before its deadline begins.
     """
 
     def __init__(
@@ -97,7 +117,9 @@ class RemoteReads:
         read_ahead_bytes: int = 0,
         backpressure: ReadBackpressure | None = None,
         allows_read_ahead: Callable[[int], bool] = lambda _: True,
+        turns: ReadTurns | None = None,
     ) -> None:
+        self._turns = turns
         self._allows_read_ahead = allows_read_ahead
         self._path = path
         self._backpressure = backpressure
@@ -129,15 +151,20 @@ class RemoteReads:
             result = await asyncio.shield(read.task)
         except BaseException:
             read.waiting -= 1
+            read.asked_s = asyncio.get_running_loop().time()
             if read.task.done():
                 self._forget(read)
             raise
         read.waiting -= 1
+        read.asked_s = asyncio.get_running_loop().time()
+        if read.lacks_first_batch(request):
+            self._forget(read)
+            return await self.read(request, reader)
         part = result.run.part(
             request.fetch_offset, request.max_bytes, min_one_batch=request.min_one_batch
         )
         read.permit.renew()
-        if not read.waiting and (not part.size_bytes or part.end_offset >= result.run.end_offset):
+        if not read.waiting and (not result.size_bytes or part.end_offset >= result.run.end_offset):
             self._forget(read)
         if part.size_bytes:
             self._advance_reader(request, reader, part, result)
@@ -152,6 +179,10 @@ class RemoteReads:
         await asyncio.gather(*tasks, return_exceptions=True)
         for read in tuple(self._reads):
             self._forget(read)
+
+    @property
+    def _is_limited(self) -> bool:
+        return self._turns is not None and self._turns.is_limited
 
     def _serving(self, request: RemoteFetch) -> _Read | None:
         return next((read for read in self._reads if read.serves(request)), None)
@@ -168,10 +199,11 @@ class RemoteReads:
         request = self._with_segment_rest(request, reader)
         permit = self._permits.new_permit(reader)
         task = asyncio.create_task(
-            self._fetch_with_permit(request, permit),
+            self._fetch_with_permit(request, permit, lambda: read.was_asked_within(_WANTED_FOR_S)),
             name=f"remote read {request.topic_id_partition}",
         )
-        read = _Read(request, reader, task, request.max_result_bytes, permit)
+        now_s = asyncio.get_running_loop().time()
+        read: _Read = _Read(request, reader, task, request.max_result_bytes, permit, now_s)
         self._reads[read] = None
         self._shares.take(reader, read.reserved_bytes)
         task.add_done_callback(lambda _: self._done(read))
@@ -193,10 +225,20 @@ class RemoteReads:
             if read.reader is wanted.reader and read.task.done():
                 read.permit.release()
 
-    async def _fetch_with_permit(self, request: RemoteFetch, permit: Permit) -> _ReadResult:
+    async def _fetch_with_permit(
+        self, request: RemoteFetch, permit: Permit, is_wanted: Callable[[], bool]
+    ) -> _ReadResult:
         await permit.take()
         try:
-            result = await self._fetch(request)
+            if self._turns is None:
+                result = await self._fetch(request)
+            else:
+                result = await self._turns.run(
+                    permit.reader,
+                    request.max_result_bytes,
+                    partial(self._fetch, request),
+                    is_wanted,
+                )
         except BaseException:
             permit.release()
             raise
@@ -270,6 +312,9 @@ class RemoteReads:
             QuotaExceededError: reads in progress leave no room, or none for this reader.
         """
         kept = [read for read in self._reads if read.task.done() and not read.waiting]
+        if self._is_limited:
+            # Reading them again would use the source's rate twice.
+            kept = [read for read in kept if not read.was_asked_within(_KEPT_UNDER_LIMIT_S)]
         shares = self._shares
         for mine in [read for read in kept if read.reader is reader]:
             if not shares.is_full(wanted_bytes) and not shares.has_its_share(reader):
@@ -289,7 +334,7 @@ class RemoteReads:
     def _has_spare_capacity(self, reader: object | None, wanted_bytes: int) -> bool:
         """Whether read-ahead leaves enough budget and rate for waiting fetches."""
         return (
-            not self._closed
+            not (self._closed or self._is_limited)
             and self._shares.has_spare_capacity(reader, wanted_bytes)
             and self._allows_read_ahead(wanted_bytes)
         )

@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 from aquifer_core.errors import DeadlineExceededError, QuotaExceededError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_rpc.server.replica_limits import replica_pause_s
 
 from aquifer_broker.tiering.reads.fetch_paths import FetchedRecords, FetchPath
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
@@ -49,7 +50,7 @@ class StallDetector:
 
     def ended(self, topic_id_partition: TopicIdPartition, error: BaseException | None) -> None:
         """Records the end of a read, successful or not."""
-        answered = not isinstance(error, _NO_ANSWER)
+        answered = not isinstance(error, _NO_ANSWER) or replica_pause_s(error) is not None
         if answered and self.is_stalled(topic_id_partition):
             logger.info("remote_reads_answered_again", partition=str(topic_id_partition))
         for key in (None, topic_id_partition):
