@@ -1,8 +1,9 @@
 """Aborted transactions of a range of remote records (Kafka's RemoteLogManager)."""
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.indexes.offset_index import OffsetIndex
@@ -12,12 +13,19 @@ from aquifer_core.formats.indexes.transaction_index import (
     decode_entries,
 )
 from aquifer_core.leader_epoch import LeaderEpochCache
-from aquifer_core.producers.outcomes import distinct_transactions, open_at_end
+from aquifer_core.producers.outcomes import OpenAtEnd, distinct_transactions, open_at_end
 from aquifer_core.remote_log.lineage import readable_until
 from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import IndexSource
+
+
+class Collected(NamedTuple):
+    """The aborted transactions of a read, which must return no more than `max_bytes`."""
+
+    aborted: tuple[AbortedTransaction, ...]
+    max_bytes: int
 
 
 @dataclass(slots=True, kw_only=True)
@@ -53,12 +61,17 @@ class AbortedTransactions:
         *,
         local_log_start_offset: int | None = None,
         last_offset: int | None = None,
-    ) -> tuple[AbortedTransaction, ...]:
+    ) -> Collected:
         """Distinct aborted transactions in up to `max_bytes` of a segment, from an offset.
 
         The result may include transactions after the range, which consumers ignore. No index is
         read when no segment from this one on has a transaction index. Markers after the lineage left a
         segment decide nothing; `last_offset` is that point in the first segment, if the caller knows it.
+
+        If a later index is lost, the read is shortened to end before the first transaction that it may have decided.
+
+        Raises:
+            RemoteResourceNotFoundError, CorruptDataError: An index is lost, and the first record depends on it.
         """
         if last_offset is None:
             last_offset = readable_until(segment, lineage.entries, fetch_offset)
@@ -76,9 +89,18 @@ class AbortedTransactions:
                 try:
                     data = await self._indexes.index(current, IndexType.TRANSACTION)
                 except (RemoteResourceNotFoundError, CorruptDataError):
-                    if current is segment or (known := await self._decided(segment)) is None:
+                    if (
+                        current is segment
+                        or (known := await self._open_before(search, current)) is None
+                    ):
                         raise
-                    chosen.update(dict.fromkeys(known))
+                    # The undecided ones are listed too, so that no mistake in the size can reveal them.
+                    chosen.update(dict.fromkeys((*known.aborted, *known.undecided)))
+                    if known.undecided:
+                        stable_offset = min(entry.first_offset for entry in known.undecided)
+                        if stable_offset <= fetch_offset:
+                            raise
+                        max_bytes = await self._bytes_below(search, stable_offset)
                     break
                 entries = [
                     entry for entry in decode_entries(data) if entry.last_offset <= last_offset
@@ -95,26 +117,55 @@ class AbortedTransactions:
                 last_offset = readable_until(
                     current, lineage.entries, max(offset, current.start_offset)
                 )
-        return tuple(distinct_transactions(chosen))
+        return Collected(tuple(distinct_transactions(chosen)), max_bytes)
 
-    async def _decided(
-        self, segment: RemoteLogSegmentMetadata
-    ) -> Sequence[AbortedTransaction] | None:
-        """Returns the later aborts that the segment's own producer snapshot records, or None if it leaves an outcome unknown.
+    async def _open_before(
+        self, search: _Search, lost: RemoteLogSegmentMetadata
+    ) -> OpenAtEnd | None:
+        """Returns the transactions of the searched segment that may end in a lost one or later; None without a snapshot.
 
         They keep the segment readable when a later segment's transaction index is lost.
         """
+        segment = search.segment
+        own = await self._open_at_end(segment)
+        before = lost.start_offset - 1
+        epoch = search.lineage.epoch_for_offset(before)
+        if own is None or not own.undecided or before <= segment.end_offset or epoch is None:
+            return own
+        previous = await self._finder.at(segment.topic_id_partition, epoch, before)
+        with suppress(RemoteResourceNotFoundError, CorruptDataError):
+            # The search has passed the markers of those that are not open there any more.
+            if (
+                previous is not None
+                and previous.end_offset == before
+                and (later := await self._open_at_end(previous)) is not None
+            ):
+                starts = {entry.first_offset for entry in (*later.aborted, *later.undecided)}
+                undecided = (entry for entry in own.undecided if entry.first_offset in starts)
+                return OpenAtEnd(own.aborted, tuple(undecided))
+        return own
+
+    async def _open_at_end(self, segment: RemoteLogSegmentMetadata) -> OpenAtEnd | None:
         snapshot = await self._indexes.index(segment, IndexType.PRODUCER_SNAPSHOT)
-        at_end = open_at_end(bytes(snapshot), segment.end_offset) if snapshot else None
-        return None if at_end is None or at_end.undecided else at_end.aborted
+        return open_at_end(bytes(snapshot), segment.end_offset) if snapshot else None
+
+    async def _bytes_below(self, search: _Search, offset: int) -> int:
+        """Returns a size with which the read ends before an offset. It is 1, for a single batch, where the index is too coarse."""
+        index = await self._offset_index(search.segment)
+        first = bisect_left(index, search.fetch_offset, key=lambda entry: entry.offset)
+        last = bisect_left(index, offset, key=lambda entry: entry.offset) - 1
+        size_bytes = index[last].position - index[first].position if first < last else 1
+        return min(search.max_bytes, size_bytes)
+
+    async def _offset_index(self, segment: RemoteLogSegmentMetadata) -> OffsetIndex:
+        data = await self._indexes.index(segment, IndexType.OFFSET)
+        return OffsetIndex(data, segment.start_offset)
 
     async def _upper_bound(self, search: _Search) -> int:
         """Exclusive upper bound of the offsets that the read may return."""
         if search.upper_bound is None:
             segment = search.segment
-            index = OffsetIndex(
-                await self._indexes.index(segment, IndexType.OFFSET), segment.start_offset
-            )
+            index = await self._offset_index(segment)
             bound = upper_bound_offset(index, search.fetch_offset, search.max_bytes)
             search.upper_bound = segment.end_offset + 1 if bound is None else bound
         return search.upper_bound
