@@ -1,6 +1,7 @@
 """A read replica of two brokers beside stateless brokers: its refusals, its clients, its commands and its outages."""
 
 import asyncio
+import socket
 import time
 
 import grpc
@@ -232,10 +233,14 @@ async def test_status_and_the_console_show_the_lag_and_an_outage_of_the_source(
     assert (await command.json("groups", "describe", "kept"))["lag"] == 193
 
 
-async def test_a_replica_takes_tokens_and_status_reports_its_provider(suite):
+async def test_a_replica_takes_tokens_and_status_reports_its_provider_and_a_wrong_storage_address(
+    suite,
+):
     key, answers = SigningKey("ES256"), [(503, "")]
-    with http_stub(lambda _: answers[-1]) as (url, _):
-        properties = oauth_properties(f"{url}/keys")
+    with http_stub(lambda _: answers[-1]) as (url, _), socket.socket() as nobody:
+        nobody.bind(("127.0.0.1", 0))
+        storage = {"remote.log.storage.endpoints": f"127.0.0.1:{nobody.getsockname()[1]}"}
+        properties = oauth_properties(f"{url}/keys") | storage
         async with running_replica(suite, name="tokens", broker=properties) as replica:
             status = (await command_of(replica).run("status", "--json")).document
             assert "provider_unreachable" in [each["code"] for each in status["findings"]]
@@ -245,6 +250,12 @@ async def test_a_replica_takes_tokens_and_status_reports_its_provider(suite):
                 return await verdict(Served(replica.bootstrap, "").port, key.sign()) == ACCEPTED
 
             await eventually(is_accepted, SETTLE_S, 0.5)
+
+            async def names_the_address():
+                outcome = await command_of(replica).run("status")
+                return outcome.code == 1 and "remote.log.storage.endpoints" in outcome.out
+
+            await eventually(names_the_address, SETTLE_S, 0.5)
 
 
 async def test_a_wrong_source_stops_the_start_and_lists_the_right_one(suite, replica):

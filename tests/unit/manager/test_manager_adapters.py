@@ -4,6 +4,7 @@ import pytest
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import RemoteStorageManager
+from aquifer_manager.app.manager import _require_endpoints
 from aquifer_manager.settings import ENV_PREFIX, ManagerSettings, RoleSettings
 from aquifer_rpc.process.environment import load_settings
 
@@ -82,3 +83,9 @@ def test_properties_of_a_plugin_are_passed_on_untouched(monkeypatch: pytest.Monk
     assert storage.class_name == "some.Class"
     assert storage.configs() == {"endpoints": "a:1,b:2", "deadline.ms": "007"}
     assert RoleSettings(class_name="x").configs() == {}
+
+
+def test_a_missing_address_names_its_variable():
+    settings = ManagerSettings()
+    with pytest.raises(InvalidConfigurationError, match=f"set {ENV_PREFIX}METADATA__ENDPOINTS to"):
+        _require_endpoints(settings, ["METADATA"])

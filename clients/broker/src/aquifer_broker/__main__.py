@@ -60,8 +60,9 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
             otlp_endpoint=config.telemetry_endpoint,
             instance_id=None if config.is_stateless else f"broker-{config.node_id}",
         )
+        source = config.read_replica_of
         with (
-            telemetry(settings, _NAME),
+            telemetry(settings, _NAME, {READ_REPLICA_OF: source} if source else None),
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
             runner.run(_serve(config))

@@ -1,4 +1,4 @@
-"""Asks the serving brokers about their clients: producers that fall behind, and what keeps clients from signing in."""
+"""Asks the serving brokers about their clients: producers that fall behind, and what keeps clients from signing in or reading."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
@@ -41,6 +41,15 @@ async def sign_in_findings(session: Session, brokers: Sequence[BrokerState]) -> 
         return map(finding_from_pb, (await broker.list_sign_in_findings()).findings)
 
     return await _ask_all(session, brokers, ask, "check the identity provider")
+
+
+async def read_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
+    """Returns what keeps the brokers of a read replica from reading its source."""
+
+    async def ask(broker: Broker, _: int) -> Iterable[Finding]:
+        return map(finding_from_pb, (await broker.list_read_findings()).findings)
+
+    return await _ask_all(session, brokers, ask, "check its reads of the source")
 
 
 def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:

@@ -15,7 +15,7 @@ from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, is_expir
 from aquifer_admin.cluster.managed import Listing, read_briefly
 from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
 from aquifer_admin.health.audit import Audit, joined, read_audit
-from aquifer_admin.health.clients import producer_findings, sign_in_findings
+from aquifer_admin.health.clients import producer_findings, read_findings, sign_in_findings
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
 from aquifer_admin.health.database import database_findings
@@ -172,6 +172,7 @@ async def _of_read_replica(
             *replica_findings(health.unhealthy),
             *await sign_in_findings(session, health.brokers),
             *replica.findings,
+            *await read_findings(session, health.brokers),
         ]
     )
     return health

@@ -26,6 +26,7 @@ class Broker(Peer):
         self.list_producers_behind = Unary(
             self, stub.ListProducersBehind, pb.ListProducersBehindRequest
         )
+        self.list_read_findings = Unary(self, stub.ListReadFindings, pb.ListReadFindingsRequest)
         self.list_sign_in_findings = Unary(
             self, stub.ListSignInFindings, pb.ListSignInFindingsRequest
         )

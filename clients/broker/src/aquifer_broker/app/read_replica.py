@@ -22,10 +22,13 @@ from aquifer_broker.cluster.id_claim import acquire_id
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
+from aquifer_broker.config.remote_keys import GRPC_STORAGE_MANAGER
 from aquifer_broker.handlers.remote_log import RemoteLog
-from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
+from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient, check_storage
+from aquifer_broker.read_replica.health import ReadHealth
 from aquifer_broker.read_replica.log_ends import SourceLogEnds
 from aquifer_broker.read_replica.partitions import SourcePartitions
+from aquifer_broker.read_replica.probe import SourceProbe
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.read_replica.topics import SourceTopicsFollower
 from aquifer_broker.tiering.copy.broker_log_server import BrokerLogServer
@@ -34,6 +37,7 @@ from aquifer_broker.tiering.copy.broker_log_servicer import BrokerLogServicer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
 from aquifer_broker.tiering.reads.assembly import RemoteReading
+from aquifer_broker.tiering.reads.turns import ReadTurns
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +92,7 @@ async def start_read_replica(
             broker_id=config.node_id,
             incarnation=KafkaUuid.random(),
         )
-    reading = RemoteReading(running, config, manager, storage, metadata)
+    reading = RemoteReading(running, config, manager, storage, metadata, turns=ReadTurns())
     dynamic.follow(reading.reconfigure)
     log_ends = SourceLogEnds(source)
     await enter(log_ends.loop)
@@ -107,6 +111,19 @@ async def start_read_replica(
     base.partitions.catch_up_tails = partitions.catch_up
     # It offers no log to copy, but answers probes and `aquifer status`.
     logs = BrokerLogs(lambda _: None, storage)
+    probe = SourceProbe(
+        broker=f"broker {config.node_id}",
+        partitions=lambda: [topic.id_of(info.partition) for topic, info in base.view.partitions()],
+        is_known=lambda tip: base.view.topic_by_id(tip.topic_id) is not None,
+        ranges=source.ranges,
+        check_storage=partial(check_storage, await _storage_channels(running, config, cluster_id)),
+        manager=manager,
+        metadata=metadata,
+        storage=storage,
+    )
+    health = ReadHealth(probe.run, partitions.losses)
+    await enter(health.loop)
+    logs.read_findings = health.findings
     server = await enter(BrokerLogServer(config, BrokerLogServicer(logs), base.is_ready))
     topics = SourceTopicsFollower(
         cluster_id=cluster_id,
@@ -116,6 +133,21 @@ async def start_read_replica(
         own=own,
     )
     return ReadReplica(cluster_id, reading.remote_log(None), topics, logs, server.advertised)
+
+
+async def _storage_channels(
+    running: AsyncExitStack, config: BrokerConfig, cluster_id: str
+) -> list[Channel]:
+    """Returns a channel for the health checks of each storage service; none if the broker has another plugin."""
+    if config.storage_manager_class != GRPC_STORAGE_MANAGER:
+        return []
+    role = RemoteRoleConfig.parse(storage_properties(config, cluster_id))
+    # The identity stays empty, since the one of the replica's own cluster is not the source's.
+    with ClusterIdentity().presented():
+        return [
+            await running.enter_async_context(connect([endpoint], settings=role.client_settings()))
+            for endpoint in role.endpoints
+        ]
 
 
 async def _bind(config: BrokerConfig, source: SourceClient, own: ReadReplicaClient) -> str:

@@ -25,10 +25,11 @@ from aquifer_core.cluster_metadata.read_replica import (
     SourceTopic,
     SourceTopics,
 )
-from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.client.readiness import is_ready
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 from aquifer_rpc.convert.read_replica import (
     source_range_from_pb,
@@ -201,6 +202,26 @@ class SourceClient:
         if len(failures) == len(self._managers):
             raise failures[0]
         return ends
+
+
+async def check_storage(channels: Sequence[Channel]) -> None:
+    """Returns if one of the source's storage services is ready, or if there is none to ask.
+
+    Raises:
+        AquiferError: None is reachable and ready.
+    """
+    failure: AquiferError | None = None
+    for channel in channels:
+        try:
+            if await is_ready(channel, _DEADLINE_S):
+                return
+            failure = UnavailableError(
+                "it is not ready, as when its object store is down, refuses it or is not the source's"
+            )
+        except AquiferError as error:
+            failure = error
+    if failure is not None:
+        raise failure
 
 
 class ReadReplicaClient:

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,6 +10,7 @@ import structlog
 from aquifer_core.bounds.services import SOURCE_RANGES
 from aquifer_core.cluster_metadata.read_replica import EpochFloor, SourceRange
 from aquifer_core.errors import AquiferError, ErrorReason
+from aquifer_core.health.findings import Finding
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -18,6 +19,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
+from aquifer_broker.read_replica.damage import unreadable
 from aquifer_broker.read_replica.log_ends import SourceLogEnds
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
@@ -100,6 +102,14 @@ class SourcePartitions:
             await asyncio.wait([self._load(tip, None) for tip in closed], timeout=_WAIT_S)
         return [tip for tip in wanted if self._hosted(tip) is None]
 
+    def losses(self) -> Iterator[Finding]:
+        """Yields the lost segments that loads and consumers have met."""
+        yield from self._ends.damaged.findings()
+        for tip, opened in self._open.items():
+            log = opened.hosted.log
+            if failure := log.losses.unreadable(log.log_start_offset):
+                yield unreadable(tip, *failure)
+
     def _is_served_here(self, tip: TopicIdPartition) -> bool:
         topic = self._view.topic_by_id(tip.topic_id)
         info = topic.partition(tip.partition) if topic else None
@@ -123,6 +133,8 @@ class SourcePartitions:
                     _suspend(opened)
                     self._changed.add(tip)
             raise
+        for tip in self._ends.damaged.due(self._is_served_here):
+            self._load(tip, None)
 
     async def _note_changes(self) -> None:
         """Notes the partitions whose range may have changed, including those that are being opened."""
@@ -200,7 +212,8 @@ class SourcePartitions:
                 if not tiered.is_known:
                     return
                 opened = self._hosted(tip)
-                if opened is not None and _has_same_end(tiered, opened.source_range):
+                is_whole = tip not in self._ends.damaged
+                if opened is not None and is_whole and _has_same_end(tiered, opened.source_range):
                     end = opened.end
                 else:
                     async with self._load_slots:

@@ -1,62 +1,211 @@
 """Reads the lineage and the open transactions at the end of a source's tiered records."""
 
 import asyncio
+from collections.abc import Iterator, Sequence
+from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import SourceRange
-from aquifer_core.errors import CorruptIndexError, UnavailableError
-from aquifer_core.formats.log_dir.producer_snapshot import decode_snapshot
+from aquifer_core.errors import AquiferError, CorruptIndexError, UnavailableError
+from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_broker.log.tail.remote_only import TieredEnd
-from aquifer_broker.tiering.restore.remote_part import fetch_lineage, fetch_producer_snapshot
+from aquifer_broker.read_replica.damage import Damage, DamagedPartitions, is_loss
+from aquifer_broker.read_replica.listed_lineage import listed_lineage
+from aquifer_broker.tiering.restore.remote_part import (
+    fetch_lineage,
+    fetch_producer_snapshot,
+    find_remote_part,
+)
+
+_TRIED_IN_A_ROW: Final = 32
 
 
 class TieredEnds:
-    """Reads the state at a partition's tiered end. That usually costs one lookup, and two indexes of the last segment."""
+    """Reads the state at a partition's tiered end. That usually costs one lookup, and two indexes of the last segment.
 
-    def __init__(self, metadata: RemoteLogMetadataManager, storage: RemoteStorageManager) -> None:
+    If those are lost, the state comes from the metadata and the indexes of earlier segments.
+
+    Attributes:
+        damaged: The partitions for which that was needed.
+    """
+
+    def __init__(
+        self,
+        metadata: RemoteLogMetadataManager,
+        storage: RemoteStorageManager,
+        damaged: DamagedPartitions | None = None,
+    ) -> None:
         self._metadata = metadata
         self._storage = storage
+        self.damaged = damaged or DamagedPartitions()
 
     async def read(self, tip: TopicIdPartition, extent: SourceRange) -> TieredEnd:
-        """Returns the tiered end. Raises `AquiferError` if a service is unavailable, or the last segment is gone or damaged."""
+        """Returns the tiered end. Raises `AquiferError` if a service is unavailable, or too much is lost to serve anything."""
+        damage = self.damaged.recent(tip, extent)
+        if damage is None:
+            load = _Load(self._metadata, self._storage, tip, extent)
+            end = await load.run()
+            if load.loss is None:
+                assert end is not None
+                self.damaged.note(tip, None)
+                return end
+            offset, cause = load.loss
+            is_accepted = any(gap.accepted and offset in gap.offsets for gap in extent.gaps)
+            # Metadata also lacks a segment that was deleted after the range was read.
+            is_certain = not load.is_unlisted or tip in self.damaged
+            is_reported = is_certain and not is_accepted
+            damage = Damage(
+                extent=extent, offset=offset, cause=cause, end=end, is_reported=is_reported
+            )
+            self.damaged.note(tip, damage)
+        if damage.end is None:
+            raise UnavailableError(f"{tip} cannot be served: {damage.cause}")
+        return damage.end
+
+
+class _Load:
+    """One reading of a tiered end.
+
+    Attributes:
+        loss: The lowest offset that was found lost, and the cause.
+        is_unlisted: Metadata has no segment with the last offset.
+    """
+
+    def __init__(
+        self,
+        metadata: RemoteLogMetadataManager,
+        storage: RemoteStorageManager,
+        tip: TopicIdPartition,
+        extent: SourceRange,
+    ) -> None:
+        self._metadata = metadata
+        self._storage = storage
+        self._tip = tip
+        self._extent = extent
+        self._listing: Sequence[RemoteLogSegmentMetadata] | None = None
+        self.loss: tuple[int, str] | None = None
+        self.is_unlisted = False
+
+    async def run(self) -> TieredEnd | None:
+        """Returns the tiered end; None if a loss leaves the lineage or all transactions unknown."""
+        extent = self._extent
         start, end = extent.start_offset, extent.end_offset
         following = [LeaderEpochEntry(extent.next_epoch, end)] if extent.next_epoch >= 0 else []
         if end <= start:
             return TieredEnd(end, end, following)
-        last = await self._metadata.remote_log_segment_metadata(tip, extent.last_epoch, end - 1)
-        if last is None:
-            raise UnavailableError(f"the source has no segment with offset {end - 1} of {tip}")
-        epochs, stable_offset = await asyncio.gather(
-            fetch_lineage(self._metadata, self._storage, last, start),
-            self._stable_offset(last, end),
+        last = await self._metadata.remote_log_segment_metadata(
+            self._tip, extent.last_epoch, end - 1
         )
+        epochs = stable_offset = None
+        if last is None:
+            self.loss, self.is_unlisted = (end - 1, "the source has no segment with it"), True
+        elif last.end_offset + 1 == end:
+            epochs, stable_offset = await asyncio.gather(
+                self._stored_lineage(last), self._stable_offset(last)
+            )
+        else:
+            epochs = await self._stored_lineage(last)
+        if epochs is None and (epochs := await self._derived_lineage()) is None:
+            return None
         tiered = (entry for entry in epochs if entry.start_offset < end)
         lineage = LeaderEpochCache([*tiered, *following])
-        while stable_offset is None:
-            # The snapshot of an earlier segment gives a lower bound.
-            before = last.start_offset - 1
-            epoch = lineage.epoch_for_offset(before) if before >= start else None
-            if epoch is None or not (
-                last := await self._metadata.remote_log_segment_metadata(tip, epoch, before)
-            ):
-                stable_offset = start
-            else:
-                stable_offset = await self._stable_offset(last, before + 1)
-        return TieredEnd(end, stable_offset, lineage.entries)
+        if stable_offset is None:
+            stable_offset = await self._earlier_stable_offset(lineage)
+        return None if stable_offset is None else TieredEnd(end, stable_offset, lineage.entries)
 
-    async def _stable_offset(self, segment: RemoteLogSegmentMetadata, end: int) -> int | None:
-        """The last stable offset of a log that ends at `end`; None unless the segment ends there, and has a valid snapshot."""
-        if segment.end_offset + 1 != end:
+    async def _segments(self) -> Sequence[RemoteLogSegmentMetadata]:
+        if self._listing is None:
+            self._listing = (await find_remote_part(self._metadata, self._tip)).finished
+        return self._listing
+
+    async def _stored_lineage(
+        self, segment: RemoteLogSegmentMetadata
+    ) -> Sequence[LeaderEpochEntry] | None:
+        try:
+            return await fetch_lineage(
+                self._metadata, self._storage, segment, self._extent.start_offset
+            )
+        except AquiferError as error:
+            self._note_loss(segment, error)
+            return None
+
+    async def _derived_lineage(self) -> Sequence[LeaderEpochEntry] | None:
+        extent, segments = self._extent, await self._segments()
+        lineage, is_whole = listed_lineage(segments, extent.last_epoch, extent.end_offset)
+        oldest = lineage[0]
+        if is_whole or oldest.start_offset <= extent.start_offset:
+            return lineage
+        # Any segment of that epoch or a later one has a checkpoint that says what came before.
+        epochs = {entry.epoch for entry in lineage}
+        witnesses = [segment for segment in segments if epochs & set(segment.segment_leader_epochs)]
+        for segment in _spread(witnesses):
+            if (stored := await self._stored_lineage(segment)) is not None:
+                return [*(entry for entry in stored if entry.epoch < oldest.epoch), *lineage]
+        return None
+
+    async def _earlier_stable_offset(self, lineage: LeaderEpochCache) -> int | None:
+        """Returns the lower bound that the newest readable snapshot gives; None if segments are lost and none is readable."""
+        start, end = self._extent.start_offset, self._extent.end_offset
+        earlier = [
+            segment
+            for segment in await self._segments()
+            if start <= segment.end_offset < end - 1 and _ends_in(segment, lineage)
+        ]
+        earlier.sort(key=lambda segment: segment.end_offset, reverse=True)
+        for segment in _spread(earlier):
+            if (stable_offset := await self._stable_offset(segment)) is not None:
+                return stable_offset
+        # A log that ends at its start would look empty to read_committed consumers.
+        is_given_up = any(
+            gap.accepted and gap.start_offset <= start and end <= gap.end_offset
+            for gap in self._extent.gaps
+        )
+        return start if self.loss is None or is_given_up else None
+
+    async def _stable_offset(self, segment: RemoteLogSegmentMetadata) -> int | None:
+        """Returns the last stable offset of a log that ends with this segment; None without a valid snapshot."""
+        try:
+            snapshot = await fetch_producer_snapshot(self._storage, segment)
+        except AquiferError as error:
+            self._note_loss(segment, error)
             return None
         try:
-            producers = decode_snapshot(
-                await fetch_producer_snapshot(self._storage, segment) or b""
-            )
+            producers = decode_producers(snapshot or b"")
         except CorruptIndexError:
             return None
-        begun = (producer.current_txn_first_offset for producer in producers)
-        return min((offset for offset in begun if offset >= 0), default=end)
+        # Before a loss, an outcome in the snapshot stands in for the marker; `SegmentOutcomes` hides the aborted records.
+        is_before_loss = self.loss is not None and segment.end_offset < self.loss[0]
+        begun = (
+            producer.entry.current_txn_first_offset
+            for producer in producers
+            if producer.committed is None or not is_before_loss
+        )
+        return min((offset for offset in begun if offset >= 0), default=segment.end_offset + 1)
+
+    def _note_loss(self, segment: RemoteLogSegmentMetadata, error: AquiferError) -> None:
+        """Records a segment's loss. Any other error, such as an outage, is raised."""
+        if not is_loss(error):
+            raise error
+        offset = max(segment.start_offset, self._extent.start_offset)
+        if self.loss is None or offset < self.loss[0]:
+            self.loss = offset, error.message
+
+
+def _ends_in(segment: RemoteLogSegmentMetadata, lineage: LeaderEpochCache) -> bool:
+    """Whether the lineage has the segment's last record."""
+    epoch = lineage.epoch_for_offset(segment.end_offset)
+    bounds = None if epoch is None else segment.epoch_ranges().get(epoch)
+    return bounds is not None and bounds[0] <= bounds[1] == segment.end_offset
+
+
+def _spread(segments: Sequence[RemoteLogSegmentMetadata]) -> Iterator[RemoteLogSegmentMetadata]:
+    """Yields the first segments, then ever fewer, and the last one. A partition that is lost as a whole thus costs few requests."""
+    number = 0
+    while number < len(segments) - 1:
+        yield segments[number]
+        number += 1 if number < _TRIED_IN_A_ROW else number // 4
+    yield from segments[-1:]

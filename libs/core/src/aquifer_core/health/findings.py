@@ -43,7 +43,7 @@ class FindingCode(StrEnum):
     RECOVERY_INCOMPLETE = "recovery_incomplete", "error", "A rebuild was interrupted, or awaits brokers. Repeat it, or start them."
     EXPIRATION_PAUSED = "expiration_paused", "warning", "Recovered topics delete nothing until `aquifer metadata confirm --apply`."
     OFFSETS_MISSING = "offsets_missing", "error", "Offsets are in no segment, journal or replica. Restore them, or accept the loss."
-    OFFSETS_UNREADABLE = "offsets_unreadable", "error", "A leader found an object missing or corrupt in the last minute. Scrub the topic."
+    OFFSETS_UNREADABLE = "offsets_unreadable", "error", "A leader or read replica found an object missing or corrupt in the last minute. Scrub the topic."
     LOG_START_ROSE = "log_start_rose", "error", "A log's start rose without retention or DeleteRecords. Look in the trash, or accept the loss. A warning if a rebuild has lost the reason."
     LOG_END_FELL = "log_end_fell", "error", "A log has lost committed records at its end. Look in the trash, or accept the loss. A warning if the topic allows unclean elections."
     PARTITION_NOT_LOADED = "partition_not_loaded", "error", "A leader or home cannot load its partition. The finding has the cause."
@@ -72,7 +72,7 @@ class FindingCode(StrEnum):
     KAFKA_SETTING = "kafka_setting", "error", "`aquifer kafka check` found a setting that stops tiering. The finding has the line to add. A warning if it only harms."
     SEGMENTS_LEFT = "segments_left", "warning", "Apache Kafka has deleted a topic or disabled its tiering, and its segments remain. The finding has the command that removes them."
     SEGMENTS_DELETED_EARLY = "segments_deleted_early", "warning", "Apache Kafka has deleted segments well within their retention time in the last day. Unless that was meant, look in the trash."
-    SOURCE_UNAVAILABLE = "source_unavailable", "error", "A read replica cannot follow its source, or its brokers have stopped reporting. The finding has the cause."
+    SOURCE_UNAVAILABLE = "source_unavailable", "error", "A read replica cannot follow or read its source, or its brokers have stopped reporting. The finding has the cause."
     REPLICA_EMPTY = "replica_empty", "warning", "No tiered topic of a read replica's source matches its pattern. Correct the pattern, or enable tiering."
     # fmt: on
 

@@ -331,6 +331,7 @@ _SERVICES: Final = {
         "RollSegment": Rule(_MANAGER),
         "ReportWalReferences": Rule(_MANAGER),
         "ListProducersBehind": Rule(_OPERATOR | _VIEWER),
+        "ListReadFindings": Rule(_OPERATOR | _VIEWER),
         "ListSignInFindings": Rule(_OPERATOR | _VIEWER),
         "ListLedOffsets": Rule(_MANAGER),
         "FindWalOffsets": Rule(_OPERATOR | _VIEWER),

@@ -7,7 +7,7 @@ API), which is a cheap no-op until `telemetry` has installed providers.
 import os
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from importlib.metadata import entry_points
 from typing import TypeVar
@@ -48,11 +48,13 @@ _SPAN_DELAY_MS = 1000
 
 
 @contextmanager
-def telemetry(settings: TelemetrySettings, service_name: str) -> Iterator[None]:
+def telemetry(
+    settings: TelemetrySettings, service_name: str, attributes: Mapping[str, str] | None = None
+) -> Iterator[None]:
     """Exports traces and metrics while the context is open; does nothing without an endpoint.
 
     OpenTelemetry providers are global and can be set only once, so enter this once, outermost. On
-    exit it flushes traces and then metrics, each within `export_timeout_s`.
+    exit it flushes traces and then metrics, each within `export_timeout_s`. `attributes` are added to the resource.
 
     Raises:
         InvalidConfigurationError: the endpoint is invalid, or one of its TLS files cannot be read.
@@ -63,13 +65,17 @@ def telemetry(settings: TelemetrySettings, service_name: str) -> Iterator[None]:
         span_sinks = _exporters(settings, "TRACES", span_exporter, ConsoleSpanExporter)
         metric_sinks = _exporters(settings, "METRICS", metric_exporter, ConsoleMetricExporter)
         if metric_sinks:
-            meters = _meter_provider(settings, metric_sinks, _resource(settings, service_name))
+            meters = _meter_provider(
+                settings, metric_sinks, _resource(settings, service_name, attributes)
+            )
             metrics.set_meter_provider(meters)
             stack.callback(
                 _bounded, lambda: meters.shutdown(timeout_s * 1000), timeout_s, "metrics"
             )
         if span_sinks:
-            traces = _tracer_provider(settings, span_sinks, _resource(settings, service_name))
+            traces = _tracer_provider(
+                settings, span_sinks, _resource(settings, service_name, attributes)
+            )
             trace.set_tracer_provider(traces)
             stack.callback(_bounded, traces.shutdown, timeout_s, "traces")
             stack.enter_context(foreground())
@@ -107,12 +113,15 @@ def _exporters(
     return found
 
 
-def _resource(settings: TelemetrySettings, service_name: str) -> Resource:
+def _resource(
+    settings: TelemetrySettings, service_name: str, more: Mapping[str, str] | None = None
+) -> Resource:
     attributes = {
         "service.name": service_name,
         "service.namespace": "aquifer",
         "service.version": __version__,
         "service.instance.id": f"{socket.gethostname()}-{os.getpid()}",
+        **(more or {}),
         **OTELResourceDetector().detect().attributes,
     }
     if settings.instance_id:

@@ -20,7 +20,7 @@ from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
 from aquifer_client.wal import GrpcWalStore
-from aquifer_core.errors import AquiferError, ErrorReason
+from aquifer_core.errors import AquiferError, ErrorReason, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
@@ -69,7 +69,7 @@ from aquifer_manager.domain.wal_file_manager import WalFileManager
 from aquifer_manager.servicer import RemoteLogManagerServicer
 from aquifer_manager.servicer.audit_servicer import AuditReportServicer
 from aquifer_manager.servicer.wal_servicer import WalManagerServicer
-from aquifer_manager.settings import ManagerSettings, RoleSettings
+from aquifer_manager.settings import ENV_PREFIX, ManagerSettings, RoleSettings
 
 logger = structlog.get_logger(__name__)
 
@@ -139,6 +139,8 @@ class Manager:
 
     async def _start(self, stack: AsyncExitStack) -> None:
         settings = self._settings
+        roles = {"STORAGE": self._storage, "METADATA": self._metadata}
+        _require_endpoints(settings, [name for name, given in roles.items() if given is None])
         storage = self._storage or await _storage(settings, stack)
         witness = await stack.enter_async_context(DatabaseWitness([settings.data_dir]))
         with witness.for_plugins():
@@ -368,6 +370,19 @@ async def _if_supported(body: Callable[[], Awaitable[None]]) -> None:
     except AquiferError as error:
         if not is_unimplemented(error):
             raise
+
+
+def _require_endpoints(settings: ManagerSettings, roles: list[str]) -> None:
+    """Raises `InvalidConfigurationError` with the variables of those roles that have no address."""
+    missing = []
+    for name in roles:
+        role: RoleSettings = getattr(settings, name.lower())
+        if role.is_grpc and not role.configs().get("endpoints", "").strip():
+            missing.append(f"{ENV_PREFIX}{name}__ENDPOINTS")
+    if missing:
+        raise InvalidConfigurationError(
+            f"a service's address is missing; set {' and '.join(missing)} to host:port, or to several separated by commas"
+        )
 
 
 def _service_config(role: RoleSettings) -> RemoteRoleConfig:

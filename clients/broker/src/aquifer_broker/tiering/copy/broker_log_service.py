@@ -56,6 +56,7 @@ class BrokerLogs:
         self.wal_reports: WalReports = _no_reports
         self.producers_behind: Callable[[], Sequence[ProducerBehind]] = tuple
         self.sign_in_findings: Callable[[], Awaitable[Sequence[Finding]]] = _no_findings
+        self.read_findings: Callable[[], Awaitable[Sequence[Finding]]] = _no_findings
 
     async def catch_up(self, topic_id_partition: TopicIdPartition) -> bool:
         """Waits until a leader's log has every record that was acknowledged; False if that fails, or it is not led here."""

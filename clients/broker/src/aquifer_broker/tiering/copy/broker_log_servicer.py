@@ -172,6 +172,12 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             ]
         )
 
+    async def ListReadFindings(
+        self, request: pb.ListReadFindingsRequest, context: Context
+    ) -> pb.ListReadFindingsResponse:
+        findings = await self._logs.read_findings()
+        return pb.ListReadFindingsResponse(findings=map(finding_to_pb, findings))
+
     async def ListSignInFindings(
         self, request: pb.ListSignInFindingsRequest, context: Context
     ) -> pb.ListSignInFindingsResponse:

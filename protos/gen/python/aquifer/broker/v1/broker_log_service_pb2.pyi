@@ -965,6 +965,47 @@ class ListSignInFindingsResponse(_message.Message):
 Global___ListSignInFindingsResponse: _TypeAlias = ListSignInFindingsResponse  # noqa: Y015
 
 @_typing.final
+class ListReadFindingsRequest(_message.Message):
+    """Requests a read replica's problems with reading."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReadFindingsRequest: _TypeAlias = ListReadFindingsRequest  # noqa: Y015
+
+@_typing.final
+class ListReadFindingsResponse(_message.Message):
+    """What keeps the broker from reading."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FINDINGS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def findings(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Finding]:
+        """Why it can read nothing, and up to 20 partitions with lost segments."""
+
+    def __init__(
+        self,
+        *,
+        findings: _abc.Iterable[_health_pb2.Finding] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["findings", b"findings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReadFindingsResponse: _TypeAlias = ListReadFindingsResponse  # noqa: Y015
+
+@_typing.final
 class ListLedOffsetsRequest(_message.Message):
     """Selects partitions."""
 

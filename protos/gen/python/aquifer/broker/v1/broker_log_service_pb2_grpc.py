@@ -83,6 +83,11 @@ class BrokerLogServiceStub:
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsResponse.FromString,
                 _registered_method=True)
+        self.ListReadFindings = channel.unary_unary(
+                '/aquifer.broker.v1.BrokerLogService/ListReadFindings',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListReadFindingsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListReadFindingsResponse.FromString,
+                _registered_method=True)
         self.ListLedOffsets = channel.unary_stream(
                 '/aquifer.broker.v1.BrokerLogService/ListLedOffsets',
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLedOffsetsRequest.SerializeToString,
@@ -190,6 +195,16 @@ class BrokerLogServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListReadFindings(self, request, context):
+        """Lists what keeps a read replica's broker from reading its source; other brokers list nothing. If its last probe of the source
+        failed, it first repeats that, for up to 2 s.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListLedOffsets(self, request, context):
         """Lists the partitions that this broker should lead, for the audit. It waits up to 3 s for those that are loading.
 
@@ -261,6 +276,11 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
                     servicer.ListSignInFindings,
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsRequest.FromString,
                     response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsResponse.SerializeToString,
+            ),
+            'ListReadFindings': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListReadFindings,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListReadFindingsRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListReadFindingsResponse.SerializeToString,
             ),
             'ListLedOffsets': grpc.unary_stream_rpc_method_handler(
                     servicer.ListLedOffsets,
@@ -503,6 +523,33 @@ class BrokerLogService:
             '/aquifer.broker.v1.BrokerLogService/ListSignInFindings',
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsRequest.SerializeToString,
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListSignInFindingsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListReadFindings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/ListReadFindings',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListReadFindingsRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListReadFindingsResponse.FromString,
             options,
             channel_credentials,
             insecure,

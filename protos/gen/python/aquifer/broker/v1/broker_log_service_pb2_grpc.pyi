@@ -88,6 +88,12 @@ class BrokerLogServiceStub:
 
     Errors: only the common ones.
     """
+    ListReadFindings: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListReadFindingsRequest, _broker_log_service_pb2.ListReadFindingsResponse]
+    """Lists what keeps a read replica's broker from reading its source; other brokers list nothing. If its last probe of the source
+    failed, it first repeats that, for up to 2 s.
+
+    Errors: only the common ones.
+    """
     ListLedOffsets: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLedOffsetsRequest, _broker_log_service_pb2.ListLedOffsetsResponse]
     """Lists the partitions that this broker should lead, for the audit. It waits up to 3 s for those that are loading.
 
@@ -163,6 +169,12 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     ListSignInFindings: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListSignInFindingsRequest, _broker_log_service_pb2.ListSignInFindingsResponse]  # type: ignore[assignment]
     """Lists the problems that keep clients from authenticating. If the broker has not tried to read an identity provider's keys for
     30 s, it first does, which takes up to 6 s.
+
+    Errors: only the common ones.
+    """
+    ListReadFindings: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListReadFindingsRequest, _broker_log_service_pb2.ListReadFindingsResponse]  # type: ignore[assignment]
+    """Lists what keeps a read replica's broker from reading its source; other brokers list nothing. If its last probe of the source
+    failed, it first repeats that, for up to 2 s.
 
     Errors: only the common ones.
     """
@@ -286,6 +298,18 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_broker_log_service_pb2.ListSignInFindingsResponse, _abc.Awaitable[_broker_log_service_pb2.ListSignInFindingsResponse]]:
         """Lists the problems that keep clients from authenticating. If the broker has not tried to read an identity provider's keys for
         30 s, it first does, which takes up to 6 s.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListReadFindings(
+        self,
+        request: _broker_log_service_pb2.ListReadFindingsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_log_service_pb2.ListReadFindingsResponse, _abc.Awaitable[_broker_log_service_pb2.ListReadFindingsResponse]]:
+        """Lists what keeps a read replica's broker from reading its source; other brokers list nothing. If its last probe of the source
+        failed, it first repeats that, for up to 2 s.
 
         Errors: only the common ones.
         """

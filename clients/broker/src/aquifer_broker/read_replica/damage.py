@@ -1,0 +1,103 @@
+"""Tells a lost segment from an outage, and remembers the partitions whose tiered end is lost."""
+
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer_core.cluster_metadata.read_replica import SourceRange
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    ErrorReason,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.health.audit import accept_command
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.ids import TopicIdPartition
+
+from aquifer_broker.log.tail.remote_only import TieredEnd
+
+_RETRY_S: Final = 5.0
+_RETRIES_PER_S: Final = 4
+
+
+def is_loss(error: BaseException) -> bool:
+    """Whether the store has answered, and one segment is missing, corrupt or lacks its key."""
+    return isinstance(error, (RemoteResourceNotFoundError, CorruptDataError)) or (
+        isinstance(error, AquiferError) and error.reason is ErrorReason.ENCRYPTION_KEY_UNAVAILABLE
+    )
+
+
+def unreadable(tip: TopicIdPartition, offset: int, cause: str) -> Finding:
+    """Returns the finding for an offset in a lost segment."""
+    return FindingCode.OFFSETS_UNREADABLE.found_in(
+        tip,
+        f"offset {offset} of {tip.topic}-{tip.partition} cannot be read: {cause}",
+        "at the source, restore the object or its key, or give up its records with"
+        f" {accept_command(tip.topic, tip.partition)}",
+    )
+
+
+@dataclass(slots=True, kw_only=True)
+class Damage:
+    """The result of loading a partition whose tiered end is lost.
+
+    Attributes:
+        end: What can be served all the same; None for nothing.
+        is_reported: False if the loss is accepted, or may be only a deletion in progress.
+    """
+
+    extent: SourceRange
+    offset: int
+    cause: str
+    end: TieredEnd | None
+    is_reported: bool
+    tried_s: float = 0.0
+
+
+class DamagedPartitions:
+    """The damaged partitions, and when to load each again. A loss may end at any time, and nothing announces that."""
+
+    def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
+        self._now_s = now_s
+        self._damage: dict[TopicIdPartition, Damage] = {}
+        self._healed_s = -1.0
+
+    def __contains__(self, tip: TopicIdPartition) -> bool:
+        return tip in self._damage
+
+    def note(self, tip: TopicIdPartition, damage: Damage | None) -> None:
+        """Records the result of a load; None if the partition is whole."""
+        if damage is not None:
+            damage.tried_s = self._now_s()
+            self._damage[tip] = damage
+        elif self._damage.pop(tip, None):
+            self._healed_s = self._now_s()
+
+    def recent(self, tip: TopicIdPartition, extent: SourceRange) -> Damage | None:
+        """Returns a result that is too new to load the partition again."""
+        damage = self._damage.get(tip)
+        is_recent = damage and damage.extent == extent and self._now_s() < damage.tried_s + _RETRY_S
+        return damage if is_recent else None
+
+    def due(self, is_served: Callable[[TopicIdPartition], bool]) -> list[TopicIdPartition]:
+        """Forgets the partitions that are not served here, and returns those to load now. Call it once a second.
+
+        Those are the few that have waited longest, or all after one has healed, since losses often have one cause.
+        """
+        self._damage = {tip: damage for tip, damage in self._damage.items() if is_served(tip)}
+        until_s = self._now_s() - _RETRY_S
+        waiting = sorted(self._damage.items(), key=lambda item: item[1].tried_s)
+        return [
+            tip
+            for number, (tip, damage) in enumerate(waiting)
+            if damage.tried_s <= until_s
+            and (number < _RETRIES_PER_S or damage.tried_s < self._healed_s)
+        ]
+
+    def findings(self) -> Iterator[Finding]:
+        """Yields a finding for each loss that needs an operator."""
+        for tip, damage in self._damage.items():
+            if damage.is_reported:
+                yield unreadable(tip, damage.offset, damage.cause)

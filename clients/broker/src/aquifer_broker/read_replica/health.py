@@ -1,0 +1,81 @@
+"""Keeps the findings of a read replica's broker, for `aquifer status` and for the gauge of findings."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+import structlog
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.telemetry.findings import FindingsGauge
+
+logger = structlog.get_logger(__name__)
+
+_INTERVAL_S: Final = 5.0
+_RECHECK_WAIT_S: Final = 2.0
+_MAX_PARTITIONS: Final = 20
+
+
+class ReadHealth:
+    """What keeps this broker from reading. The owner enters `loop`.
+
+    A finding of the probe counts once two runs in a row have it, because a restart or a deletion at the source can fail one.
+    """
+
+    def __init__(
+        self,
+        probe: Callable[[], Awaitable[Sequence[Finding]]],
+        losses: Callable[[], Iterable[Finding]],
+    ) -> None:
+        """`losses` returns the lost segments that loads and consumers have met."""
+        self._probe = probe
+        self._losses = losses
+        self._suspected: set[tuple[str, str]] = set()
+        self._confirmed: list[Finding] = []
+        self._checked = asyncio.Event()
+        self._gauge = FindingsGauge()
+        self.loop = SupervisedLoop("source probe", self.check, interval_s=_INTERVAL_S)
+
+    async def check(self) -> None:
+        """Runs the probe once."""
+        found = await self._probe()
+        confirmed = [finding for finding in found if _key(finding) in self._suspected]
+        known = set(map(_key, self._confirmed))
+        for finding in confirmed:
+            if _key(finding) not in known:
+                logger.warning("source_not_readable", finding=finding.text)
+        self._suspected, self._confirmed = set(map(_key, found)), confirmed
+        self._gauge.record(self.current())
+        self._checked.set()
+        self._checked.clear()
+
+    async def findings(self) -> list[Finding]:
+        """Returns the findings. If the probe has any, it first gets 2 s to notice a repair."""
+        if self._confirmed:
+            self.loop.wake()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._checked.wait(), _RECHECK_WAIT_S)
+        found = self.current()
+        if (more := len(found) - _MAX_PARTITIONS) > 0:
+            cause = f"{more} more partitions have offsets that cannot be read"
+            remedy = "run `aquifer status` at the source"
+            found[_MAX_PARTITIONS:] = [
+                FindingCode.OFFSETS_UNREADABLE.found("partitions", cause, remedy)
+            ]
+        return found
+
+    def current(self) -> list[Finding]:
+        """Returns all findings, first the reason for which nothing can be read."""
+        found: dict[tuple[str, str], Finding] = {}
+        outages = (
+            finding for finding in self._confirmed if finding.code == FindingCode.SOURCE_UNAVAILABLE
+        )
+        for finding in chain(outages, self._losses(), self._confirmed):
+            found.setdefault(_key(finding), finding)
+        return list(found.values())
+
+
+def _key(finding: Finding) -> tuple[str, str]:
+    return finding.code, finding.subject

@@ -1,0 +1,207 @@
+"""Finds out whether a read replica's broker can read its source, by reading it as a consumer would."""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+from aquifer_core.cluster_metadata.read_replica import SourceRange
+from aquifer_core.errors import (
+    AquiferError,
+    DeadlineExceededError,
+    ErrorReason,
+    OffsetOutOfRangeError,
+    PermissionDeniedError,
+    QuotaExceededError,
+    UnauthenticatedError,
+)
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.runtime._streams import closing
+from aquifer_core.segment import IsolationLevel, RemoteLogSegmentMetadata
+from aquifer_core.state import RemoteLogSegmentState
+
+from aquifer_broker.read_replica.damage import is_loss, unreadable
+from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
+
+_SAMPLED_PARTITIONS: Final = 3
+_SEARCHED_PARTITIONS: Final = 500
+_DEADLINE_S: Final = 10.0
+
+
+class _Service(NamedTuple):
+    """A service of the source, and the broker's setting with its address."""
+
+    name: str
+    key: str
+
+
+_METADATA: Final = _Service("metadata service", "remote.log.metadata.endpoints")
+_MANAGER: Final = _Service("manager", "aquifer.manager.endpoints")
+_STORAGE: Final = _Service("storage service", "remote.log.storage.endpoints")
+
+
+class _UnusableError(Exception):
+    """Nothing can be read. The arguments are the cause and the remedy."""
+
+
+class SourceProbe:
+    """Reads the newest segment of up to three partitions. It keeps to them, so the source answers from its caches."""
+
+    def __init__(
+        self,
+        *,
+        broker: str,
+        partitions: Callable[[], Sequence[TopicIdPartition]],
+        is_known: Callable[[TopicIdPartition], bool],
+        ranges: Callable[[Sequence[TopicIdPartition]], Awaitable[Sequence[SourceRange]]],
+        check_storage: Callable[[], Awaitable[None]],
+        manager: ManagerClient,
+        metadata: RemoteLogMetadataManager,
+        storage: RemoteStorageManager,
+    ) -> None:
+        """`partitions` lists the replica's, and `is_known` tests for one of them. `check_storage` raises unless a storage service is ready."""
+        self._broker = broker
+        self._partitions = partitions
+        self._is_known = is_known
+        self._ranges = ranges
+        self._check_storage = check_storage
+        self._manager = manager
+        self._metadata = metadata
+        self._storage = storage
+        self._sample: list[TopicIdPartition] = []
+        self._unsearched: deque[TopicIdPartition] = deque()
+
+    async def run(self) -> list[Finding]:
+        """Returns why nothing can be read, or else the lost segments that it has met."""
+        try:
+            return await self._read_sample()
+        except _UnusableError as error:
+            cause, remedy = error.args
+            cause = f"{self._broker} cannot read the source's records: {cause}"
+            return [FindingCode.SOURCE_UNAVAILABLE.found(self._broker, cause, remedy)]
+
+    async def _read_sample(self) -> list[Finding]:
+        losses: list[tuple[TopicIdPartition, int, AquiferError]] = []
+        has_read = False
+        for tip, extent in await self._sampled():
+            if (newest := await self._planned(tip, extent)) is None:
+                continue
+            if (loss := await self._loss_of(newest)) is not None:
+                # The manager's caches may have named a segment that was deleted or replaced.
+                if (newest := await self._planned(tip, extent, fresh=True)) is None:
+                    continue
+                loss = await self._loss_of(newest)
+            if loss is None:
+                has_read = True
+                continue
+            losses.append((tip, max(newest.start_offset, extent.start_offset), loss))
+            if not has_read and (oldest := await self._oldest(tip)) is not None:
+                has_read = await self._loss_of(oldest) is None
+        # Cached segments stay readable while the store is not.
+        with _asking(_STORAGE):
+            await self._check_storage()
+        if losses and not has_read:
+            # If only these partitions are lost, another sample will show it.
+            self._sample = self._sample[:1]
+            error = losses[0][2]
+            raise _UnusableError(
+                f"none of the sampled segments is readable: {error.message}",
+                "give the source's storage service that key"
+                if error.reason is ErrorReason.ENCRYPTION_KEY_UNAVAILABLE
+                else f"check that {_STORAGE.key} names a storage service on the source's bucket and key"
+                " prefix; if it does, restore the objects",
+            )
+        return [unreadable(tip, offset, error.message) for tip, offset, error in losses]
+
+    async def _sampled(self) -> list[tuple[TopicIdPartition, SourceRange]]:
+        """Returns the sample with its ranges. While it is short, each call searches some more partitions."""
+        tips = self._sample
+        if len(tips) < _SAMPLED_PARTITIONS:
+            unsearched = self._unsearched = self._unsearched or deque(self._partitions())
+            count = min(len(unsearched), _SEARCHED_PARTITIONS)
+            tips = [*tips, *(unsearched.popleft() for _ in range(count))]
+        tips = list(filter(self._is_known, dict.fromkeys(tips)))
+        with _asking(_METADATA):
+            extents = await self._ranges(tips)
+        found = [item for item in zip(tips, extents, strict=True) if _has_records(item[1])]
+        sample, rest = found[:_SAMPLED_PARTITIONS], found[_SAMPLED_PARTITIONS:]
+        if rest:
+            self._unsearched.extendleft(tip for tip, _ in reversed(rest))
+        self._sample = [tip for tip, _ in sample]
+        return sample
+
+    async def _planned(
+        self, tip: TopicIdPartition, extent: SourceRange, *, fresh: bool = False
+    ) -> RemoteLogSegmentMetadata | None:
+        """Asks the manager for the newest segment; None if it has just been deleted, or the manager is busy."""
+        offset = extent.end_offset - 1
+        request = RemoteFetch(
+            topic_id_partition=tip,
+            leader_epoch=extent.last_epoch,
+            fetch_offset=offset,
+            max_bytes=1,
+            min_one_batch=False,
+            isolation=IsolationLevel.READ_UNCOMMITTED,
+            lineage=((extent.last_epoch, offset),),
+            local_log_start_offset=extent.end_offset,
+        )
+        with _asking(_MANAGER):
+            try:
+                return (await self._manager.plan_fetch(request, _DEADLINE_S, fresh=fresh)).segment
+            except (OffsetOutOfRangeError, QuotaExceededError):
+                return None
+
+    async def _oldest(self, tip: TopicIdPartition) -> RemoteLogSegmentMetadata | None:
+        with _asking(_METADATA):
+            async with (
+                asyncio.timeout(_DEADLINE_S),
+                closing(self._metadata.list_remote_log_segments(tip)) as listing,
+            ):
+                async for segment in listing:
+                    if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
+                        return segment
+        return None
+
+    async def _loss_of(self, segment: RemoteLogSegmentMetadata) -> AquiferError | None:
+        """Has storage decode a segment's last chunk. No batch fits in one byte, so nothing is sent."""
+        records = self._storage.fetch_records(segment, segment.end_offset, 1, min_one_batch=False)
+        with _asking(_STORAGE):
+            try:
+                async with asyncio.timeout(_DEADLINE_S), closing(records):
+                    await anext(records, None)
+            except QuotaExceededError:
+                pass  # It is serving other reads.
+            except AquiferError as error:
+                if not is_loss(error):
+                    raise
+                return error
+        return None
+
+
+def _has_records(extent: SourceRange) -> bool:
+    last = extent.end_offset - 1
+    is_given_up = any(gap.accepted and last in gap.offsets for gap in extent.gaps)
+    return extent.is_known and extent.start_offset <= last and not is_given_up
+
+
+@contextmanager
+def _asking(service: _Service) -> Iterator[None]:
+    """Turns the failure of a call into its cause and remedy."""
+    name = f"the source's {service.name}"
+    try:
+        yield
+    except (PermissionDeniedError, UnauthenticatedError) as error:
+        raise _UnusableError(
+            f"{name} refuses it: {error.message}",
+            "give the broker's credential the role replica there",
+        ) from error
+    except (AquiferError, TimeoutError) as error:
+        failure = error if isinstance(error, AquiferError) else DeadlineExceededError("timed out")
+        remedy = f"check {service.key}, and run `aquifer status` at the source"
+        if failure.reason is ErrorReason.PEER_UNAVAILABLE:
+            remedy = f"start it, or correct {service.key} and the broker's TLS settings"
+        raise _UnusableError(f"{name}: {failure.message}", remedy) from error
