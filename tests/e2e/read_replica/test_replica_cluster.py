@@ -1,6 +1,7 @@
 """A read replica of two brokers beside stateless brokers: its refusals, its clients, its commands and its outages."""
 
 import asyncio
+import io
 import socket
 import time
 
@@ -10,7 +11,7 @@ from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_HEADER
 from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.read_replica import ReadReplica, ReplicaSettings
-from aquifer_standalone.stack import STATELESS
+from aquifer_standalone.stack import BUCKET, STATELESS
 from confluent_kafka import KafkaError, KafkaException
 from fixtures.apache_kafka.differential import Probe, new_topic
 from fixtures.broker.logs import client_batch
@@ -30,6 +31,7 @@ from fixtures.stack.console import running_console
 from fixtures.stack.read_replica import (
     EARLIEST,
     LATEST,
+    LATEST_TIERED,
     SETTLE_S,
     Served,
     assert_same_as_source,
@@ -256,6 +258,31 @@ async def test_a_replica_takes_tokens_and_status_reports_its_provider_and_a_wron
                 return outcome.code == 1 and "remote.log.storage.endpoints" in outcome.out
 
             await eventually(names_the_address, SETTLE_S, 0.5)
+
+
+@pytest.mark.wide
+async def test_a_lost_newest_segment_costs_only_its_offsets_until_it_returns(suite, replica):
+    topic = await SourceTopic(suite.bootstrap, replica).create(**SEGMENTS)
+    for end in (20, 40):
+        await asyncio.to_thread(produce, topic.bootstrap, topic.topic, records_of(20))
+        await topic.until_offset(LATEST_TIERED, end - 1)
+    store, command = suite.stack.s3.target.client(timeout_s=60), command_of(replica)
+    keys = [stored.object_name for stored in store.list_objects(BUCKET, recursive=True)]
+    key = max(key for key in keys if topic.topic in key and key.endswith(".manifest"))
+    first_lost = int(key.rpartition("/")[2][:20])
+    async with suite.stopped("storage"):  # and with it its cache
+        manifest = store.get_object(BUCKET, key).read()
+        store.remove_object(BUCKET, key)
+    try:
+        for isolation in (0, 1):
+            assert len(await topic.copy.values(range(first_lost), isolation)) == first_lost > 0
+        outcome = await command.run("status")
+        assert (outcome.code, f"offset {first_lost} of {topic.topic}-0" in outcome.out) == (1, True)
+    finally:
+        store.put_object(BUCKET, key, io.BytesIO(manifest), len(manifest))
+    await topic.copy.until_offset(LATEST, 40, isolation=1)
+    assert len(await topic.copy.values(range(40), 1)) == 40
+    await eventually(lambda: command.json("status"), SETTLE_S, 0.5)
 
 
 async def test_a_wrong_source_stops_the_start_and_lists_the_right_one(suite, replica):

@@ -1,6 +1,7 @@
 """Which tiered offsets a read replica may serve."""
 
 import pytest
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_metadata.domain.read_replica.ranges import TieredEpoch, served_range
 
 
@@ -37,3 +38,10 @@ def epoch(number, first, end):
 def test_start_end_last_epoch_and_next_epoch(tiered, start, leader_epochs, expected):
     found = served_range(tiered, start_offset=start, leader_epochs=leader_epochs, is_lineage=True)
     assert found[:4] == expected
+
+
+def test_an_accepted_loss_of_the_newest_epoch_keeps_the_records_before_it():
+    tiered = [TieredEpoch(1, 39, None, None), TieredEpoch(0, 29, 0, 5)]
+    gaps = [Gap(0, 30, 40, accepted=True)]
+    served = served_range(tiered, start_offset=0, leader_epochs={}, is_lineage=False, gaps=gaps)
+    assert served[:3] == (0, 40, 1)

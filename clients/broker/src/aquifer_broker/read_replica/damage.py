@@ -12,9 +12,9 @@ from aquifer_core.errors import (
     ErrorReason,
     RemoteResourceNotFoundError,
 )
-from aquifer_core.health.audit import accept_command
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_broker.log.tail.remote_only import TieredEnd
 
@@ -34,8 +34,7 @@ def unreadable(tip: TopicIdPartition, offset: int, cause: str) -> Finding:
     return FindingCode.OFFSETS_UNREADABLE.found_in(
         tip,
         f"offset {offset} of {tip.topic}-{tip.partition} cannot be read: {cause}",
-        "at the source, restore the object or its key, or give up its records with"
-        f" {accept_command(tip.topic, tip.partition)}",
+        f"at the source, run `aquifer scrub {shell_arguments(tip.topic, tip.partition)}`, and restore the object or its key",
     )
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 
 
@@ -27,6 +28,7 @@ def served_range(
     start_offset: int,
     leader_epochs: Mapping[int, int],
     is_lineage: bool,
+    gaps: Sequence[Gap] = (),
 ) -> SourceRange:
     """Returns the offsets to serve. They end in the newest tiered epoch that the leader has kept, before any later epoch begins.
 
@@ -35,6 +37,7 @@ def served_range(
         start_offset: The log start offset, or the first tiered offset if that is higher.
         leader_epochs: Start offsets of recent epochs, which need not be tiered yet.
         is_lineage: `leader_epochs` are consecutive in the leader's log, so an epoch missing between them was truncated.
+        gaps: The recorded losses. An epoch whose segments were lost has not expired, so the records before it stay.
     """
     for entry in tiered:
         epoch = entry.leader_epoch
@@ -45,7 +48,8 @@ def served_range(
         if later and min(later)[0] < end:
             end, next_epoch = min(later)
         if entry.first_offset is None:
-            start_offset = max(start_offset, end)
+            if not any(end - 1 in gap.offsets for gap in gaps):
+                start_offset = max(start_offset, end)
         elif entry.first_offset >= end:
             continue
         if end < start_offset:

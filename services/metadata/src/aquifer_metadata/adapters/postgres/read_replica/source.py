@@ -169,6 +169,7 @@ def _range(row: Row[Any]) -> SourceRange:
     leader_epochs = dict(row.latest_epochs or row.resumed_at or ())
     served = served_range(
         list(map(TieredEpoch._make, row.tiered or ())),
+        gaps=list(map(Gap._make, row.gaps or ())),
         start_offset=row.start_offset,
         leader_epochs=leader_epochs,
         is_lineage=bool(row.latest_epochs),
