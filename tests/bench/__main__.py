@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
@@ -35,6 +35,7 @@ from bench.compaction import measure as measure_compaction
 from bench.console import measure as measure_console
 from bench.conversion import measure as measure_conversion
 from bench.coordinator import measure as measure_coordinator
+from bench.deletion import measure as measure_deletion
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
 from bench.everyday import parts as everyday
@@ -85,6 +86,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "new_broker": {"": measure_new_broker},
     "pauses": {"": measure_pauses},
     "transactions": {"": measure_transactions},
+    "deletion": {"": measure_deletion},
     "trash": {"": measure_trash},
     "share": {"": measure_share},
     "growth": {"": measure_growth},
@@ -120,6 +122,7 @@ LONG = frozenset(
         "tracing",
         "transactions",
         "trash",
+        "deletion",
     }
 )
 """Only measured when named, so that the others finish within ten minutes."""

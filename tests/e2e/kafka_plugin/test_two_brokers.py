@@ -5,10 +5,18 @@ from collections.abc import Sequence
 
 import pytest
 from confluent_kafka import OFFSET_BEGINNING
-from fixtures.apache_kafka.cluster import KAFKA_GROUP, KafkaSuite, KafkaTopic, MakeKafkaTopic
+from fixtures.apache_kafka.cluster import (
+    KAFKA_GROUP,
+    KafkaSuite,
+    KafkaTopic,
+    MakeKafkaTopic,
+    tiered_configs,
+)
 from fixtures.apache_kafka.reads import remote_reads
 from fixtures.apache_kafka.replicas import lead, move_to, reassign
 from fixtures.clients.kafka_traffic import Record, assert_same, consume, records_of
+from fixtures.polling import eventually
+from fixtures.stack.scrub import stored_objects
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
@@ -52,6 +60,35 @@ async def test_a_partition_moves_to_another_broker_and_its_leader_continues_copy
     acked += await topic.produce(records_of(1, seed=2))
     await topic.until_offsets(local_start=4, tiered=3)
     await assert_all_there(topic, acked)
+
+
+async def test_only_a_deletion_takes_remote_data_and_never_that_of_a_new_topic_with_the_name(
+    kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
+) -> None:
+    """The first topic's deletion is still deferred when the second is created, and the second loses its leader's replica."""
+    first = await kafka_topics(assignment=((1,),))
+    await first.produce(records_of(3))
+    await first.until_offsets(local_start=2, tiered=1)
+    second = KafkaTopic(kafka_suite, first.name, 1)
+
+    async def has_new_id() -> bool:
+        await second.refresh()
+        return second.topic_id != first.topic_id
+
+    with kafka_suite.paused("metadata"):
+        await first.delete()
+        await second.create_on(tiered_configs(), [[1]])
+    await eventually(has_new_id)
+    acked = await second.produce(records_of(3, seed=1))
+    await second.until_offsets(local_start=2, tiered=1)
+    objects = stored_objects(kafka_suite, second.tip())
+    await reassign(second, {0: [2]})
+    await second.until_led_by(2)
+    await first.until_gone()
+    await assert_all_there(second, acked)
+    assert stored_objects(kafka_suite, second.tip()) == objects != set()
+    await second.delete()
+    await second.until_gone()
 
 
 async def test_partitions_shrink_to_the_other_broker(kafka_topics: MakeKafkaTopic) -> None:

@@ -47,6 +47,8 @@ def test_how_long_a_segment_is_kept(fields, expected):
         ("", {}, "unknown"),
         (None, None, "unknown"),
         ("PARTITION_DELETED", None, "partition_deleted"),
+        ("TOPIC_DELETED", None, "partition_deleted"),
+        ("TIERING_DISABLED", None, "partition_deleted"),
         ("PARTITION_DELETED", {}, "tiering_disabled"),
         ("scrub: loss accepted", {}, "scrub"),
         ("rebuilt from the object store", {}, "rebuild"),

@@ -11,6 +11,7 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1 import segment_replacement_service_pb2 as replacement_pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import SegmentReplacementServiceStub
+from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.capabilities.segment_replacement import Replacement
@@ -23,7 +24,7 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
     UnavailableError,
 )
-from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import (
     PartitionChange,
     RemoteLogMetadataManager,
@@ -37,6 +38,7 @@ from aquifer_core.segment import (
     RemotePartitionDeleteMetadata,
 )
 from aquifer_rpc import convert
+from aquifer_rpc.client.bulk_deletion import record_deletions
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.convert.replacement import replacement_to_pb
@@ -90,6 +92,12 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
             update=convert.segment_update_to_pb(update), leader_epoch=leader_epoch
         )
         await call_unary(self._stub.UpdateRemoteLogSegmentMetadata, request)
+
+    async def record_deletions(
+        self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+    ) -> bool:
+        """Implements the capability `BulkDeletion`."""
+        return await record_deletions(self._stub, topic_id_partition, ids, step)
 
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int

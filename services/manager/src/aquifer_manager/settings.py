@@ -59,7 +59,7 @@ class ManagerSettings(ServiceSettings):
     """Directory of the index cache, local remote indexes and segments that are being rewritten; rebuilt from the store if lost."""
 
     thread_pool_size: int = Field(default=10, ge=1, le=1000)
-    """`remote.log.manager.thread.pool.size`: maximum concurrent runs per task type."""
+    """`remote.log.manager.thread.pool.size`: maximum concurrent runs per task type; four times as many for partition deletions."""
     task_interval_ms: int = Field(default=30_000, ge=1, le=_INT32_MAX)
     """`remote.log.manager.task.interval.ms`: delay after a successful run."""
     task_retry_backoff_ms: int = Field(default=500, ge=1)

@@ -47,6 +47,7 @@ from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
+from aquifer_storage.domain.maintenance.deleting_store import DeletingStore
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.maintenance.stalled_deletions import StalledDeletions
@@ -129,7 +130,10 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 read_only=settings.read_only,
             )
             probes["store identity"] = identity.probe
-        deleting = LimitedObjectStore(objects, limits, Work.DELETE)
+        connections, hedge_ratio = _request_settings(settings)
+        max_deletions = max(1, connections * 3 // 4)
+        deleter = BulkDeleter(objects, limits, max_requests=max_deletions)
+        deleting = DeletingStore(objects, limits, deleter, max_requests=max_deletions)
         purge = TrashPurge(deleting, backend, keys, SystemClock())
         storage = RemoteStorage(
             objects,
@@ -142,11 +146,13 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             identity=identity,
             speed=None if isinstance(backend, FilesystemObjectStore) else backend.speed,
             claim_uploads=not isinstance(backend, FilesystemObjectStore),
+            deleting=deleting,
             trash=TrashIntake(deleting, keys, metadata.disposal, SystemClock(), purge.expect)
             if metadata
             else None,
         )
         stack.push_async_callback(storage.close)
+        stack.push_async_callback(deleter.close)
         if metadata is not None and identity is not None:
             if owner is not None:
                 stack.push_async_callback(owner.close)
@@ -185,9 +191,6 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         )
         manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
         takeover = Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only)
-        connections, hedge_ratio = _request_settings(settings)
-        deleter = BulkDeleter(objects, limits, max_requests=max(1, connections * 3 // 4))
-        stack.push_async_callback(deleter.close)
         writer = HedgedWrites(objects, hedge_ratio)
         stack.push_async_callback(writer.close)
         mirrors = JournalMirrors(

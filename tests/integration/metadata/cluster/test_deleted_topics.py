@@ -71,8 +71,8 @@ class Service:
 
     async def keep_ms(self, segment):
         segment_id = convert.segment_id_to_pb(segment.segment_id)
-        request = trash_pb.GetDisposalRequest(segment_id=segment_id)
-        return (await call_unary(self.trash.GetDisposal, request)).keep_ms
+        request = trash_pb.GetDisposalsRequest(segment_ids=[segment_id])
+        return (await call_unary(self.trash.GetDisposals, request)).disposals[0].keep_ms
 
     async def listed(self, name=""):
         request = trash_pb.ListTrashedTopicsRequest(topic=name)

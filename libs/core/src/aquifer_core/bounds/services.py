@@ -15,6 +15,7 @@ REQUEST_PARTITIONS: Final = Bound(
 SOURCE_RANGES: Final = Bound(
     "Partitions in a read replica's request for ranges or log ends", 2_000, "partitions", _SPLIT
 )
+DELETED_SEGMENTS: Final = Bound("Segments in a request about deletions", 500, "segments", _SPLIT)
 DESCRIBED_LOGS: Final = Bound("Logs in a DescribeLogs request", 2_000, "logs", _SPLIT)
 WAL_REPORTS: Final = Bound(
     "Partitions in a ReportWalReferences request", 2_000, "partitions", _SPLIT

@@ -97,6 +97,7 @@ _SERVICES: Final = {
     "aquifer.metadata.v1.RemoteLogMetadataService": {
         "AddRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "UpdateRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
+        "RecordSegmentDeletions": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "GetRemoteLogSegmentMetadata": Rule(_ANY | _REPLICA),
         "GetHighestOffsetForEpoch": Rule(_ANY),
         "PutRemotePartitionDeleteMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
@@ -139,7 +140,7 @@ _SERVICES: Final = {
     },
     "aquifer.metadata.v1.TrashService": {
         "DescribeTrash": Rule(_ANY),
-        "GetDisposal": Rule(_ANY),
+        "GetDisposals": Rule(_ANY),
         "ListTrashedTopics": Rule(_ANY),
         "GetTopicFates": Rule(_BROKER),
         "ReleaseDeletedTopics": Rule(_OPERATOR, audited=True),

@@ -54,6 +54,8 @@ _LOOK_AHEAD_S = 1.0
 _CONFIRMED_INTERVALS = 3
 _CONFIRMED_FOR_S = 10.0
 _PAUSES_FRESH_S = 1.0
+_DELETIONS_PER_THREAD = 4
+"""Partitions with few segments each fill the store's bulk requests only if many are deleted at once."""
 _REWRITE_TIMEOUT_S = 24 * 3600.0
 """The timeout is long because one compaction pass reads a whole partition. Each of its calls has its own deadline."""
 
@@ -228,6 +230,9 @@ class PartsFactory:
             TaskType.PARTITION_DELETION: self._partition_deletion().run,
         }
         lanes = dict.fromkeys(runners, _lane(self._settings))
+        lanes[TaskType.PARTITION_DELETION] = replace(
+            _lane(self._settings), size=_DELETIONS_PER_THREAD * self._settings.thread_pool_size
+        )
         if rewrites is not None:
             runners[TaskType.REWRITE] = rewrites.run
             lanes[TaskType.REWRITE] = replace(

@@ -15,6 +15,9 @@ from aquifer_core.remote_log.retention_values import RetentionReason
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 DEFAULT_GRACE_MS: Final = 24 * 3_600_000
+KAFKA_TOPIC_DELETED: Final = "TOPIC_DELETED"
+KAFKA_TIERING_DISABLED: Final = "TIERING_DISABLED"
+"""The reasons with which the Kafka plugin deletes a whole partition."""
 _LONGEST_COMPACTION_LAG_MS: Final = 7 * DEFAULT_GRACE_MS
 _LAG: Final = "max.compaction.lag.ms"
 _REASONS: Final = {
@@ -23,6 +26,8 @@ _REASONS: Final = {
     RetentionReason.LOG_START_OFFSET_BREACH.value: TrashReason.BELOW_LOG_START,
     RetentionReason.NOT_IN_LINEAGE.value: TrashReason.NOT_IN_LINEAGE,
     "PARTITION_DELETED": TrashReason.PARTITION_DELETED,
+    KAFKA_TOPIC_DELETED: TrashReason.PARTITION_DELETED,
+    KAFKA_TIERING_DISABLED: TrashReason.PARTITION_DELETED,
     "rebuilt": TrashReason.REBUILD,
     "scrub": TrashReason.SCRUB,
     "": TrashReason.APACHE_KAFKA,
@@ -157,8 +162,8 @@ class TrashStore(Protocol):
     async def describe(self) -> TrashState:
         """Returns the cluster's grace period."""
 
-    async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
-        """Returns what to do with a segment that is being deleted."""
+    async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
+        """Returns what to do with each of the segments that are being deleted."""
 
     def deleted_topics(
         self, name: str, *, with_sizes: bool

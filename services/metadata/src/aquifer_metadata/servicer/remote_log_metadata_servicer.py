@@ -10,6 +10,7 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     RemoteLogMetadataServiceServicer,
 )
 from aquifer_core.bounds import services as bounds
+from aquifer_core.capabilities._bulk_deletion import BulkDeletion, DeletionStep
 from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
 from aquifer_core.capabilities.partition_summary import PartitionSummaries
 from aquifer_core.capabilities.segment_listings import segments_from
@@ -93,6 +94,25 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             update, leader_epoch=_leader_epoch(request)
         )
         return pb.UpdateRemoteLogSegmentMetadataResponse()
+
+    async def RecordSegmentDeletions(
+        self, request: pb.RecordSegmentDeletionsRequest, context: object
+    ) -> pb.RecordSegmentDeletionsResponse:
+        bounds.DELETED_SEGMENTS.check(len(request.segment_ids))
+        bounds.UPDATE_REASON.check(len(request.reason))
+        ids = [convert.uuid_from_pb(text, "segment_ids") for text in request.segment_ids]
+        step = DeletionStep(
+            state=convert.segment_state_from_pb(request.state),
+            reason=request.reason,
+            event_timestamp_ms=request.event_timestamp_ms,
+            broker_id=request.broker_id if request.HasField("broker_id") else None,
+        )
+        tip = await self._owned(request.topic_id_partition, write=True)
+        await self._check_name_unless_stored(tip)
+        return pb.RecordSegmentDeletionsResponse(
+            is_recorded=isinstance(self._manager, BulkDeletion)
+            and await self._manager.record_deletions(tip, ids, step)
+        )
 
     async def GetRemoteLogSegmentMetadata(
         self, request: pb.GetRemoteLogSegmentMetadataRequest, context: object

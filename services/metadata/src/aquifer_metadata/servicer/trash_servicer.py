@@ -6,6 +6,7 @@ from typing import Final
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceServicer
+from aquifer_core.bounds.services import DELETED_SEGMENTS
 from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc import convert
 
@@ -26,11 +27,15 @@ class TrashServicer(TrashServiceServicer):
     ) -> pb.DescribeTrashResponse:
         return pb.DescribeTrashResponse(**(await self._store.describe())._asdict())
 
-    async def GetDisposal(
-        self, request: pb.GetDisposalRequest, context: object
-    ) -> pb.GetDisposalResponse:
-        segment_id = convert.segment_id_from_pb(request.segment_id)
-        return pb.GetDisposalResponse(**asdict(await self._store.disposal(segment_id)))
+    async def GetDisposals(
+        self, request: pb.GetDisposalsRequest, context: object
+    ) -> pb.GetDisposalsResponse:
+        DELETED_SEGMENTS.check(len(request.segment_ids))
+        segment_ids = [convert.segment_id_from_pb(message) for message in request.segment_ids]
+        disposals = await self._store.disposals(segment_ids)
+        return pb.GetDisposalsResponse(
+            disposals=(pb.Disposal(**asdict(disposal)) for disposal in disposals)
+        )
 
     async def ListTrashedTopics(
         self, request: pb.ListTrashedTopicsRequest, context: object

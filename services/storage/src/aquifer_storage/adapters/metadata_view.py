@@ -1,6 +1,7 @@
 """The metadata service over gRPC."""
 
-from collections.abc import AsyncIterator
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import asdict
 from typing import Final
@@ -12,17 +13,20 @@ from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
+from aquifer_core._concurrency.batcher import Batcher
+from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError, RemoteResourceNotFoundError
-from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.bulk_deletion import record_deletions
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
 
@@ -31,6 +35,7 @@ from aquifer_storage.domain.wal.keys import WalAddress
 
 _LISTING_DEADLINE_S: Final = 600.0
 _OWNER_DEADLINE_S: Final = 5.0
+_MAX_DISPOSALS: Final = 100
 _LIVE: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 
 
@@ -41,6 +46,8 @@ class GrpcMetadataView:
         self._store = RemoteStoreServiceStub(channel)
         self._trash = TrashServiceStub(channel)
         self._log = RemoteLogMetadataServiceStub(channel)
+        asking = asyncio.Lock()
+        self._disposals = Batcher(self._ask_disposals, lambda: asking, max_items=_MAX_DISPOSALS)
 
     async def binding(self) -> StoreBinding | None:
         try:
@@ -116,22 +123,32 @@ class GrpcMetadataView:
         return bool(response.is_on_by_default)
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
-        """Keeps nothing if the metadata service predates the trash."""
-        request = trash_pb.GetDisposalRequest(segment_id=convert.segment_id_to_pb(segment_id))
+        """Keeps nothing if the metadata service predates the trash. Concurrent calls share requests."""
+        return await self._disposals.submit(segment_id)
+
+    async def _ask_disposals(
+        self, segment_ids: Sequence[RemoteLogSegmentId]
+    ) -> Mapping[RemoteLogSegmentId, Disposal]:
+        request = trash_pb.GetDisposalsRequest(
+            segment_ids=map(convert.segment_id_to_pb, segment_ids)
+        )
         try:
             response = await call_unary(
-                self._trash.GetDisposal, request, deadline_s=_OWNER_DEADLINE_S
+                self._trash.GetDisposals, request, deadline_s=_OWNER_DEADLINE_S
             )
         except AquiferError as error:
             if is_unimplemented(error):
-                return Disposal()
+                return dict.fromkeys(segment_ids, Disposal())
             raise
-        return Disposal(
-            keep_ms=response.keep_ms,
-            reason=response.reason,
-            cluster_id=response.cluster_id,
-            grace_ms=response.grace_ms,
-        )
+        return {
+            segment_id: Disposal(
+                keep_ms=disposal.keep_ms,
+                reason=disposal.reason,
+                cluster_id=disposal.cluster_id,
+                grace_ms=disposal.grace_ms,
+            )
+            for segment_id, disposal in zip(segment_ids, response.disposals, strict=True)
+        }
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
         response = await call_unary(self._store.SampleSegments, pb.SampleSegmentsRequest())
@@ -157,6 +174,11 @@ class GrpcMetadataView:
             update=convert.segment_update_to_pb(update)
         )
         await call_unary(self._log.UpdateRemoteLogSegmentMetadata, request)
+
+    async def record_deletions(
+        self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+    ) -> bool:
+        return await record_deletions(self._log, topic_id_partition, ids, step)
 
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
         request = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))

@@ -48,6 +48,7 @@ class RemoteStorage(RemoteStorageManager):
     """Copies, reads, verifies, lists and deletes segments; see `RemoteStorageManager`.
 
     It owns the object store and closes it. Set `claim_uploads` for a store where other programs can start multipart uploads.
+    `deleting` is the view of the store through which segments are deleted.
     """
 
     def __init__(
@@ -64,6 +65,7 @@ class RemoteStorage(RemoteStorageManager):
         identity: StoreIdentity | None = None,
         speed: StoreSpeed | None = None,
         trash: TrashIntake | None = None,
+        deleting: ObjectStore | None = None,
     ) -> None:
         speed = speed or StoreSpeed()
         limits = limits or WorkLimits()
@@ -110,6 +112,7 @@ class RemoteStorage(RemoteStorageManager):
             claims=UploadClaims(copying, key_prefix) if claim_uploads else None,
             owner=identity.owner if identity else None,
             trash=trash,
+            deleting=deleting,
         )
         self._reader = SegmentReader(
             parts, opened, self._tables, self.chunks, threads=self._threads

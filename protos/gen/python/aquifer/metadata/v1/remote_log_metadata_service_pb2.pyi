@@ -156,6 +156,76 @@ class UpdateRemoteLogSegmentMetadataResponse(_message.Message):
 Global___UpdateRemoteLogSegmentMetadataResponse: _TypeAlias = UpdateRemoteLogSegmentMetadataResponse  # noqa: Y015
 
 @_typing.final
+class RecordSegmentDeletionsRequest(_message.Message):
+    """A step in the deletion of many segments."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
+    SEGMENT_IDS_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    EVENT_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    state: _segment_pb2.RemoteLogSegmentState.ValueType
+    """DELETE_SEGMENT_STARTED or DELETE_SEGMENT_FINISHED."""
+    reason: _builtins.str
+    """Why, for the history."""
+    event_timestamp_ms: _builtins.int
+    """Time of the event."""
+    broker_id: _builtins.int
+    """Broker that makes the change; absent: each segment keeps its own."""
+    @_builtins.property
+    def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
+        """Partition."""
+
+    @_builtins.property
+    def segment_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Segment ids in Kafka's 22-character form, in the order in which watches see the changes."""
+
+    def __init__(
+        self,
+        *,
+        topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
+        segment_ids: _abc.Iterable[_builtins.str] | None = ...,
+        state: _segment_pb2.RemoteLogSegmentState.ValueType = ...,
+        reason: _builtins.str = ...,
+        event_timestamp_ms: _builtins.int = ...,
+        broker_id: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "broker_id", b"broker_id", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "broker_id", b"broker_id", "event_timestamp_ms", b"event_timestamp_ms", "reason", b"reason", "segment_ids", b"segment_ids", "state", b"state", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__broker_id: _TypeAlias = _typing.Literal["broker_id"]  # noqa: Y015
+    _WhichOneofArgType__broker_id: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__broker_id) -> _WhichOneofReturnType__broker_id | None: ...
+
+Global___RecordSegmentDeletionsRequest: _TypeAlias = RecordSegmentDeletionsRequest  # noqa: Y015
+
+@_typing.final
+class RecordSegmentDeletionsResponse(_message.Message):
+    """The outcome."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_RECORDED_FIELD_NUMBER: _builtins.int
+    is_recorded: _builtins.bool
+    """False if nothing was changed because a segment cannot take the step. The caller then updates them one by one, and learns why."""
+    def __init__(
+        self,
+        *,
+        is_recorded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_recorded", b"is_recorded"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordSegmentDeletionsResponse: _TypeAlias = RecordSegmentDeletionsResponse  # noqa: Y015
+
+@_typing.final
 class GetRemoteLogSegmentMetadataRequest(_message.Message):
     """Requests the segment of an offset."""
 

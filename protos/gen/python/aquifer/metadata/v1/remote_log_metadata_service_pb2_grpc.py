@@ -52,6 +52,11 @@ class RemoteLogMetadataServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.UpdateRemoteLogSegmentMetadataRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.UpdateRemoteLogSegmentMetadataResponse.FromString,
                 _registered_method=True)
+        self.RecordSegmentDeletions = channel.unary_unary(
+                '/aquifer.metadata.v1.RemoteLogMetadataService/RecordSegmentDeletions',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsResponse.FromString,
+                _registered_method=True)
         self.GetRemoteLogSegmentMetadata = channel.unary_unary(
                 '/aquifer.metadata.v1.RemoteLogMetadataService/GetRemoteLogSegmentMetadata',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.GetRemoteLogSegmentMetadataRequest.SerializeToString,
@@ -191,6 +196,17 @@ class RemoteLogMetadataServiceServicer:
         * `FAILED_PRECONDITION` (INVALID_SEGMENT_TRANSITION): forbidden; metadata has `from` and `to`.
         * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
         leadership.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordSegmentDeletions(self, request, context):
+        """Records the start or the end of the deletion of many segments of one partition, all or none. It is not fenced by a leader epoch.
+        Segments that have already taken the step are left as they are, and custom metadata is kept.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -412,6 +428,11 @@ def add_RemoteLogMetadataServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.UpdateRemoteLogSegmentMetadataRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.UpdateRemoteLogSegmentMetadataResponse.SerializeToString,
             ),
+            'RecordSegmentDeletions': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordSegmentDeletions,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsResponse.SerializeToString,
+            ),
             'GetRemoteLogSegmentMetadata': grpc.unary_unary_rpc_method_handler(
                     servicer.GetRemoteLogSegmentMetadata,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.GetRemoteLogSegmentMetadataRequest.FromString,
@@ -580,6 +601,33 @@ class RemoteLogMetadataService:
             '/aquifer.metadata.v1.RemoteLogMetadataService/UpdateRemoteLogSegmentMetadata',
             aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.UpdateRemoteLogSegmentMetadataRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.UpdateRemoteLogSegmentMetadataResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordSegmentDeletions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.RemoteLogMetadataService/RecordSegmentDeletions',
+            aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsResponse.FromString,
             options,
             channel_credentials,
             insecure,

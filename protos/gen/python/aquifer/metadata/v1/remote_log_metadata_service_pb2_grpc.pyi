@@ -59,6 +59,13 @@ class RemoteLogMetadataServiceStub:
     * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
       leadership.
     """
+    RecordSegmentDeletions: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.RecordSegmentDeletionsRequest, _remote_log_metadata_service_pb2.RecordSegmentDeletionsResponse]
+    """Records the start or the end of the deletion of many segments of one partition, all or none. It is not fenced by a leader epoch.
+    Segments that have already taken the step are left as they are, and custom metadata is kept.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
+    """
     GetRemoteLogSegmentMetadata: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]
     """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
 
@@ -209,6 +216,13 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
     * `FAILED_PRECONDITION` (INVALID_SEGMENT_TRANSITION): forbidden; metadata has `from` and `to`.
     * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
       leadership.
+    """
+    RecordSegmentDeletions: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.RecordSegmentDeletionsRequest, _remote_log_metadata_service_pb2.RecordSegmentDeletionsResponse]  # type: ignore[assignment]
+    """Records the start or the end of the deletion of many segments of one partition, all or none. It is not fenced by a leader epoch.
+    Segments that have already taken the step are left as they are, and custom metadata is kept.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
     """
     GetRemoteLogSegmentMetadata: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]  # type: ignore[assignment]
     """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
@@ -369,6 +383,19 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         * `FAILED_PRECONDITION` (INVALID_SEGMENT_TRANSITION): forbidden; metadata has `from` and `to`.
         * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a higher leader epoch has been seen. Refresh
           leadership.
+        """
+
+    @_abc_1.abstractmethod
+    def RecordSegmentDeletions(
+        self,
+        request: _remote_log_metadata_service_pb2.RecordSegmentDeletionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_log_metadata_service_pb2.RecordSegmentDeletionsResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.RecordSegmentDeletionsResponse]]:
+        """Records the start or the end of the deletion of many segments of one partition, all or none. It is not fenced by a leader epoch.
+        Segments that have already taken the step are left as they are, and custom metadata is kept.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
         """
 
     @_abc_1.abstractmethod

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/trash_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1f\x61quifer/common/v1/segment.proto\"\x16\n\x14\x44\x65scribeTrashRequest\"\x80\x01\n\x15\x44\x65scribeTrashResponse\x12\x10\n\x08grace_ms\x18\x01 \x01(\x03\x12\x11\n\tis_chosen\x18\x02 \x01(\x08\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x18\n\x10is_on_by_default\x18\x04 \x01(\x08\x12\x14\n\x0c\x66inal_topics\x18\x05 \x01(\t\"O\n\x12GetDisposalRequest\x12\x39\n\nsegment_id\x18\x01 \x01(\x0b\x32%.aquifer.common.v1.RemoteLogSegmentId\"\\\n\x13GetDisposalResponse\x12\x0f\n\x07keep_ms\x18\x01 \x01(\x03\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08grace_ms\x18\x04 \x01(\x03\"=\n\x18ListTrashedTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\nwith_sizes\x18\x02 \x01(\x08\"\xba\x01\n\x0c\x44\x65letedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x0e\n\x06groups\x18\x04 \x01(\x05\x12\x12\n\ndeleted_ms\x18\x05 \x01(\x03\x12\x15\n\rkept_until_ms\x18\x06 \x01(\x03\x12\x10\n\x08segments\x18\x07 \x01(\x03\x12\x12\n\nsize_bytes\x18\x08 \x01(\x03\x12\x15\n\rrestored_from\x18\t \x01(\t\"N\n\x19ListTrashedTopicsResponse\x12\x31\n\x06topics\x18\x01 \x03(\x0b\x32!.aquifer.metadata.v1.DeletedTopic\")\n\x14GetTopicFatesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"3\n\x15GetTopicFatesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\x12\x0c\n\x04gone\x18\x02 \x03(\t\"0\n\x1bReleaseDeletedTopicsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"\x1e\n\x1cReleaseDeletedTopicsResponse\"X\n\x1bReserveRestoredTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\"c\n\x1cReserveRestoredTopicResponse\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x18\n\x10kafka_cluster_id\x18\x02 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x03 \x01(\t\"^\n\x1dRecordRestoredSegmentsRequest\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"5\n\x1eRecordRestoredSegmentsResponse\x12\x13\n\x0bis_recorded\x18\x01 \x01(\x08\x32\xb4\x06\n\x0cTrashService\x12\x66\n\rDescribeTrash\x12).aquifer.metadata.v1.DescribeTrashRequest\x1a*.aquifer.metadata.v1.DescribeTrashResponse\x12`\n\x0bGetDisposal\x12\'.aquifer.metadata.v1.GetDisposalRequest\x1a(.aquifer.metadata.v1.GetDisposalResponse\x12t\n\x11ListTrashedTopics\x12-.aquifer.metadata.v1.ListTrashedTopicsRequest\x1a..aquifer.metadata.v1.ListTrashedTopicsResponse0\x01\x12\x66\n\rGetTopicFates\x12).aquifer.metadata.v1.GetTopicFatesRequest\x1a*.aquifer.metadata.v1.GetTopicFatesResponse\x12{\n\x14ReleaseDeletedTopics\x12\x30.aquifer.metadata.v1.ReleaseDeletedTopicsRequest\x1a\x31.aquifer.metadata.v1.ReleaseDeletedTopicsResponse\x12{\n\x14ReserveRestoredTopic\x12\x30.aquifer.metadata.v1.ReserveRestoredTopicRequest\x1a\x31.aquifer.metadata.v1.ReserveRestoredTopicResponse\x12\x81\x01\n\x16RecordRestoredSegments\x12\x32.aquifer.metadata.v1.RecordRestoredSegmentsRequest\x1a\x33.aquifer.metadata.v1.RecordRestoredSegmentsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/trash_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1f\x61quifer/common/v1/segment.proto\"\x16\n\x14\x44\x65scribeTrashRequest\"\x80\x01\n\x15\x44\x65scribeTrashResponse\x12\x10\n\x08grace_ms\x18\x01 \x01(\x03\x12\x11\n\tis_chosen\x18\x02 \x01(\x08\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x18\n\x10is_on_by_default\x18\x04 \x01(\x08\x12\x14\n\x0c\x66inal_topics\x18\x05 \x01(\t\"Q\n\x13GetDisposalsRequest\x12:\n\x0bsegment_ids\x18\x01 \x03(\x0b\x32%.aquifer.common.v1.RemoteLogSegmentId\"H\n\x14GetDisposalsResponse\x12\x30\n\tdisposals\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.Disposal\"Q\n\x08\x44isposal\x12\x0f\n\x07keep_ms\x18\x01 \x01(\x03\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08grace_ms\x18\x04 \x01(\x03\"=\n\x18ListTrashedTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\nwith_sizes\x18\x02 \x01(\x08\"\xba\x01\n\x0c\x44\x65letedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x0e\n\x06groups\x18\x04 \x01(\x05\x12\x12\n\ndeleted_ms\x18\x05 \x01(\x03\x12\x15\n\rkept_until_ms\x18\x06 \x01(\x03\x12\x10\n\x08segments\x18\x07 \x01(\x03\x12\x12\n\nsize_bytes\x18\x08 \x01(\x03\x12\x15\n\rrestored_from\x18\t \x01(\t\"N\n\x19ListTrashedTopicsResponse\x12\x31\n\x06topics\x18\x01 \x03(\x0b\x32!.aquifer.metadata.v1.DeletedTopic\")\n\x14GetTopicFatesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"3\n\x15GetTopicFatesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\x12\x0c\n\x04gone\x18\x02 \x03(\t\"0\n\x1bReleaseDeletedTopicsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"\x1e\n\x1cReleaseDeletedTopicsResponse\"X\n\x1bReserveRestoredTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\"c\n\x1cReserveRestoredTopicResponse\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x18\n\x10kafka_cluster_id\x18\x02 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x03 \x01(\t\"^\n\x1dRecordRestoredSegmentsRequest\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"5\n\x1eRecordRestoredSegmentsResponse\x12\x13\n\x0bis_recorded\x18\x01 \x01(\x08\x32\xb7\x06\n\x0cTrashService\x12\x66\n\rDescribeTrash\x12).aquifer.metadata.v1.DescribeTrashRequest\x1a*.aquifer.metadata.v1.DescribeTrashResponse\x12\x63\n\x0cGetDisposals\x12(.aquifer.metadata.v1.GetDisposalsRequest\x1a).aquifer.metadata.v1.GetDisposalsResponse\x12t\n\x11ListTrashedTopics\x12-.aquifer.metadata.v1.ListTrashedTopicsRequest\x1a..aquifer.metadata.v1.ListTrashedTopicsResponse0\x01\x12\x66\n\rGetTopicFates\x12).aquifer.metadata.v1.GetTopicFatesRequest\x1a*.aquifer.metadata.v1.GetTopicFatesResponse\x12{\n\x14ReleaseDeletedTopics\x12\x30.aquifer.metadata.v1.ReleaseDeletedTopicsRequest\x1a\x31.aquifer.metadata.v1.ReleaseDeletedTopicsResponse\x12{\n\x14ReserveRestoredTopic\x12\x30.aquifer.metadata.v1.ReserveRestoredTopicRequest\x1a\x31.aquifer.metadata.v1.ReserveRestoredTopicResponse\x12\x81\x01\n\x16RecordRestoredSegments\x12\x32.aquifer.metadata.v1.RecordRestoredSegmentsRequest\x1a\x33.aquifer.metadata.v1.RecordRestoredSegmentsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,32 +36,34 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_DESCRIBETRASHREQUEST']._serialized_end=119
   _globals['_DESCRIBETRASHRESPONSE']._serialized_start=122
   _globals['_DESCRIBETRASHRESPONSE']._serialized_end=250
-  _globals['_GETDISPOSALREQUEST']._serialized_start=252
-  _globals['_GETDISPOSALREQUEST']._serialized_end=331
-  _globals['_GETDISPOSALRESPONSE']._serialized_start=333
-  _globals['_GETDISPOSALRESPONSE']._serialized_end=425
-  _globals['_LISTTRASHEDTOPICSREQUEST']._serialized_start=427
-  _globals['_LISTTRASHEDTOPICSREQUEST']._serialized_end=488
-  _globals['_DELETEDTOPIC']._serialized_start=491
-  _globals['_DELETEDTOPIC']._serialized_end=677
-  _globals['_LISTTRASHEDTOPICSRESPONSE']._serialized_start=679
-  _globals['_LISTTRASHEDTOPICSRESPONSE']._serialized_end=757
-  _globals['_GETTOPICFATESREQUEST']._serialized_start=759
-  _globals['_GETTOPICFATESREQUEST']._serialized_end=800
-  _globals['_GETTOPICFATESRESPONSE']._serialized_start=802
-  _globals['_GETTOPICFATESRESPONSE']._serialized_end=853
-  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_start=855
-  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_end=903
-  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_start=905
-  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_end=935
-  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_start=937
-  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_end=1025
-  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_start=1027
-  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_end=1126
-  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_start=1128
-  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_end=1222
-  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_start=1224
-  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_end=1277
-  _globals['_TRASHSERVICE']._serialized_start=1280
-  _globals['_TRASHSERVICE']._serialized_end=2100
+  _globals['_GETDISPOSALSREQUEST']._serialized_start=252
+  _globals['_GETDISPOSALSREQUEST']._serialized_end=333
+  _globals['_GETDISPOSALSRESPONSE']._serialized_start=335
+  _globals['_GETDISPOSALSRESPONSE']._serialized_end=407
+  _globals['_DISPOSAL']._serialized_start=409
+  _globals['_DISPOSAL']._serialized_end=490
+  _globals['_LISTTRASHEDTOPICSREQUEST']._serialized_start=492
+  _globals['_LISTTRASHEDTOPICSREQUEST']._serialized_end=553
+  _globals['_DELETEDTOPIC']._serialized_start=556
+  _globals['_DELETEDTOPIC']._serialized_end=742
+  _globals['_LISTTRASHEDTOPICSRESPONSE']._serialized_start=744
+  _globals['_LISTTRASHEDTOPICSRESPONSE']._serialized_end=822
+  _globals['_GETTOPICFATESREQUEST']._serialized_start=824
+  _globals['_GETTOPICFATESREQUEST']._serialized_end=865
+  _globals['_GETTOPICFATESRESPONSE']._serialized_start=867
+  _globals['_GETTOPICFATESRESPONSE']._serialized_end=918
+  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_start=920
+  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_end=968
+  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_start=970
+  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_end=1000
+  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_start=1002
+  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_end=1090
+  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_start=1092
+  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_end=1191
+  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_start=1193
+  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_end=1287
+  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_start=1289
+  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_end=1342
+  _globals['_TRASHSERVICE']._serialized_start=1345
+  _globals['_TRASHSERVICE']._serialized_end=2168
 # @@protoc_insertion_point(module_scope)

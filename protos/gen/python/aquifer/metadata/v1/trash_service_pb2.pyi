@@ -75,32 +75,56 @@ class DescribeTrashResponse(_message.Message):
 Global___DescribeTrashResponse: _TypeAlias = DescribeTrashResponse  # noqa: Y015
 
 @_typing.final
-class GetDisposalRequest(_message.Message):
-    """Names a segment that is being deleted."""
+class GetDisposalsRequest(_message.Message):
+    """Names segments that are being deleted."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
-    SEGMENT_ID_FIELD_NUMBER: _builtins.int
+    SEGMENT_IDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
-    def segment_id(self) -> _segment_pb2.RemoteLogSegmentId:
-        """The segment."""
+    def segment_ids(self) -> _containers.RepeatedCompositeFieldContainer[_segment_pb2.RemoteLogSegmentId]:
+        """The segments."""
 
     def __init__(
         self,
         *,
-        segment_id: _segment_pb2.RemoteLogSegmentId | None = ...,
+        segment_ids: _abc.Iterable[_segment_pb2.RemoteLogSegmentId] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["segment_id", b"segment_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["segment_id", b"segment_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["segment_ids", b"segment_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___GetDisposalRequest: _TypeAlias = GetDisposalRequest  # noqa: Y015
+Global___GetDisposalsRequest: _TypeAlias = GetDisposalsRequest  # noqa: Y015
 
 @_typing.final
-class GetDisposalResponse(_message.Message):
-    """What to do with it."""
+class GetDisposalsResponse(_message.Message):
+    """What to do with them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DISPOSALS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def disposals(self) -> _containers.RepeatedCompositeFieldContainer[Global___Disposal]:
+        """In the order of the request."""
+
+    def __init__(
+        self,
+        *,
+        disposals: _abc.Iterable[Global___Disposal] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disposals", b"disposals"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetDisposalsResponse: _TypeAlias = GetDisposalsResponse  # noqa: Y015
+
+@_typing.final
+class Disposal(_message.Message):
+    """What to do with a segment."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -132,7 +156,7 @@ class GetDisposalResponse(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___GetDisposalResponse: _TypeAlias = GetDisposalResponse  # noqa: Y015
+Global___Disposal: _TypeAlias = Disposal  # noqa: Y015
 
 @_typing.final
 class ListTrashedTopicsRequest(_message.Message):

@@ -43,10 +43,10 @@ class TrashServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.DescribeTrashRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.DescribeTrashResponse.FromString,
                 _registered_method=True)
-        self.GetDisposal = channel.unary_unary(
-                '/aquifer.metadata.v1.TrashService/GetDisposal',
-                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalRequest.SerializeToString,
-                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalResponse.FromString,
+        self.GetDisposals = channel.unary_unary(
+                '/aquifer.metadata.v1.TrashService/GetDisposals',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalsResponse.FromString,
                 _registered_method=True)
         self.ListTrashedTopics = channel.unary_stream(
                 '/aquifer.metadata.v1.TrashService/ListTrashedTopics',
@@ -91,10 +91,11 @@ class TrashServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def GetDisposal(self, request, context):
-        """Tells a storage service what to do with a segment that it is asked to delete.
+    def GetDisposals(self, request, context):
+        """Tells a storage service what to do with segments that it is asked to delete.
 
-        Errors: none beyond the service's.
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -162,10 +163,10 @@ def add_TrashServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.DescribeTrashRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.DescribeTrashResponse.SerializeToString,
             ),
-            'GetDisposal': grpc.unary_unary_rpc_method_handler(
-                    servicer.GetDisposal,
-                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalRequest.FromString,
-                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalResponse.SerializeToString,
+            'GetDisposals': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetDisposals,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalsResponse.SerializeToString,
             ),
             'ListTrashedTopics': grpc.unary_stream_rpc_method_handler(
                     servicer.ListTrashedTopics,
@@ -235,7 +236,7 @@ class TrashService:
             _registered_method=True)
 
     @staticmethod
-    def GetDisposal(request,
+    def GetDisposals(request,
             target,
             options=(),
             channel_credentials=None,
@@ -248,9 +249,9 @@ class TrashService:
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/aquifer.metadata.v1.TrashService/GetDisposal',
-            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalRequest.SerializeToString,
-            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalResponse.FromString,
+            '/aquifer.metadata.v1.TrashService/GetDisposals',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetDisposalsResponse.FromString,
             options,
             channel_credentials,
             insecure,

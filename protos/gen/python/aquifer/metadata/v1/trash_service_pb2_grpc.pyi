@@ -42,10 +42,11 @@ class TrashServiceStub:
 
     Errors: none beyond the service's.
     """
-    GetDisposal: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.GetDisposalRequest, _trash_service_pb2.GetDisposalResponse]
-    """Tells a storage service what to do with a segment that it is asked to delete.
+    GetDisposals: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.GetDisposalsRequest, _trash_service_pb2.GetDisposalsResponse]
+    """Tells a storage service what to do with segments that it is asked to delete.
 
-    Errors: none beyond the service's.
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
     """
     ListTrashedTopics: _grpc.UnaryStreamMultiCallable[_trash_service_pb2.ListTrashedTopicsRequest, _trash_service_pb2.ListTrashedTopicsResponse]
     """Lists the deleted topics that can be restored, by topic id.
@@ -96,10 +97,11 @@ class TrashServiceAsyncStub(TrashServiceStub):
 
     Errors: none beyond the service's.
     """
-    GetDisposal: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.GetDisposalRequest, _trash_service_pb2.GetDisposalResponse]  # type: ignore[assignment]
-    """Tells a storage service what to do with a segment that it is asked to delete.
+    GetDisposals: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.GetDisposalsRequest, _trash_service_pb2.GetDisposalsResponse]  # type: ignore[assignment]
+    """Tells a storage service what to do with segments that it is asked to delete.
 
-    Errors: none beyond the service's.
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
     """
     ListTrashedTopics: _aio.UnaryStreamMultiCallable[_trash_service_pb2.ListTrashedTopicsRequest, _trash_service_pb2.ListTrashedTopicsResponse]  # type: ignore[assignment]
     """Lists the deleted topics that can be restored, by topic id.
@@ -155,14 +157,15 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
-    def GetDisposal(
+    def GetDisposals(
         self,
-        request: _trash_service_pb2.GetDisposalRequest,
+        request: _trash_service_pb2.GetDisposalsRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_trash_service_pb2.GetDisposalResponse, _abc.Awaitable[_trash_service_pb2.GetDisposalResponse]]:
-        """Tells a storage service what to do with a segment that it is asked to delete.
+    ) -> _typing.Union[_trash_service_pb2.GetDisposalsResponse, _abc.Awaitable[_trash_service_pb2.GetDisposalsResponse]]:
+        """Tells a storage service what to do with segments that it is asked to delete.
 
-        Errors: none beyond the service's.
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
         """
 
     @_abc_1.abstractmethod

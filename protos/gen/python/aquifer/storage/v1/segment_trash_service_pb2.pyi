@@ -60,7 +60,7 @@ class TrashedSegments(_message.Message):
     LAST_DELETED_MS_FIELD_NUMBER: _builtins.int
     KEPT_UNTIL_MS_FIELD_NUMBER: _builtins.int
     reason: _builtins.str
-    """Why they were deleted; see `GetDisposalResponse`."""
+    """Why they were deleted; see `aquifer.metadata.v1.Disposal`."""
     cluster_digest: _builtins.str
     """The first 16 hex digits of the SHA-256 of the id of the cluster that deleted them."""
     segments: _builtins.int

@@ -4,9 +4,13 @@ Every step is recorded in metadata before it is taken, so any manager can resume
 several can run it concurrently.
 """
 
+import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import structlog
+from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.bounds.services import DELETED_SEGMENTS
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -28,6 +32,9 @@ logger = structlog.get_logger(__name__)
 
 _REASON: Final = "PARTITION_DELETED"
 _NO_BROKER_ID: Final = -1
+_SEGMENTS_AT_ONCE: Final = 96
+"""For all partitions together. It is more than a storage service works on, so that it can fill the store's bulk requests."""
+_WRITES_AT_ONCE: Final = 8
 _State = RemotePartitionDeleteState
 _SegmentState = RemoteLogSegmentState
 
@@ -43,7 +50,7 @@ class PartitionDeletionTask:
         clock: Clock,
         telemetry: Telemetry,
         copy_abandoned_after_ms: int,
-        segments_per_run: int = 500,
+        segments_per_run: int = DELETED_SEGMENTS.most,
     ) -> None:
         """A copy older than `copy_abandoned_after_ms` writes no more objects. The task is queued again after `segments_per_run`."""
         self._metadata = metadata
@@ -52,6 +59,8 @@ class PartitionDeletionTask:
         self._telemetry = telemetry
         self._copy_abandoned_after_ms = copy_abandoned_after_ms
         self._segments_per_run = segments_per_run
+        self._deletions = asyncio.Semaphore(_SEGMENTS_AT_ONCE)
+        self._writes = asyncio.Semaphore(_WRITES_AT_ONCE)
 
     async def run(self, key: TaskKey) -> TaskOutcome:
         """Deletes up to `segments_per_run` segments, only while the partition is marked.
@@ -94,7 +103,11 @@ class PartitionDeletionTask:
         )
 
     async def _list(self, tip: TopicIdPartition) -> tuple[list[RemoteLogSegmentMetadata], bool]:
-        """Segments to delete, recent failures last, and whether the list is complete."""
+        """Segments to delete, and whether the list is complete.
+
+        Those whose deletion has started come late, because another manager may be deleting them. Recent failures come last.
+        """
+        started: list[RemoteLogSegmentMetadata] = []
         segments: list[RemoteLogSegmentMetadata] = []
         failed: list[RemoteLogSegmentMetadata] = []
         limit = self._segments_per_run
@@ -103,6 +116,9 @@ class PartitionDeletionTask:
                 async for segment in listing:
                     if self._deletion.last_failure_ms(segment):
                         failed.append(segment)
+                    elif segment.state is _SegmentState.DELETE_SEGMENT_STARTED:
+                        if len(started) <= limit:
+                            started.append(segment)
                     elif len(segments) == limit:
                         return segments, False
                     else:
@@ -110,47 +126,67 @@ class PartitionDeletionTask:
         except RemoteResourceNotFoundError as error:
             if error.reason is not ErrorReason.PARTITION_NOT_FOUND:
                 raise
-        segments += sorted(failed, key=self._deletion.last_failure_ms)
+        segments += started + sorted(failed, key=self._deletion.last_failure_ms)
         return segments[:limit], len(segments) <= limit
 
     async def _delete_all(
         self, segments: list[RemoteLogSegmentMetadata], *, complete: bool
     ) -> tuple[tuple[TaskAction, ...], int]:
         """Return the deletions and the number of copies still in flight."""
-        actions: list[TaskAction] = []
         failures: list[AquiferError] = []
-        waiting = 0
-        for segment in segments:
+        erased: list[RemoteLogSegmentMetadata] = []
+        gone: list[RemoteLogSegmentMetadata] = []
+
+        async def attempt(
+            step: Callable[[RemoteLogSegmentMetadata], Awaitable[None]],
+            segment: RemoteLogSegmentMetadata,
+        ) -> None:
             try:
-                gone = await self._delete(segment)
+                await step(segment)
             except AquiferError as error:
                 failures.append(error)
                 log_failed_deletion(segment, _REASON, error)
-                continue
-            if gone:
-                action = ActionKind.DELETED
-                actions.append(TaskAction(segment=segment, action=action, reason=_REASON))
-            else:
-                waiting += 1
-        if failures and (complete or not actions):
-            raise failures[0]
-        return tuple(actions), waiting
 
-    async def _delete(self, segment: RemoteLogSegmentMetadata) -> bool:
-        """Deletes a segment. False if only its objects were deleted, because its upload may still be running."""
-        broker_id = segment.broker_id
+        async def erase(segment: RemoteLogSegmentMetadata) -> None:
+            async with self._deletions:
+                if not are_marked and not await self._mark(segment):
+                    gone.append(segment)
+                    return
+                await self._deletion.delete_objects(segment)
+                if not await self._may_be_written(segment):
+                    erased.append(segment)
+
+        async def finish(segment: RemoteLogSegmentMetadata) -> None:
+            async with self._writes:
+                await self._deletion.finish(
+                    segment, reason=_REASON, broker_id=segment.broker_id, leader_epoch=None
+                )
+            gone.append(segment)
+
+        are_marked = await self._deletion.mark_all(segments, reason=_REASON)
+        await gather_all(attempt(erase, segment) for segment in segments)
+        if await self._deletion.finish_all(erased, reason=_REASON):
+            gone += erased
+        else:
+            await gather_all(attempt(finish, segment) for segment in erased)
+        if failures and (complete or not gone):
+            raise failures[0]
+        actions = tuple(
+            TaskAction(segment=segment, action=ActionKind.DELETED, reason=_REASON)
+            for segment in sorted(gone, key=lambda segment: segment.start_offset)
+        )
+        return actions, len(segments) - len(gone) - len(failures)
+
+    async def _mark(self, segment: RemoteLogSegmentMetadata) -> bool:
+        """Marks one segment. False if another manager has finished its deletion, and so has deleted its objects."""
         if segment.state is not _SegmentState.DELETE_SEGMENT_STARTED:
             try:
-                await self._deletion.mark(
-                    segment, reason=_REASON, broker_id=broker_id, leader_epoch=None
-                )
+                async with self._writes:
+                    await self._deletion.mark(
+                        segment, reason=_REASON, broker_id=segment.broker_id, leader_epoch=None
+                    )
             except InvalidStateTransitionError:
-                # Another manager finished first; it deleted the objects before the entry.
-                return True
-        await self._deletion.delete_objects(segment)
-        if await self._may_be_written(segment):
-            return False
-        await self._deletion.finish(segment, reason=_REASON, broker_id=broker_id, leader_epoch=None)
+                return False
         return True
 
     async def _may_be_written(self, segment: RemoteLogSegmentMetadata) -> bool:

@@ -5,6 +5,7 @@ managers can safely work on the same deletion.
 """
 
 import asyncio
+import random
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -67,13 +68,14 @@ class PartitionDeletions:
         Raises:
             RemoteStorageUnavailableError: metadata does not respond; the next poll finds the same.
         """
-        count = 0
         async with closing(self._metadata.list_partition_deletions()) as listing:
-            async for deletion in listing:
-                self._schedule(_task(deletion.topic_id_partition))
-                count += 1
-        if count:
-            logger.debug("partition_deletions_found", partitions=count)
+            tasks = [_task(deletion.topic_id_partition) async for deletion in listing]
+        # Every manager finds the same deletions. In the same order, they would repeat each other's requests.
+        random.shuffle(tasks)
+        for task in tasks:
+            self._schedule(task)
+        if tasks:
+            logger.debug("partition_deletions_found", partitions=len(tasks))
 
     async def _mark(self, broker_id: int, tip: TopicIdPartition) -> None:
         step = RemotePartitionDeleteMetadata(

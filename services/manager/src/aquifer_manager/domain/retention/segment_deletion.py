@@ -1,8 +1,9 @@
 """Deletes one remote segment: metadata first, then the objects, then metadata again (Kafka's RemoteLogManager)."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import structlog
+from aquifer_core.capabilities._bulk_deletion import BulkDeletion, DeletionStep
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
@@ -96,6 +97,39 @@ class SegmentDeletion:
         """Moves a segment without objects to DELETE_SEGMENT_FINISHED."""
         state = RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
         await self._move(segment, state, reason, broker_id, leader_epoch)
+        self._note_deleted(segment, reason)
+
+    async def mark_all(self, segments: Sequence[RemoteLogSegmentMetadata], *, reason: str) -> bool:
+        """Like `mark` for up to 500 segments of a partition that has no leader. False if the caller must mark them one by one."""
+        return await self._move_all(segments, RemoteLogSegmentState.DELETE_SEGMENT_STARTED, reason)
+
+    async def finish_all(
+        self, segments: Sequence[RemoteLogSegmentMetadata], *, reason: str
+    ) -> bool:
+        """Like `finish` for up to 500 segments of a partition that has no leader. False if the caller must finish them one by one."""
+        if not await self._move_all(
+            segments, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED, reason
+        ):
+            return False
+        for segment in segments:
+            self._note_deleted(segment, reason)
+        return True
+
+    async def _move_all(
+        self,
+        segments: Sequence[RemoteLogSegmentMetadata],
+        state: RemoteLogSegmentState,
+        reason: str,
+    ) -> bool:
+        if not segments:
+            return True
+        step = DeletionStep(state=state, reason=reason, event_timestamp_ms=self._clock.now_ms())
+        ids = [segment.segment_id.id for segment in segments]
+        return isinstance(self._metadata, BulkDeletion) and await self._metadata.record_deletions(
+            segments[0].topic_id_partition, ids, step
+        )
+
+    def _note_deleted(self, segment: RemoteLogSegmentMetadata, reason: str) -> None:
         topic = segment.topic_id_partition.topic
         self._telemetry.count("delete.bytes", segment.segment_size_bytes, topic)
         logger.info(

@@ -40,6 +40,7 @@ class BulkDeleter:
         """`max_requests` is shared by all callers. A request and its retries may hold up the other results for `patience_s`."""
         self._objects = objects
         self._bulk = objects if isinstance(objects, BulkStore) else None
+        self.bulk_keys = self._bulk.bulk_keys if self._bulk else 1
         self._gate = limits.of(Work.DELETE)
         self._slots = asyncio.Semaphore(max_requests)
         self._patience_s = patience_s
@@ -52,9 +53,9 @@ class BulkDeleter:
             PreconditionError: the service may not change the store at all.
         """
         gone: set[str] = set()
-        if (bulk := self._bulk) is not None and len(keys) > 1:
-            starts = range(0, len(keys), bulk.bulk_keys)
-            groups = (self._in_bulk(bulk, keys[at : at + bulk.bulk_keys]) for at in starts)
+        if len(keys) > 1:
+            size = self.bulk_keys
+            groups = (self.delete_in_bulk(keys[at : at + size]) for at in range(0, len(keys), size))
             gone.update(*await asyncio.gather(*groups))
         left = [key for key in keys if key not in gone]
         results = await asyncio.gather(*map(self._singly, left))
@@ -68,7 +69,10 @@ class BulkDeleter:
         """Waits for the requests that were given up. The store stays open."""
         await self._requests.cancel()
 
-    async def _in_bulk(self, bulk: BulkStore, keys: Sequence[str]) -> Collection[str]:
+    async def delete_in_bulk(self, keys: Sequence[str]) -> Collection[str]:
+        """Makes one attempt for up to `bulk_keys` objects, and returns those that are gone; none if the store has no bulk request."""
+        if (bulk := self._bulk) is None:
+            return ()
         try:
             return await self._request(
                 partial(bulk.delete_in_bulk, keys), _BULK_PATIENCE * self._patience_s

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator
 from typing import Protocol
 
+from aquifer_core.capabilities._bulk_deletion import BulkDeletion
 from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
@@ -15,7 +16,7 @@ class BindingUnsupportedError(Exception):
     """The metadata service predates store bindings, as it may during a rolling upgrade."""
 
 
-class MetadataView(Protocol):
+class MetadataView(BulkDeletion, Protocol):
     """The calls to the metadata service. The contract of RemoteStoreService describes them in full."""
 
     async def binding(self) -> StoreBinding | None:

@@ -4,17 +4,24 @@ On topic deletion Kafka moves every segment to DELETE_SEGMENT_STARTED, tries onc
 proves that a segment is unwanted.
 """
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.bounds.services import DELETED_SEGMENTS
+from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.errors import AquiferError
-from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
+from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 
+_SEGMENTS_AT_ONCE: Final = 96
+_WRITES_AT_ONCE: Final = 4
 _KEEP_ENTRY_MS: Final = 7 * 24 * 3600 * 1000
 """A segment without objects of ours may be another plugin's, and Kafka needs its entry to retry there."""
 
@@ -36,33 +43,63 @@ class StalledDeletions:
         self._clock = clock
         self._min_age_ms = int(min_age_s * 1000)
         self._was_ours: dict[RemoteLogSegmentId, bool] = {}
+        self._deletions = asyncio.Semaphore(_SEGMENTS_AT_ONCE)
+        self._writes = asyncio.Semaphore(_WRITES_AT_ONCE)
 
     async def finish(self) -> None:
         """Finish all stalled deletions. A failure is raised after the other segments were tried."""
         listed = set()
+        page: list[RemoteLogSegmentMetadata] = []
         failure: AquiferError | None = None
         async for segment in self._metadata.stalled_deletions(self._min_age_ms):
             listed.add(segment.segment_id)
-            try:
-                await self._finish(segment)
-            except AquiferError as error:
-                failure = error
+            page.append(segment)
+            if len(page) == DELETED_SEGMENTS.most:
+                failure, page = await self._finish_page(page) or failure, []
+        failure = await self._finish_page(page) or failure
         self._was_ours = {key: value for key, value in self._was_ours.items() if key in listed}
         if failure is not None:
             raise failure
 
-    async def _finish(self, segment: RemoteLogSegmentMetadata) -> None:
-        segment_id, now_ms = segment.segment_id, self._clock.now_ms()
-        if segment_id not in self._was_ours:
-            self._was_ours[segment_id] = await self._delete(segment)
-        if self._was_ours[segment_id] or now_ms - segment.event_timestamp_ms > _KEEP_ENTRY_MS:
-            await self._metadata.update(
-                RemoteLogSegmentMetadataUpdate(
-                    segment_id=segment_id,
-                    event_timestamp_ms=now_ms,
-                    state=RemoteLogSegmentState.DELETE_SEGMENT_FINISHED,
-                    broker_id=segment.broker_id,
-                    custom_metadata=segment.custom_metadata,
-                    reason="stalled deletion",
-                )
-            )
+    async def _finish_page(self, page: Sequence[RemoteLogSegmentMetadata]) -> AquiferError | None:
+        """Returns the first failure."""
+        partitions: dict[TopicIdPartition, list[RemoteLogSegmentMetadata]] = defaultdict(list)
+        for segment in page:
+            partitions[segment.topic_id_partition].append(segment)
+        try:
+            await gather_all(map(self._finish_partition, partitions.values()))
+        except AquiferError as error:
+            return error
+        return None
+
+    async def _finish_partition(self, segments: Sequence[RemoteLogSegmentMetadata]) -> None:
+        done: list[RemoteLogSegmentMetadata] = []
+
+        async def delete(segment: RemoteLogSegmentMetadata) -> None:
+            if segment.segment_id not in self._was_ours:
+                async with self._deletions:
+                    self._was_ours[segment.segment_id] = await self._delete(segment)
+            age_ms = self._clock.now_ms() - segment.event_timestamp_ms
+            if self._was_ours[segment.segment_id] or age_ms > _KEEP_ENTRY_MS:
+                done.append(segment)
+
+        try:
+            await gather_all(map(delete, segments))
+        except AquiferError:
+            await self._record(done)
+            raise
+        await self._record(done)
+
+    async def _record(self, segments: Sequence[RemoteLogSegmentMetadata]) -> None:
+        if not segments:
+            return
+        step = DeletionStep(
+            state=RemoteLogSegmentState.DELETE_SEGMENT_FINISHED,
+            reason="stalled deletion",
+            event_timestamp_ms=self._clock.now_ms(),
+        )
+        ids = [segment.segment_id.id for segment in segments]
+        async with self._writes:
+            if not await self._metadata.record_deletions(segments[0].topic_id_partition, ids, step):
+                for segment in segments:
+                    await self._metadata.update(step.update_of(segment))

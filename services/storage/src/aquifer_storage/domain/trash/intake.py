@@ -1,6 +1,7 @@
 """Moves deleted segments to the trash."""
 
 from collections.abc import Awaitable, Callable
+from enum import Enum, auto
 from typing import TypeAlias
 
 from aquifer_core.cluster_metadata._trash import Disposal
@@ -17,6 +18,14 @@ from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 
 AskDisposal: TypeAlias = Callable[[RemoteLogSegmentId], Awaitable[Disposal]]
+
+
+class Intake(Enum):
+    """Whether the trash keeps a segment's data. A whole segment has a manifest and data of its own."""
+
+    KEPT = auto()
+    UNWANTED = auto()
+    UNWANTED_AND_WHOLE = auto()
 
 
 class TrashIntake:
@@ -41,7 +50,7 @@ class TrashIntake:
         self._on_added = on_added
         self._was_off = False
 
-    async def keep(self, metadata: RemoteLogSegmentMetadata) -> bool:
+    async def keep(self, metadata: RemoteLogSegmentMetadata) -> Intake:
         """Returns whether the segment's data is kept. If not, the caller erases what is ours at its keys. Idempotent.
 
         Raises:
@@ -53,10 +62,10 @@ class TrashIntake:
         try:
             data = await self._objects.get(keys.manifest)
             if (manifest := decode_manifest(data, keys.manifest)) is None:
-                return restored_as(data) is not None
+                return Intake.UNWANTED if restored_as(data) is None else Intake.KEPT
         except RemoteResourceNotFoundError:
             if disposal.grace_ms and await self._entries.has(keys):
-                return True
+                return Intake.KEPT
             data = encode_abandoned("the manifest was missing")
         except CorruptSegmentError:
             pass
@@ -67,11 +76,12 @@ class TrashIntake:
             elif disposal.grace_ms and await self._entries.other_holder(keys):
                 # A replica of the bucket can still have the manifest of a segment that was deleted and restored.
                 await self._objects.delete([keys.manifest])
-                return True
-            return False
+                return Intake.KEPT
+            is_whole = manifest is not None and manifest.origin is None
+            return Intake.UNWANTED_AND_WHOLE if is_whole else Intake.UNWANTED
         # Data whose manifest is lost cannot be restored, but it waits in case the manifest turns up.
         if manifest is None and not await self._objects.is_stamped(keys.log):
-            return False
+            return Intake.UNWANTED
         entry = TrashEntry(
             keys=keys,
             start_offset=metadata.start_offset,
@@ -87,7 +97,7 @@ class TrashIntake:
         await self._objects.put(self._entries.key_of(entry), data)
         self._on_added(entry)
         await self._objects.delete([keys.manifest])
-        return True
+        return Intake.KEPT
 
     async def _disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
         try:

@@ -27,7 +27,8 @@ from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 
 logger = structlog.get_logger(__name__)
 
-_AT_ONCE: Final = 16
+_AT_ONCE: Final = 128
+"""Several times the requests that deletions may make at once, so that the waiting ones fill bulk requests."""
 _LOOK_AGAIN_MS: Final = 3_600_000
 """Entries of another process that has died are found within this time."""
 _RESTORE_TAKES_MS: Final = 3_600_000

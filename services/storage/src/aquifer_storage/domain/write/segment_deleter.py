@@ -28,9 +28,14 @@ class SegmentDeleter:
         self._objects = objects
         self._claims = claims
 
-    async def delete(self, keys: SegmentKeys) -> bool:
-        """Delete a segment's objects and abort its uploads; returns whether any were ours. Idempotent."""
+    async def delete(self, keys: SegmentKeys, *, is_whole: bool = False) -> bool:
+        """Delete a segment's objects and abort its uploads; returns whether any were ours. Idempotent.
+
+        `is_whole` says that its manifest was seen. Its upload has then ended, and a stray second one is left to the sweep.
+        """
         is_ours = await self._delete_objects(keys)
+        if is_whole:
+            return is_ours
         if is_ours or self._claims is None or await self._claims.is_claimed(keys.log):
             return await self._objects.abort_uploads(keys.log) > 0 or is_ours
         return False

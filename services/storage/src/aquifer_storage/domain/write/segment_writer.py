@@ -31,7 +31,7 @@ from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.store_speed import StoreSpeed
 from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
-from aquifer_storage.domain.trash.intake import TrashIntake
+from aquifer_storage.domain.trash.intake import Intake, TrashIntake
 from aquifer_storage.domain.write.copy_deadline import copy_deadline
 from aquifer_storage.domain.write.log_pipeline import CopiedLog, LogPipeline
 from aquifer_storage.domain.write.log_upload import ConcurrentCopyError, LogUpload
@@ -69,12 +69,13 @@ class SegmentWriter:
         speed: StoreSpeed,
         owner: ClusterOwner | None = None,
         trash: TrashIntake | None = None,
+        deleting: ObjectStore | None = None,
     ) -> None:
         self._trash = trash
         self._owner = owner
         self._speed = speed
         self._claims = claims
-        self._deleter = SegmentDeleter(objects, claims)
+        self._deleter = SegmentDeleter(deleting or objects, claims)
         self._objects = objects
         self._keys = keys
         self._manifests = manifests
@@ -128,8 +129,11 @@ class SegmentWriter:
         keys = self._keys.of(metadata)
         async with self._locks.hold(metadata.segment_id):
             self._manifests.forget(metadata)
-            is_kept = self._trash is not None and await self._trash.keep(metadata)
-            was_ours = is_kept or await self._deleter.delete(keys)
+            intake = await self._trash.keep(metadata) if self._trash else Intake.UNWANTED
+            is_kept = intake is Intake.KEPT
+            was_ours = is_kept or await self._deleter.delete(
+                keys, is_whole=intake is Intake.UNWANTED_AND_WHOLE
+            )
         logger.info(
             "segment_deleted", segment_id=str(metadata.segment_id), found=was_ours, in_trash=is_kept
         )

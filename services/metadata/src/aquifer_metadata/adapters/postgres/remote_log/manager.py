@@ -2,13 +2,14 @@
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 
+from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.capabilities.segment_replacement import Replacement
 from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import UnavailableError
-from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import (
     Clock,
     PartitionChange,
@@ -29,6 +30,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.watch_poll import WatchPoll
 from aquifer_metadata.adapters.postgres.remote_log.deletions import RemoteLogDeletions
 from aquifer_metadata.adapters.postgres.remote_log.history import RemoteLogHistoryReader
+from aquifer_metadata.adapters.postgres.remote_log.leaderless import LeaderlessDeletions
 from aquifer_metadata.adapters.postgres.remote_log.lookups import RemoteLogLookups
 from aquifer_metadata.adapters.postgres.remote_log.pruning import RemoteLogPruning
 from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogPurging
@@ -94,6 +96,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self.watches = SqlSegmentWatches(WatchPages(database, page_size=page_size), poll)
         self.forgetting = RemoteLogPurging(database, clock, batch_size=forget_batch)
         self.pruning = RemoteLogPruning(database, clock, kept_ms=history_ms, batch_size=prune_batch)
+        self.leaderless = LeaderlessDeletions(database, self._writes, clock)
         self.past = RemoteLogHistoryReader(database)
         self._pauses = SqlTaskPauses(database, clock, page_size=page_size)
 
@@ -109,6 +112,12 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
     ) -> None:
         await self._writes.update(update, leader_epoch)
+
+    async def record_deletions(
+        self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+    ) -> bool:
+        """Implements the capability `BulkDeletion`."""
+        return await self._writes.record_deletions(topic_id_partition, ids, step)
 
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int

@@ -88,6 +88,11 @@ async def reference(connection: AsyncConnection, values: Mapping[str, Any]) -> N
 async def unreference(connection: AsyncConnection, values: Mapping[str, Any]) -> None:
     """Hides a segment from lookups, and restores the finished segments that it covered."""
     await connection.execute(_UNREFERENCE, values)
+    await reference_uncovered(connection, values)
+
+
+async def reference_uncovered(connection: AsyncConnection, values: Mapping[str, Any]) -> None:
+    """Restores the finished segments that begin in the given ranges of epochs, and that no other covers any more."""
     rows = (await connection.execute(_UNCOVERED, values)).mappings().all()
     again = [
         {

@@ -25,6 +25,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
     segment_from_row,
 )
 from aquifer_metadata.domain.remote_store import RemoteUsage
+from aquifer_metadata.domain.trash import KAFKA_TIERING_DISABLED, KAFKA_TOPIC_DELETED
 
 _BINDING: Final = text("SELECT store_id, location FROM remote_store")
 
@@ -72,10 +73,15 @@ WHERE p.delete_state IS NULL AND {LAST_REASON} IS DISTINCT FROM '{ANOTHER_PLUGIN
 ORDER BY s.updated_at_ms DESC LIMIT 16
 """)
 
+# While brokers work through deleted partitions at speed, a storage service would only repeat their requests, so it waits up to an hour.
+_BROKERS_ARE_DELETING: Final = f"""(
+  SELECT count(*) >= 100 FROM (SELECT reason, timestamp_ms FROM remote_log_segment_event ORDER BY sequence DESC LIMIT 2000) e
+  WHERE reason IN ('{KAFKA_TOPIC_DELETED}', '{KAFKA_TIERING_DISABLED}') AND timestamp_ms > :before_ms)"""
 _STALLED: Final = text(f"""
 SELECT p.topic, {SEGMENT_COLUMNS} FROM remote_log_segment s JOIN remote_log_partition p USING (topic_id, partition)
 WHERE s.state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND s.segment_id > :after AND s.updated_at_ms <= :before_ms
   AND p.delete_state IS NULL AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = s.topic_id)
+  AND (s.updated_at_ms <= :before_ms - 3600000 OR NOT {_BROKERS_ARE_DELETING})
 ORDER BY s.segment_id LIMIT 500
 """)
 

@@ -1,9 +1,10 @@
 """Segment metadata writes, serialized per partition by a row lock."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from aquifer_core._concurrency.keyed_locks import KeyedLocks
+from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.capabilities.log_start import moves_log_start
 from aquifer_core.errors import ErrorReason, InvalidStateTransitionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
@@ -21,6 +22,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.remote_log import fast_writes
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
+from aquifer_metadata.adapters.postgres.remote_log.bulk_deletion import record_step
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
     PartitionKey,
@@ -117,6 +119,15 @@ class RemoteLogWrites:
 
         await self._write(tip, work)
 
+    async def record_deletions(
+        self, tip: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+    ) -> bool:
+        """Takes a step for many segments in one transaction; see `BulkDeletion`."""
+        origin = self._origin(None)
+        return await self._write(
+            tip, lambda connection: record_step(connection, tip, ids, step, origin)
+        )
+
     async def move_deletion(self, metadata: RemotePartitionDeleteMetadata) -> None:
         """Records a step of a partition's deletion."""
         tip = metadata.topic_id_partition
@@ -189,13 +200,14 @@ class RemoteLogWrites:
             self._signal.changed(partition_signal(tip))
         return done
 
-    async def _write(self, tip: TopicIdPartition, work: Work[bool]) -> None:
+    async def _write(self, tip: TopicIdPartition, work: Work[bool]) -> bool:
         """Runs a transaction, and signals watchers if it reports a change.
 
         Without one it still takes a version and fences older leaders.
         """
-        if await self._database.write(work):
+        if is_changed := await self._database.write(work):
             self._signal.changed(partition_signal(tip))
+        return is_changed
 
     def _origin(self, leader_epoch: int | None) -> dict[str, Any]:
         return {

@@ -2,7 +2,7 @@
 
 import uuid
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from typing import Final
+from typing import Any, Final
 
 import structlog
 from aquifer_core.cluster_metadata._trash import Disposal
@@ -24,7 +24,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import (
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
-from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_uuid
+from aquifer_metadata.adapters.postgres.remote_log.rows import segment_uuid
 from aquifer_metadata.adapters.postgres.tables import (
     cluster,
     deleted_topic,
@@ -48,23 +48,26 @@ logger = structlog.get_logger(__name__)
 _PAGE: Final = 500
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _DELETING: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_STARTED)
-_OWN: Final = "x.topic_id = :topic_id AND x.partition = :partition"
-_SEGMENT: Final = text(f"""
+_OWN: Final = "x.topic_id = q.topic_id AND x.partition = q.partition"
+_SEGMENTS: Final = text(f"""
 SELECT c.cluster_id, c.trash_by_default, t.configs, e.reason,
   coalesce(e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE 'rebuilt %', false) AS is_failed_copy,
   t.topic_id IS NULL AND EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN} AND delete_state IS NOT NULL)
-    AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id)
-    AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = :topic_id) AS is_released,
+    AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = q.topic_id)
+    AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = q.topic_id) AS is_released,
   EXISTS (SELECT FROM remote_log_segment s JOIN remote_log_partition USING (topic_id, partition)
-    WHERE segment_id = :segment_id AND end_offset < earliest_log_offset) AS is_below_start,
+    WHERE segment_id = q.segment_id AND end_offset < earliest_log_offset) AS is_below_start,
   CASE WHEN t.configs ->> 'cleanup.policy' LIKE '%compact%' THEN (
     SELECT greatest(0, {DATABASE_NOW_MS} - min(created_at_ms)) FROM remote_log_segment x
-    WHERE {_OWN} AND (state = {_FINISHED} OR segment_id = :segment_id)
+    WHERE {_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)
       AND coalesce((rewrite ->> 'compacted_below')::bigint, 0) <= end_offset) ELSE 0 END AS uncompacted_for_ms
-FROM cluster c LEFT JOIN topic t ON t.topic_id = :topic_id
+FROM cluster c CROSS JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:segment_ids AS uuid[]))
+  WITH ORDINALITY AS q (topic_id, partition, segment_id, place)
+LEFT JOIN topic t ON t.topic_id = q.topic_id
 LEFT JOIN LATERAL (
   SELECT reason, from_state FROM remote_log_segment_event
-  WHERE segment_id = :segment_id AND to_state = {_DELETING} ORDER BY sequence LIMIT 1) e ON true
+  WHERE segment_id = q.segment_id AND to_state = {_DELETING} ORDER BY sequence LIMIT 1) e ON true
+ORDER BY place
 """)
 _TOPICS: Final = text(f"""
 SELECT topic_id, restored_from, name, jsonb_array_length(partitions),
@@ -111,22 +114,19 @@ class SqlTrashStore:
     async def describe(self) -> TrashState:
         return await self._database.read(self._state)
 
-    async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
-        partition = segment_id.topic_id_partition
-        values = partition_key(partition).values | {"segment_id": segment_uuid(segment_id)}
-
-        if not (rows := await self._database.rows(_SEGMENT, values)):
+    async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
+        partitions = [segment_id.topic_id_partition for segment_id in segment_ids]
+        values = {
+            "topic_ids": [to_uuid(partition.topic_id) for partition in partitions],
+            "partitions": [partition.partition for partition in partitions],
+            "segment_ids": list(map(segment_uuid, segment_ids)),
+        }
+        if len(rows := await self._database.rows(_SEGMENTS, values)) < len(segment_ids):
             raise change_log.not_initialized()
-        fields = rows[0]._asdict()
-        cluster_id = fields.pop("cluster_id")
-        grace_ms = self._policy.cluster_grace_ms(by_default=fields.pop("trash_by_default"))
-        segment = DeletedSegment(topic=partition.topic, **fields)
-        return Disposal(
-            keep_ms=trash.keep_ms(segment, self._policy, grace_ms),
-            reason=trash.reason_of(segment),
-            cluster_id=cluster_id,
-            grace_ms=grace_ms,
-        )
+        return [
+            self._disposal(partition.topic, row._asdict())
+            for partition, row in zip(partitions, rows, strict=True)
+        ]
 
     async def deleted_topics(
         self, name: str, *, with_sizes: bool
@@ -193,6 +193,17 @@ class SqlTrashStore:
         if is_recorded:
             self._signal.changed(partition_signal(segments[0].topic_id_partition))
         return is_recorded
+
+    def _disposal(self, name: str, fields: dict[str, Any]) -> Disposal:
+        cluster_id = fields.pop("cluster_id")
+        grace_ms = self._policy.cluster_grace_ms(by_default=fields.pop("trash_by_default"))
+        segment = DeletedSegment(topic=name, **fields)
+        return Disposal(
+            keep_ms=trash.keep_ms(segment, self._policy, grace_ms),
+            reason=trash.reason_of(segment),
+            cluster_id=cluster_id,
+            grace_ms=grace_ms,
+        )
 
     async def _state(self, connection: AsyncConnection) -> TrashState:
         query = select(cluster.c.cluster_id, cluster.c.trash_by_default)

@@ -1,39 +1,39 @@
 package io.aquifer.kafka.metadata;
 
-import aquifer.common.v1.Segment;
-import aquifer.metadata.v1.RemoteLogMetadataServiceGrpc;
-import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.ListRemoteLogSegmentsRequest;
-import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.UpdateRemoteLogSegmentMetadataRequest;
+import static org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState.DELETE_SEGMENT_FINISHED;
+import static org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState.DELETE_SEGMENT_STARTED;
+
+import com.google.common.collect.Lists;
+import io.aquifer.kafka.background.FanOut;
 import io.aquifer.kafka.background.Spool;
 import io.aquifer.kafka.background.Worker;
 import io.aquifer.kafka.broker.KafkaCaller.Deletion;
 import io.aquifer.kafka.broker.KafkaMetrics;
 import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.config.Settings;
-import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
+import io.aquifer.kafka.storage.SegmentDeletions;
 import io.aquifer.kafka.storage.StorageLink;
 import io.aquifer.kafka.telemetry.Failures;
-import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.Status.Code;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Predicate;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
-import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadataUpdate;
-import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -50,6 +50,9 @@ final class PartitionDeletions implements AutoCloseable {
     private static final String FILE = "aquifer-partition-deletions";
     private static final Duration IDLE = Duration.ofMinutes(1);
     private static final Duration SOON = Duration.ofMillis(200);
+    /** A broker that lags behind the controller can learn that tiering was disabled just before it learns that it is enabled again. */
+    private static final long DISABLING_WAIT_MS = 200;
+    private static final int PARTITIONS_AT_ONCE = 48;
 
     /** One entry of the spool. */
     private record Wish(TopicIdPartition partition, Deletion cause, long timestampMs) {
@@ -65,31 +68,29 @@ final class PartitionDeletions implements AutoCloseable {
         }
     }
 
-    /** A start of a deletion that was sent, and that the service has neither confirmed nor refused. */
-    private record Mark(Wish wish, RemoteLogSegmentMetadata segment, CompletableFuture<Void> settled) {
+    /** The start of the deletion of some segments, which was sent, and which the service has neither confirmed nor refused. */
+    private record Mark(Wish wish, List<RemoteLogSegmentMetadata> segments, CompletableFuture<Void> settled) {
     }
 
-    private final Caller caller;
-    private final TopicClaims claims;
+    private final DeletionCalls calls;
     private final Predicate<TopicIdPartition> isBeingWritten;
-    private final Telemetry telemetry;
     private final Settings settings;
     private final LogDirs logDirs;
     private final Spool spool;
     private final Worker worker = new Worker("aquifer-partition-deletions", this::pass);
     private final Map<TopicIdPartition, Wish> wishes = new LinkedHashMap<>();
-    private final Set<Wish> marked = new HashSet<>();
-    private Mark unsettled;
+    private final Set<Wish> marked = ConcurrentHashMap.newKeySet();
+    private final Map<TopicIdPartition, Mark> unsettled = new HashMap<>();
+    private final FanOut partitions = new FanOut("aquifer-partition-deletion", PARTITIONS_AT_ONCE);
+    private final FanOut objects = SegmentDeletions.threads();
     private volatile boolean hasNewWish;
     private volatile String lastError = "";
 
     /** Resumes those of the broker's last run. */
     PartitionDeletions(
             Caller caller, TopicClaims claims, Predicate<TopicIdPartition> isBeingWritten, Telemetry telemetry, Settings settings, LogDirs logDirs) {
-        this.caller = caller;
-        this.claims = claims;
+        calls = new DeletionCalls(caller, claims, telemetry, settings);
         this.isBeingWritten = isBeingWritten;
-        this.telemetry = telemetry;
         this.settings = settings;
         this.logDirs = logDirs;
         spool = new Spool(FILE, logDirs.all());
@@ -114,7 +115,8 @@ final class PartitionDeletions implements AutoCloseable {
             drop(wish);
             worker.wake();
         }
-        return unsettled != null && unsettled.wish.partition.equals(partition) ? unsettled.settled : CompletableFuture.completedFuture(null);
+        Mark mark = unsettled.get(partition);
+        return mark != null ? mark.settled : CompletableFuture.completedFuture(null);
     }
 
     /** Partitions that are not deleted yet. */
@@ -130,6 +132,8 @@ final class PartitionDeletions implements AutoCloseable {
     @Override
     public void close() {
         worker.close();
+        partitions.close();
+        objects.close();
         spool.sync();
     }
 
@@ -140,12 +144,14 @@ final class PartitionDeletions implements AutoCloseable {
             return count() == 0 ? IDLE : SOON;
         }
         try {
-            settle();
             // Marks first: once the metadata service has them, storage finishes the work even if this broker is lost.
-            Exception ofMarks = forEach(wish -> !marked.contains(wish), this::mark);
-            Exception ofObjects = forEach(wish -> marked.contains(wish) && !hasNewWish, this::delete);
-            if (ofMarks != null || ofObjects != null) {
-                throw ofMarks != null ? ofMarks : ofObjects;
+            Exception ofEarlier = forEach(unsettledMarks(), this::settle);
+            Exception ofMarks = forEach(wishes(wish -> !marked.contains(wish)), this::mark);
+            Exception ofObjects = forEach(wishes(marked::contains), this::delete);
+            for (Exception failure : new Exception[] {ofEarlier, ofMarks, ofObjects}) {
+                if (failure != null) {
+                    throw failure;
+                }
             }
         } catch (Exception error) {
             lastError = Failures.textOf(error);
@@ -157,82 +163,95 @@ final class PartitionDeletions implements AutoCloseable {
         return count() == 0 ? IDLE : SOON;
     }
 
-    private interface Step {
-        void run(Wish wish) throws RpcException, RemoteStorageException, IOException;
+    /** Returns the first failure. */
+    private <T> Exception forEach(List<T> items, FanOut.Step<T> step) throws InterruptedException {
+        try {
+            partitions.run(items, item -> {
+                try {
+                    step.run(item);
+                } catch (Exception error) {
+                    lastError = Failures.textOf(error);
+                    throw error;
+                }
+            });
+            return null;
+        } catch (InterruptedException error) {
+            throw error;
+        } catch (Exception error) {
+            return error;
+        }
     }
 
-    /** Returns the last failure. */
-    private Exception forEach(Predicate<Wish> isDue, Step step) throws RpcException {
-        List<Wish> all;
-        synchronized (this) {
-            all = List.copyOf(wishes.values());
-            marked.retainAll(new HashSet<>(all));
-        }
-        Exception failure = null;
-        for (Wish wish : all) {
-            try {
-                if (isDue.test(wish) && !Thread.currentThread().isInterrupted()) {
-                    step.run(wish);
-                }
-            } catch (RpcException | RemoteStorageException | IOException error) {
-                failure = error;
-                lastError = Failures.textOf(error);
-                settle();
-            }
-        }
-        return failure;
+    private synchronized List<Wish> wishes(Predicate<Wish> isDue) {
+        marked.retainAll(new HashSet<>(wishes.values()));
+        return wishes.values().stream().filter(wish -> !unsettled.containsKey(wish.partition)).filter(isDue).toList();
+    }
+
+    private synchronized List<Mark> unsettledMarks() {
+        return List.copyOf(unsettled.values());
     }
 
     private void mark(Wish wish) throws RpcException, IOException {
-        if (isBeingWritten.test(wish.partition)) {
+        boolean isDisabled = wish.cause == Deletion.TIERING_DISABLED;
+        if (isBeingWritten.test(wish.partition) || isDisabled && Math.abs(System.currentTimeMillis() - wish.timestampMs) < DISABLING_WAIT_MS) {
             return;
         }
-        List<RemoteLogSegmentMetadata> segments = list(wish);
-        Collections.reverse(segments);
-        for (RemoteLogSegmentMetadata each : segments) {
-            if (wish.cause == Deletion.TIERING_DISABLED && isLaterCopy(wish, each)) {
-                abandon(wish, "broker " + each.brokerId() + " has copied a segment since");
+        List<RemoteLogSegmentMetadata> segments = Lists.reverse(list(wish)).stream().filter(segment -> !isMarked(segment)).toList();
+        for (RemoteLogSegmentMetadata segment : segments) {
+            if (isDisabled && isLaterCopy(wish, segment)) {
+                abandon(wish, "broker " + segment.brokerId() + " has copied a segment since");
                 return;
             }
         }
-        for (RemoteLogSegmentMetadata each : segments) {
-            if (each.state() != RemoteLogSegmentState.DELETE_SEGMENT_STARTED) {
-                if (!KafkaMetrics.isRunning() || !mayMark(wish, each)) {
-                    return;
-                }
-                settle();
+        for (List<RemoteLogSegmentMetadata> batch : Lists.partition(segments, DeletionCalls.MAX_SEGMENTS)) {
+            if (!mark(wish, batch)) {
+                return;
             }
         }
         marked.add(wish);
     }
 
-    private boolean isLaterCopy(Wish wish, RemoteLogSegmentMetadata segment) {
-        return segment.state() != RemoteLogSegmentState.DELETE_SEGMENT_STARTED && segment.eventTimestampMs() > wish.timestampMs
-                && segment.brokerId() != settings.brokerNumber().orElse(-1);
+    /** Returns false if the deletion may not go on. */
+    private boolean mark(Wish wish, List<RemoteLogSegmentMetadata> segments) throws RpcException, IOException {
+        Mark mark = new Mark(wish, segments, new CompletableFuture<>());
+        if (!KafkaMetrics.isRunning() || !maySend(mark)) {
+            return false;
+        }
+        if (!settle(mark)) {
+            for (RemoteLogSegmentMetadata segment : segments) {
+                if (!mark(wish, List.of(segment))) {
+                    return false;
+                }
+            }
+        }
+        return true;
     }
 
-    private boolean mayMark(Wish wish, RemoteLogSegmentMetadata segment) throws IOException {
+    private static boolean isMarked(RemoteLogSegmentMetadata segment) {
+        return segment.state() == DELETE_SEGMENT_STARTED;
+    }
+
+    private boolean isLaterCopy(Wish wish, RemoteLogSegmentMetadata segment) {
+        return segment.eventTimestampMs() > wish.timestampMs && segment.brokerId() != settings.brokerNumber().orElse(-1);
+    }
+
+    /** Notes the mark as unsettled, if its deletion is still wanted. */
+    private boolean maySend(Mark mark) throws IOException {
         // Only a broker with the replica would learn that tiering is enabled again.
-        if (wish.cause == Deletion.TIERING_DISABLED && !logDirs.serves(wish.partition)) {
-            abandon(wish, "this broker no longer serves it");
+        if (mark.wish.cause == Deletion.TIERING_DISABLED && !logDirs.serves(mark.wish.partition)) {
+            abandon(mark.wish, "this broker no longer serves it");
         }
         synchronized (this) {
-            if (wish.equals(wishes.get(wish.partition))) {
-                unsettled = new Mark(wish, segment, new CompletableFuture<>());
-            }
-            return unsettled != null;
+            return isWanted(mark.wish) && unsettled.putIfAbsent(mark.wish.partition, mark) == null;
         }
     }
 
-    /** Sends the unsettled mark. Without a response it may still take effect, so it stays unsettled. */
-    private void settle() throws RpcException {
-        Mark mark = unsettled;
-        if (mark == null) {
-            return;
-        }
+    /** Sends an unsettled mark, and returns whether it was recorded. Without a response it may still take effect, so it stays unsettled. */
+    private boolean settle(Mark mark) throws RpcException {
         RpcException refusal = null;
+        boolean isRecorded = false;
         try {
-            update(mark.wish, mark.segment, RemoteLogSegmentState.DELETE_SEGMENT_STARTED);
+            isRecorded = calls.record(mark.segments, DELETE_SEGMENT_STARTED, mark.wish.cause);
         } catch (RpcException error) {
             if (error.code() != Code.FAILED_PRECONDITION && error.code() != Code.INVALID_ARGUMENT && !error.isNotFound()) {
                 throw error;
@@ -240,63 +259,73 @@ final class PartitionDeletions implements AutoCloseable {
             refusal = error;
         }
         synchronized (this) {
-            unsettled = null;
+            unsettled.remove(mark.wish.partition);
         }
         mark.settled.complete(null);
         if (refusal != null) {
             throw refusal;
         }
+        return isRecorded;
     }
 
-    private void delete(Wish wish) throws RpcException, RemoteStorageException {
+    private void delete(Wish wish) throws Exception {
+        if (isOvertaken(wish)) {
+            return;
+        }
         List<RemoteLogSegmentMetadata> segments = list(wish);
-        for (RemoteLogSegmentMetadata each : segments) {
-            if (each.state() != RemoteLogSegmentState.DELETE_SEGMENT_STARTED) {
-                // A write that had timed out.
-                marked.remove(wish);
-                return;
-            }
-            if (hasNewWish || !isWanted(wish)) {
-                return;
-            }
-            StorageLink.find(settings).orElseThrow(() -> new RemoteStorageException("the storage manager is not Aquifer's")).delete(each);
-            update(wish, each, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED);
+        if (!segments.stream().allMatch(PartitionDeletions::isMarked)) {
+            // A write that had timed out.
+            marked.remove(wish);
+            return;
         }
         if (segments.isEmpty() && drop(wish)) {
             LOG.info("The remote data of {} is deleted", wish.partition);
         }
+        Exception failure = null;
+        for (List<RemoteLogSegmentMetadata> batch : Lists.partition(segments, DeletionCalls.MAX_SEGMENTS)) {
+            StorageLink storage = StorageLink.find(settings).orElseThrow(() -> new RemoteStorageException("the storage manager is not Aquifer's"));
+            List<RemoteLogSegmentMetadata> deleted = Collections.synchronizedList(new ArrayList<>());
+            try {
+                objects.run(batch, segment -> {
+                    if (!isOvertaken(wish)) {
+                        storage.delete(segment);
+                        deleted.add(segment);
+                    }
+                });
+            } catch (RemoteStorageException error) {
+                failure = error;
+                lastError = Failures.textOf(error);
+            }
+            finish(wish, deleted);
+        }
+        if (failure != null) {
+            throw failure;
+        }
+    }
+
+    private void finish(Wish wish, List<RemoteLogSegmentMetadata> segments) throws RpcException {
+        if (!segments.isEmpty() && !calls.record(segments, DELETE_SEGMENT_FINISHED, wish.cause)) {
+            for (RemoteLogSegmentMetadata segment : segments) {
+                finish(wish, List.of(segment));
+            }
+        }
+    }
+
+    /** Whether the deletion of objects should stop, because it was cancelled or another partition awaits its marks. */
+    private boolean isOvertaken(Wish wish) {
+        return hasNewWish || !isWanted(wish);
     }
 
     /** By start offset; none if the topic is another cluster's. */
     private List<RemoteLogSegmentMetadata> list(Wish wish) throws RpcException {
-        List<RemoteLogSegmentMetadata> found = new ArrayList<>();
-        var request = ListRemoteLogSegmentsRequest.newBuilder().setTopicIdPartition(Segments.toProto(wish.partition)).build();
-        try (Operation operation = telemetry.begin("listSegments", wish.partition.toString())) {
-            try {
-                claims.require(operation, wish.partition);
-                caller.all(operation, RemoteLogMetadataServiceGrpc.getListRemoteLogSegmentsMethod(), request)
-                        .forEach(page -> page.getSegmentsList().stream().map(Segments::fromProto).forEach(found::add));
-            } catch (RpcException error) {
-                if (!error.isOfAnotherCluster()) {
-                    throw operation.failed(error);
-                }
-                abandon(wish, error.getMessage());
+        try {
+            return calls.list(wish.partition);
+        } catch (RpcException error) {
+            if (!error.isOfAnotherCluster()) {
+                throw error;
             }
-        }
-        return found;
-    }
-
-    private void update(Wish wish, RemoteLogSegmentMetadata segment, RemoteLogSegmentState state) throws RpcException {
-        int brokerId = settings.brokerNumber().orElse(segment.brokerId());
-        Segment.RemoteLogSegmentMetadataUpdate.Builder update = Segments.toProto(new RemoteLogSegmentMetadataUpdate(
-                segment.remoteLogSegmentId(), System.currentTimeMillis(), segment.customMetadata(), state, brokerId)).toBuilder();
-        var request = UpdateRemoteLogSegmentMetadataRequest.newBuilder().setUpdate(update.setReason(wish.cause.name())).build();
-        try (Operation operation = telemetry.begin("updateMetadata", segment.remoteLogSegmentId().toString())) {
-            try {
-                caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getUpdateRemoteLogSegmentMetadataMethod(), request);
-            } catch (RpcException error) {
-                throw operation.failed(error);
-            }
+            abandon(wish, error.getMessage());
+            return List.of();
         }
     }
 

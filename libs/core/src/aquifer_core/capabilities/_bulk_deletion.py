@@ -1,0 +1,60 @@
+"""Optional RemoteLogMetadataManager capability: recording a step in the deletion of many segments with one call."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Protocol, runtime_checkable
+
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
+from aquifer_core.state import RemoteLogSegmentState
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeletionStep:
+    """The start or the end of a deletion.
+
+    Attributes:
+        reason: It is recorded in each segment's history.
+        broker_id: None if each segment keeps its own.
+    """
+
+    state: RemoteLogSegmentState
+    reason: str
+    event_timestamp_ms: int
+    broker_id: int | None = None
+
+    def __post_init__(self) -> None:
+        if self.state not in (
+            RemoteLogSegmentState.DELETE_SEGMENT_STARTED,
+            RemoteLogSegmentState.DELETE_SEGMENT_FINISHED,
+        ):
+            raise InvalidRequestError(
+                f"{self.state.name} is no step of a deletion; update each segment instead"
+            )
+
+    def update_of(self, segment: RemoteLogSegmentMetadata) -> RemoteLogSegmentMetadataUpdate:
+        """Returns the update that takes this step for one segment."""
+        return RemoteLogSegmentMetadataUpdate(
+            segment_id=segment.segment_id,
+            event_timestamp_ms=self.event_timestamp_ms,
+            state=self.state,
+            broker_id=segment.broker_id if self.broker_id is None else self.broker_id,
+            custom_metadata=segment.custom_metadata,
+            reason=self.reason,
+        )
+
+
+@runtime_checkable
+class BulkDeletion(Protocol):
+    """Records deletions in bulk."""
+
+    async def record_deletions(
+        self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+    ) -> bool:
+        """Takes a step for up to 500 segments, all or none. Idempotent, and not fenced by a leader epoch.
+
+        Returns:
+            False if nothing was changed, so that the caller must update the segments one by one.
+        """
+        ...

@@ -1,0 +1,43 @@
+"""The call that records deletions in bulk, which the Python client and the storage service share."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from aquifer.metadata.v1.remote_log_metadata_service_pb2 import RecordSegmentDeletionsRequest
+from aquifer_core.capabilities._bulk_deletion import DeletionStep
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+
+from aquifer_rpc import convert
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.errors import is_unimplemented
+
+if TYPE_CHECKING:
+    from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
+        RemoteLogMetadataServiceAsyncStub,
+    )
+
+
+async def record_deletions(
+    stub: RemoteLogMetadataServiceAsyncStub,
+    partition: TopicIdPartition,
+    ids: Sequence[KafkaUuid],
+    step: DeletionStep,
+) -> bool:
+    """Calls `RecordSegmentDeletions`. A service of release 0.4.0 or earlier records nothing."""
+    request = RecordSegmentDeletionsRequest(
+        topic_id_partition=convert.tip_to_pb(partition),
+        segment_ids=map(str, ids),
+        state=convert.segment_state_to_pb(step.state),
+        reason=step.reason,
+        event_timestamp_ms=step.event_timestamp_ms,
+        broker_id=step.broker_id,
+    )
+    try:
+        return (await call_unary(stub.RecordSegmentDeletions, request)).is_recorded
+    except AquiferError as error:
+        if is_unimplemented(error):
+            return False
+        raise
