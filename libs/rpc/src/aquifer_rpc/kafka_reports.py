@@ -13,6 +13,8 @@ ReportedBroker: TypeAlias = pb.ListKafkaBrokersResponse
 SILENT_MS: Final = 20_000
 """A broker without a report for this long counts as down. It is four times the plugin's interval."""
 _SLOW_LOAD_MS: Final = 60_000
+_WATCH_FAILING_MS: Final = 10_000
+"""Several times the backoff of the plugin's watch."""
 
 
 class Replica(NamedTuple):
@@ -102,6 +104,13 @@ def gap_finding(topic: str, partition: int, offsets: str) -> Finding:
     )
 
 
+def refusal_findings(refusal: str) -> Iterator[Finding]:
+    """Yields the finding for the `watch_refusal` of a metadata process, if it has one. A jar before 0.5.0 does not report it."""
+    if refusal:
+        cause = f"the metadata service refuses watches, so some partitions are neither copied nor read from the bucket. {refusal}"
+        yield FindingCode.WATCH_FAILING.found("metadata", cause, "")
+
+
 def reported_gaps(leader: Replica) -> list[range]:
     """The first offsets that the plugin found missing."""
     log = leader.state.led
@@ -121,6 +130,12 @@ def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
                 "give a copy of a cluster its own database and bucket. If it replaces the other cluster, run"
                 f" `aquifer kafka forget {shell_arguments(owner)}`",
             )
+    if report.watch_failing_ms > _WATCH_FAILING_MS:
+        yield FindingCode.WATCH_FAILING.found(
+            name,
+            f"{name} has not been able to watch its segment metadata for {as_duration(report.watch_failing_ms)}: {report.watch_error}",
+            "it keeps trying. Until then its copies fail, and it cannot read segments that it does not know yet",
+        )
     troubled = [
         replica
         for replica in replicas_of(broker)

@@ -50,6 +50,7 @@ from aquifer.metadata.v1.trash_service_pb2_grpc import add_TrashServiceServicer_
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
     add_WalMetadataServiceServicer_to_server,
 )
+from aquifer_core.bounds.services import REPLICA_WATCHES
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -133,10 +134,13 @@ logger = structlog.get_logger(__name__)
 
 _MIN_LEASE_CHECK_S = 0.05
 _DAY_MS = 24 * 3600 * 1000
-_ENDLESS_METHODS = (
-    "/aquifer.metadata.v1.ClusterMetadataService/WatchClusterMetadata",
+_SEGMENT_WATCHES = (
     "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition",
     "/aquifer.metadata.v1.SegmentWatchService/WatchSegments",
+)
+_ENDLESS_METHODS = (
+    "/aquifer.metadata.v1.ClusterMetadataService/WatchClusterMetadata",
+    *_SEGMENT_WATCHES,
 )
 
 
@@ -173,8 +177,13 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             probes={"postgresql": database.ping},
             endless_methods=_ENDLESS_METHODS,
             guard=DatabaseGuard(detector, older),
+            # The Kafka plugin of release 0.4.0 or earlier reopens all its watches at once.
+            max_waiting_calls=2 * REPLICA_WATCHES.most,
         )
-        server.add(add_DatabaseServiceServicer_to_server, DatabaseServicer(detector, positions))
+        server.add(
+            add_DatabaseServiceServicer_to_server,
+            DatabaseServicer(detector, positions, partial(_watch_refusal, server)),
+        )
         for loop in (
             SupervisedLoop(
                 "rollback detection",
@@ -205,6 +214,10 @@ def database_options(settings: MetadataSettings) -> DatabaseOptions:
         dsn=database.dsn.get_secret_value(),
         **database.model_dump(exclude={"auto_migrate", "dsn"}),
     )
+
+
+def _watch_refusal(server: GrpcServer) -> str:
+    return next(filter(None, map(server.stream_refusal, _SEGMENT_WATCHES)), "")
 
 
 def _topic_defaults(settings: MetadataSettings) -> TopicDefaults:
@@ -313,10 +326,14 @@ def _serve_other_clusters(
     )
     server.add(add_ReplicaSourceServiceServicer_to_server, ReplicaSourceServicer(source))
     server.add(add_ReadReplicaServiceServicer_to_server, own)
-    kafka = KafkaClusterServicer(SqlKafkaClusters(database))
+    clusters = SqlKafkaClusters(database)
+    kafka = KafkaClusterServicer(clusters)
     server.add(add_KafkaClusterServiceServicer_to_server, kafka)
+    gauges = KafkaGauges(
+        kafka.brokers, revisions=clusters.revisions, watch_refusal=partial(_watch_refusal, server)
+    )
     return [
-        SupervisedLoop("Kafka health", KafkaGauges(kafka.brokers).record, interval_s=10.0),
+        SupervisedLoop("Kafka health", gauges.record, interval_s=10.0),
         SupervisedLoop("replica health", own.record_findings, interval_s=10.0),
     ]
 

@@ -1,5 +1,8 @@
 """The reports of Apache Kafka's brokers, the owners of its topics, and the gauges and commands on top of them."""
 
+import json
+from dataclasses import replace
+
 import psycopg
 import pytest
 from aquifer.common.v1 import segment_pb2
@@ -10,14 +13,17 @@ from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServi
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2 import SampleSegmentsRequest
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
-from aquifer_core.errors import InvalidRequestError
+from aquifer_core.bounds.services import REPLICA_WATCHES
+from aquifer_core.errors import InvalidRequestError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.remote_log import origins
 from aquifer_metadata.adapters.postgres.remote_log import kafka_clusters
 from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.server import stream_limits
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.kafka_gauges import KafkaGauges
 from fixtures.stack.admin_command import AdminCommand
+from sqlalchemy import text
 
 ORDERS, OTHER = (str(KafkaUuid.random()) for _ in range(2))
 
@@ -166,3 +172,86 @@ async def test_segments_are_counted_by_plugin(admin, metadata_channel, monkeypat
 async def test_an_invalid_report_is_refused(stub, cluster, broker, topic_id):
     with pytest.raises(InvalidRequestError):
         await report(stub, cluster, broker, topic_id)
+
+
+async def watch_findings(admin):
+    found = json.loads((await admin.run("status", "--json")).out)["findings"]
+    return [finding for finding in found if finding["code"] == "watch_failing"]
+
+
+async def test_a_watch_that_keeps_failing_is_an_error(stub, admin):
+    for failing_ms, severities in ((2_000, []), (11_000, ["error"])):
+        sent = pb.KafkaBrokerReport(
+            cluster_id="a", watch_error="PERMISSION_DENIED", watch_failing_ms=failing_ms
+        )
+        await stub.ReportKafkaBroker(pb.ReportKafkaBrokerRequest(report=sent))
+        found = await watch_findings(admin)
+        assert [finding["severity"] for finding in found] == severities
+    assert "PERMISSION_DENIED" in found[0]["cause"]
+
+
+async def test_the_refused_watch_of_a_released_jar_is_an_error(
+    metadata_channel, admin, monkeypatch
+):
+    method = "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition"
+    monkeypatch.setitem(stream_limits._OPEN_STREAMS, method, replace(REPLICA_WATCHES, most=0))
+    monkeypatch.setattr(stream_limits, "_REFUSAL_KEPT_S", 600)
+    request = segments_pb.WatchPartitionRequest(
+        topic_id_partition=TopicIdPartition(topic_id=ORDERS, topic="orders")
+    )
+    with pytest.raises(UnavailableError):
+        await anext(RemoteLogMetadataServiceStub(metadata_channel).WatchPartition(request))
+    [finding] = await watch_findings(admin)
+    assert "Upgrade the Kafka plugin" in finding["cause"]
+    monkeypatch.setattr(stream_limits, "_REFUSAL_KEPT_S", 0)
+    assert not await watch_findings(admin)
+
+
+async def test_a_report_costs_what_has_changed_since_the_stored_one(stub, metadata_database):
+    async def send(log_start, **relative):
+        led = pb.ReportedLog(log_start_offset=log_start)
+        replicas = [pb.ReportedReplica(partition=number, led=led) for number in range(2)]
+        topic = pb.ReportedTopic(topic_id=ORDERS, name="orders", replicas=replicas)
+        sent = pb.KafkaBrokerReport(cluster_id="a", broker_id=1, topics=[topic])
+        request = pb.ReportKafkaBrokerRequest(report=sent, **relative)
+        return (await stub.ReportKafkaBroker(request)).revision
+
+    async def is_known(revision):
+        request = pb.ReportKafkaBrokerUnchangedRequest(
+            cluster_id="a", broker_id=1, revision=revision
+        )
+        return (await stub.ReportKafkaBrokerUnchanged(request)).is_known
+
+    async def log_starts():
+        query = text("SELECT log_start_offset FROM kafka_partition ORDER BY partition")
+        return [row.log_start_offset for row in await metadata_database.rows(query)]
+
+    await claim(stub, "a", ORDERS)
+    first = await send(0)
+    second = await send(5, previous_revision=first, changed_leaders=[{"replica": 1}])
+    assert await log_starts() == [0, 5]
+    assert await send(9, previous_revision=first, changed_leaders=[{"replica": 0}]) == 0
+    assert await log_starts() == [0, 5]
+    with pytest.raises(InvalidRequestError, match="not in the report"):
+        await send(9, previous_revision=second, changed_leaders=[{"replica": 2}])
+
+    reads = []
+
+    def brokers():
+        reads.append(True)
+        return stub.ListKafkaBrokers(pb.ListKafkaBrokersRequest())
+
+    gauges = KafkaGauges(
+        brokers, revisions=kafka_clusters.SqlKafkaClusters(metadata_database).revisions
+    )
+    await metadata_database.execute(
+        text("UPDATE kafka_broker SET reported_at = now() - interval '1 hour'")
+    )
+    await gauges.record()
+    await gauges.record()
+    assert (len(reads), gauges._findings.counts["broker_down", "error"]) == (1, 1)
+    assert (await is_known(first), await is_known(second)) == (False, True)
+    await gauges.record()
+    assert (len(reads), gauges._findings.counts["broker_down", "error"]) == (2, 0)
+    await stub.ForgetKafkaBrokers(pb.ForgetKafkaBrokersRequest(cluster_id="a"))
+    assert not await is_known(second)

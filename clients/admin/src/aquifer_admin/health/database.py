@@ -9,6 +9,7 @@ from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PEND
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.escaping import shell_arguments
+from aquifer_rpc.kafka_reports import refusal_findings
 
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused
 from aquifer_admin.output.values import counted
@@ -25,7 +26,7 @@ async def database_findings(session: Session, snapshot: Snapshot) -> list[Findin
     recovery = await session.metadata.recovery_state()
     described = await in_parallel(map(_describe, session.metadata_replicas))
     outdated = partial(FindingCode.DATABASE_OUTDATED.found, "database")
-    found = [outdated(f"database: {error}", "") for error, _ in described if error]
+    found = [outdated(f"database: {error}", "") for error, _, _ in described if error]
     if recovery is not None and recovery.outdated and not found:  # a metadata service before 0.3.0
         found.append(
             outdated("recovery: the database is out of date", "see `aquifer metadata rebuild`")
@@ -39,9 +40,11 @@ async def database_findings(session: Session, snapshot: Snapshot) -> list[Findin
         found.append(incomplete(f"recovery: waiting for brokers {awaited} to start", ""))
     found += [
         FindingCode.DATABASE_NOT_DURABLE.found("database", warning, "")
-        for _, warnings in described
+        for _, warnings, _ in described
         for warning in warnings
     ]
+    for refusal in sorted({refusal for _, _, refusal in described}):
+        found += refusal_findings(refusal)
     return [*found, *_of_topics(snapshot)]
 
 
@@ -60,9 +63,9 @@ def _of_topics(snapshot: Snapshot) -> Iterator[Finding]:
         )
 
 
-async def _describe(replica: Metadata) -> tuple[str, Sequence[str]]:
-    """Returns a replica's error and warnings about the database."""
+async def _describe(replica: Metadata) -> tuple[str, Sequence[str], str]:
+    """Returns a replica's error and warnings about the database, and why it refuses watches."""
     with suppress(AquiferError):  # it lacks the RPC, or has an outage with its own finding
         database = await replica.describe_database()
-        return database.error, database.warnings
-    return "", ()
+        return database.error, database.warnings, database.watch_refusal
+    return "", (), ""

@@ -30,6 +30,13 @@ OPEN_STREAMS: Final = Bound(
 PARTITION_WATCHES: Final = Bound(
     "Open WatchPartitions streams of a manager", 100, "streams", "Close some."
 )
+REPLICA_WATCHES: Final = Bound(
+    "Open WatchPartition streams of a metadata process",
+    25_000,
+    "streams",
+    "Upgrade the Kafka plugin to 0.5.0, which needs one stream for each broker, or add a metadata replica.",
+)
+"""Each takes about 30 kB. The Kafka plugin of release 0.4.0 or earlier opens one for each replica."""
 WATCH_REQUEST: Final = Bound("Partitions in a WatchSegments request", 2_000, "partitions", _SPLIT)
 WATCHED_PARTITIONS: Final = Bound(
     "Replicas that a metadata process watches",

@@ -69,6 +69,7 @@ class FindingCode(StrEnum):
     TOPIC_OBSOLETE = "topic_obsolete", "warning", "An earlier release created one of Kafka's internal topics. Delete it."
     PLUGIN_SILENT = "plugin_silent", "error", "A running broker of Apache Kafka does not report to this metadata service. Run `aquifer kafka check`. A warning if it never has."
     BROKER_CANNOT_TIER = "broker_cannot_tier", "error", "A broker of Apache Kafka has tiering off, or other managers than the rest. Stop it before it leads. A warning if it has no tiered replica."
+    WATCH_FAILING = "watch_failing", "error", "A broker of Apache Kafka cannot follow its segment metadata, so its copies stall. The finding has the cause."
     KAFKA_SETTING = "kafka_setting", "error", "`aquifer kafka check` found a setting that stops tiering. The finding has the line to add. A warning if it only harms."
     SEGMENTS_LEFT = "segments_left", "warning", "Apache Kafka has deleted a topic or disabled its tiering, and its segments remain. The finding has the command that removes them."
     SEGMENTS_DELETED_EARLY = "segments_deleted_early", "warning", "Apache Kafka has deleted segments well within their retention time in the last day. Unless that was meant, look in the trash."

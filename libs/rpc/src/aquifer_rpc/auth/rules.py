@@ -149,6 +149,7 @@ _SERVICES: Final = {
     },
     "aquifer.metadata.v1.KafkaClusterService": {
         "ReportKafkaBroker": Rule(_BROKER),
+        "ReportKafkaBrokerUnchanged": Rule(_BROKER),
         "ClaimKafkaTopics": Rule(_BROKER),
         "ListKafkaBrokers": Rule(_ANY | _REPLICA),
         "ListKafkaTopics": Rule(_ANY),

@@ -61,6 +61,7 @@ class GrpcServer:
         guard: CallGuard | None = None,
         before_draining: Callable[[], Awaitable[None]] | None = None,
         is_process_ready: Callable[[], bool] = lambda: True,
+        max_waiting_calls: int | None = None,
     ) -> None:
         """Configures the server without binding.
 
@@ -75,10 +76,13 @@ class GrpcServer:
             before_draining: runs first when the server stops, while RPCs are still served.
             is_process_ready: whether the rest of the process is ready. It decides only the overall
                 health status, not that of the services. Every health check calls it.
+            max_waiting_calls: a burst of so many calls waits to be accepted. By default gRPC cancels calls
+                of any method once a thousand wait.
         """
         self.port = 0
         self._settings = settings
         self._name = name
+        self._max_waiting_calls = max_waiting_calls
         self._before_draining = before_draining
         self._authorizer = _authorizer(settings)
         self._methods = ServedMethods(
@@ -108,12 +112,16 @@ class GrpcServer:
         """Whether every probe succeeded last time and the server is not draining."""
         return self._readiness.ready
 
+    def stream_refusal(self, method: str) -> str:
+        """Why streams of a method, given by its full name, were refused in the last seconds; empty if none were."""
+        return self._methods.refusal(method)
+
     async def __aenter__(self) -> Self:
         names = tuple(self._methods.service_names)
         self._add_own(names)
         server = grpc.aio.server(
             handlers=(self._methods,),
-            options=_options(self._settings),
+            options=[*_options(self._settings), *_waiting_calls(self._max_waiting_calls)],
             maximum_concurrent_rpcs=self._settings.max_concurrent_rpcs,
         )
         self.port = self._bind(server)
@@ -299,6 +307,11 @@ def _options(settings: GrpcServerSettings) -> list[tuple[str, int]]:
         ),
         ("grpc.so_reuseport", int(settings.reuse_port)),
     ]
+
+
+def _waiting_calls(count: int | None) -> list[tuple[str, int]]:
+    names = ("grpc.server.max_pending_requests", "grpc.server.max_pending_requests_hard_limit")
+    return [] if count is None else [(name, count) for name in names]
 
 
 def _connection_age(settings: GrpcServerSettings) -> list[tuple[str, int]]:

@@ -81,6 +81,7 @@ class ServedMethods(grpc.GenericRpcHandler):
         self._watches: set[asyncio.Timeout] = set()
         self._added: list[grpc.GenericRpcHandler] = []
         self._watched: dict[str, Handler] = {}
+        self._open_streams: dict[str, OpenStreams] = {}
         self._draining = False
         self._read_replicas = ReadReplicaLimits(settings)
 
@@ -108,6 +109,11 @@ class ServedMethods(grpc.GenericRpcHandler):
                 watched = self._watched[details.method] = watch_over(details.method, handler)
                 return watched
         return None
+
+    def refusal(self, method: str) -> str:
+        """Why streams of a method were refused in the last seconds; empty if none were."""
+        streams = self._open_streams.get(method)
+        return streams.refusal if streams else ""
 
     def end_watches(self) -> None:
         """Ends every watch stream with UNAVAILABLE and rejects new ones."""
@@ -245,7 +251,8 @@ class ServedMethods(grpc.GenericRpcHandler):
 
     def _rebuilt(self, behavior: Behavior, method: str, handler: Handler) -> Handler:
         streams = handler.request_streaming
-        behavior = _limited(behavior, method, handler)
+        open_streams = self._open_streams[method] = OpenStreams(method)
+        behavior = _limited(behavior, method, handler, open_streams)
         if self._authorizer is not None and not streams:
             behavior, streams = _with_deferred_request(behavior), True
 
@@ -269,9 +276,8 @@ def _guarded(method: str, context: Context, access: CallAccess | None) -> Guarde
     )
 
 
-def _limited(behavior: Behavior, method: str, handler: Handler) -> Behavior:
+def _limited(behavior: Behavior, method: str, handler: Handler, streams: OpenStreams) -> Behavior:
     """Applies the limits that all methods share, to authorized calls only."""
-    streams = OpenStreams(method)
     # A tool that uses reflection keeps its stream open while its user thinks.
     is_upload = handler.request_streaming and not method.startswith("/grpc.")
 

@@ -1,6 +1,7 @@
 """Bounds the number of open streams, and how long a streaming caller may keep its handler waiting."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final, Self, TypeVar
@@ -17,7 +18,10 @@ _MANAGER: Final = "/aquifer.manager.v1.RemoteLogManagerService/"
 _OPEN_STREAMS: Final[Mapping[str, Bound]] = {
     # Each of them compares all partitions every second.
     f"{_MANAGER}WatchPartitions": bounds.PARTITION_WATCHES,
+    "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition": bounds.REPLICA_WATCHES,
 }
+_REFUSAL_KEPT_S: Final = 15.0
+"""Several times the backoff of a caller that keeps trying."""
 READ_WITHOUT_PAUSE: Final = frozenset({f"{_MANAGER}Fetch"})
 """Streams that hold one of few slots. The callers of others may read as slowly as their deadline allows."""
 
@@ -28,11 +32,19 @@ class OpenStreams:
     def __init__(self, method: str) -> None:
         self._bound = _OPEN_STREAMS.get(method, bounds.OPEN_STREAMS)
         self._count = 0
+        self._refused_s = float("-inf")
+
+    @property
+    def refusal(self) -> str:
+        """The error of a stream that was refused in the last seconds; empty if none was."""
+        is_recent = time.monotonic() - self._refused_s < _REFUSAL_KEPT_S
+        return self._bound.refusal(self._bound.most + 1).message if is_recent else ""
 
     @contextmanager
     def one_more(self) -> Iterator[None]:
         """Counts a stream during the block; raises `RemoteStorageUnavailableError` past the limit."""
         if self._count >= self._bound.most:
+            self._refused_s = time.monotonic()
             raise busy(self._bound, self._count + 1)
         self._count += 1
         try:

@@ -3,7 +3,7 @@
 import asyncio
 import weakref
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -31,26 +31,48 @@ _GAUGES: Final["weakref.WeakSet[KafkaGauges]"] = weakref.WeakSet()
 class KafkaGauges:
     """Reports the values of the last `record` for as long as it exists."""
 
-    def __init__(self, brokers: Callable[[], AsyncIterator[reports.ReportedBroker]]) -> None:
+    def __init__(
+        self,
+        brokers: Callable[[], AsyncIterator[reports.ReportedBroker]],
+        *,
+        revisions: Callable[[int], Awaitable[object]] | None = None,
+        watch_refusal: Callable[[], str] = str,
+    ) -> None:
+        """Does no I/O.
+
+        Args:
+            revisions: returns a value that stays equal until a report changes, or passes the given age in milliseconds.
+            watch_refusal: returns why the process refuses watches, or nothing.
+        """
+        self._revisions = revisions
+        self._watch_refusal = watch_refusal
+        self._measured: object = None
+        self._reported: set[Finding] = set()
         self._brokers = brokers
         self._findings = FindingsGauge()
         self.values: _Values = {}
         _GAUGES.add(self)
 
     async def record(self) -> None:
-        """Reads all reports."""
+        """Reads all reports, unless none has changed."""
+        revisions = await self._revisions(reports.SILENT_MS) if self._revisions else object()
+        if revisions != self._measured:
+            await self._read_reports()
+            self._measured = revisions
+        self._findings.record([*self._reported, *reports.refusal_findings(self._watch_refusal())])
+
+    async def _read_reports(self) -> None:
         clusters = defaultdict(list)
         async for broker in self._brokers():
             clusters[broker.report.cluster_id].append(broker)
         values: _Values = {metric: Counter() for metric in _METRICS}
         # In a thread, so that calls are served while a large cluster is summed.
-        findings = await asyncio.to_thread(
+        self._reported = await asyncio.to_thread(
             lambda: {
                 finding for brokers in clusters.values() for finding in _measure(brokers, values)
             }
         )
         self.values = values
-        self._findings.record(findings)
 
 
 def _measure(brokers: Sequence[reports.ReportedBroker], values: _Values) -> Iterator[Finding]:

@@ -1,6 +1,6 @@
 """gRPC adapter of KafkaClusterService."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
@@ -36,15 +36,14 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
         topic_ids = [uuid_from_pb(topic.topic_id, "topic_id") for topic in report.topics]
         led = [
             LedPartition(
-                topic_id,
+                topic_ids[index],
                 replica.partition,
                 topic.name,
                 replica.led.leader_epoch,
                 replica.led.log_start_offset,
                 sorted(replica.led.latest_epochs.items()),
             )
-            for topic_id, topic in zip(topic_ids, report.topics, strict=True)
-            for replica in topic.replicas
+            for index, topic, replica in _changed_replicas(request)
             if replica.HasField("led")
         ]
         final_starts = [
@@ -56,16 +55,28 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
             )
             for start in request.final_log_starts
         ]
-        await self._clusters.report(
+        revision = await self._clusters.report(
             checked_cluster_id(report.cluster_id),
             report.broker_id,
             topic_ids,
             report.SerializeToString(),
             led,
             final_starts=final_starts,
-            rested_ms=min(max(0, request.rested_ms), _MAX_REST_MS),
+            rested_ms=_rest_ms(request.rested_ms),
+            previous_revision=request.previous_revision,
         )
-        return pb.ReportKafkaBrokerResponse()
+        return pb.ReportKafkaBrokerResponse(revision=revision)
+
+    async def ReportKafkaBrokerUnchanged(
+        self, request: pb.ReportKafkaBrokerUnchangedRequest, context: object
+    ) -> pb.ReportKafkaBrokerUnchangedResponse:
+        is_known = await self._clusters.report_unchanged(
+            checked_cluster_id(request.cluster_id),
+            request.broker_id,
+            request.revision,
+            rested_ms=_rest_ms(request.rested_ms),
+        )
+        return pb.ReportKafkaBrokerUnchangedResponse(is_known=is_known)
 
     async def ClaimKafkaTopics(
         self, request: pb.ClaimKafkaTopicsRequest, context: object
@@ -107,6 +118,25 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
                 age_ms=received.age_ms,
                 other_owners=received.other_owners,
             )
+
+
+def _rest_ms(stated_ms: int) -> int:
+    return min(max(0, stated_ms), _MAX_REST_MS)
+
+
+def _changed_replicas(
+    request: pb.ReportKafkaBrokerRequest,
+) -> Iterator[tuple[int, pb.ReportedTopic, pb.ReportedReplica]]:
+    """Yields the replicas that may differ from those of the stored report, each with its topic and that topic's index."""
+    topics = request.report.topics
+    if not request.previous_revision:
+        for index, topic in enumerate(topics):
+            yield from ((index, topic, replica) for replica in topic.replicas)
+        return
+    for place in request.changed_leaders:
+        if place.topic >= len(topics) or place.replica >= len(topics[place.topic].replicas):
+            raise InvalidRequestError("changed_leaders names a replica that is not in the report")
+        yield place.topic, topics[place.topic], topics[place.topic].replicas[place.replica]
 
 
 def checked_cluster_id(text: str) -> str:

@@ -43,8 +43,11 @@ class DescribeDatabaseResponse(_message.Message):
 
     ERROR_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    WATCH_REFUSAL_FIELD_NUMBER: _builtins.int
     error: _builtins.str
     """Why requests are refused, with the remedy; empty if none are."""
+    watch_refusal: _builtins.str
+    """Why this process has just refused watches of segment metadata, with the remedy; empty if it has not."""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Settings of PostgreSQL under which a crash or a failover loses commits."""
@@ -54,10 +57,11 @@ class DescribeDatabaseResponse(_message.Message):
         *,
         error: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        watch_refusal: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "warnings", b"warnings", "watch_refusal", b"watch_refusal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -60,6 +60,8 @@ class KafkaBrokerReport(_message.Message):
     TOPICS_FIELD_NUMBER: _builtins.int
     PENDING_DELETIONS_FIELD_NUMBER: _builtins.int
     DELETION_ERROR_FIELD_NUMBER: _builtins.int
+    WATCH_ERROR_FIELD_NUMBER: _builtins.int
+    WATCH_FAILING_MS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Kafka's cluster id."""
     broker_id: _builtins.int
@@ -72,6 +74,10 @@ class KafkaBrokerReport(_message.Message):
     """Partitions whose remote data the plugin has yet to delete."""
     deletion_error: _builtins.str
     """Why the last attempt at those deletions failed; empty if it did not."""
+    watch_error: _builtins.str
+    """Why the watch of segment metadata fails, for all partitions or for the one that the text names; empty if it does not."""
+    watch_failing_ms: _builtins.int
+    """For how long, not counting the time in which reports failed too."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedTopic]:
         """The tiered topics of which it has a replica."""
@@ -86,10 +92,12 @@ class KafkaBrokerReport(_message.Message):
         topics: _abc.Iterable[Global___ReportedTopic] | None = ...,
         pending_deletions: _builtins.int = ...,
         deletion_error: _builtins.str = ...,
+        watch_error: _builtins.str = ...,
+        watch_failing_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "stopped", b"stopped", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "stopped", b"stopped", "topics", b"topics", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -316,10 +324,14 @@ class ReportKafkaBrokerRequest(_message.Message):
     REPORT_FIELD_NUMBER: _builtins.int
     RESTED_MS_FIELD_NUMBER: _builtins.int
     FINAL_LOG_STARTS_FIELD_NUMBER: _builtins.int
+    PREVIOUS_REVISION_FIELD_NUMBER: _builtins.int
+    CHANGED_LEADERS_FIELD_NUMBER: _builtins.int
     rested_ms: _builtins.int
     """Time from the response to the broker's previous report until it began to measure this one; 0 if that call failed. It dates the
     log ends, however long this request was under way.
     """
+    previous_revision: _builtins.int
+    """Store the report only if the stored one has this revision; 0: always."""
     @_builtins.property
     def report(self) -> Global___KafkaBrokerReport:
         """The report."""
@@ -328,20 +340,52 @@ class ReportKafkaBrokerRequest(_message.Message):
     def final_log_starts(self) -> _containers.RepeatedCompositeFieldContainer[Global___FinalLogStart]:
         """Log starts that rose between the broker's last report as a partition's leader and the end of its leadership."""
 
+    @_builtins.property
+    def changed_leaders(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaIndex]:
+        """With `previous_revision`: the leaders that are new since then, or whose leader epoch, log start or latest epochs have changed."""
+
     def __init__(
         self,
         *,
         report: Global___KafkaBrokerReport | None = ...,
         rested_ms: _builtins.int = ...,
         final_log_starts: _abc.Iterable[Global___FinalLogStart] | None = ...,
+        previous_revision: _builtins.int = ...,
+        changed_leaders: _abc.Iterable[Global___ReplicaIndex] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["final_log_starts", b"final_log_starts", "report", b"report", "rested_ms", b"rested_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_leaders", b"changed_leaders", "final_log_starts", b"final_log_starts", "previous_revision", b"previous_revision", "report", b"report", "rested_ms", b"rested_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportKafkaBrokerRequest: _TypeAlias = ReportKafkaBrokerRequest  # noqa: Y015
+
+@_typing.final
+class ReplicaIndex(_message.Message):
+    """The place of a replica in a report."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    REPLICA_FIELD_NUMBER: _builtins.int
+    topic: _builtins.int
+    """Index in the report's `topics`."""
+    replica: _builtins.int
+    """Index in that topic's `replicas`."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.int = ...,
+        replica: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["replica", b"replica", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicaIndex: _TypeAlias = ReplicaIndex  # noqa: Y015
 
 @_typing.final
 class FinalLogStart(_message.Message):
@@ -379,20 +423,81 @@ Global___FinalLogStart: _TypeAlias = FinalLogStart  # noqa: Y015
 
 @_typing.final
 class ReportKafkaBrokerResponse(_message.Message):
-    """The report is stored."""
+    """The outcome of a report."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """Names the stored report. 0: `previous_revision` did not match, so claim the topics and report again without it."""
     def __init__(
         self,
+        *,
+        revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportKafkaBrokerResponse: _TypeAlias = ReportKafkaBrokerResponse  # noqa: Y015
+
+@_typing.final
+class ReportKafkaBrokerUnchangedRequest(_message.Message):
+    """A report that has not changed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    BROKER_ID_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    RESTED_MS_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Kafka's cluster id."""
+    broker_id: _builtins.int
+    """Kafka's node id."""
+    revision: _builtins.int
+    """From the last `ReportKafkaBrokerResponse`."""
+    rested_ms: _builtins.int
+    """As in `ReportKafkaBrokerRequest`."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        broker_id: _builtins.int = ...,
+        revision: _builtins.int = ...,
+        rested_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "rested_ms", b"rested_ms", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportKafkaBrokerUnchangedRequest: _TypeAlias = ReportKafkaBrokerUnchangedRequest  # noqa: Y015
+
+@_typing.final
+class ReportKafkaBrokerUnchangedResponse(_message.Message):
+    """The outcome of a repeated report."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_KNOWN_FIELD_NUMBER: _builtins.int
+    is_known: _builtins.bool
+    """False: the stored report has another revision, so claim the topics and report in full."""
+    def __init__(
+        self,
+        *,
+        is_known: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_known", b"is_known"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportKafkaBrokerUnchangedResponse: _TypeAlias = ReportKafkaBrokerUnchangedResponse  # noqa: Y015
 
 @_typing.final
 class ClaimKafkaTopicsRequest(_message.Message):

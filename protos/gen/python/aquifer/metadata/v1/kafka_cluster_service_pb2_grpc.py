@@ -43,6 +43,11 @@ class KafkaClusterServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerResponse.FromString,
                 _registered_method=True)
+        self.ReportKafkaBrokerUnchanged = channel.unary_unary(
+                '/aquifer.metadata.v1.KafkaClusterService/ReportKafkaBrokerUnchanged',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerUnchangedRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerUnchangedResponse.FromString,
+                _registered_method=True)
         self.ClaimKafkaTopics = channel.unary_unary(
                 '/aquifer.metadata.v1.KafkaClusterService/ClaimKafkaTopics',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ClaimKafkaTopicsRequest.SerializeToString,
@@ -73,7 +78,16 @@ class KafkaClusterServiceServicer:
     """
 
     def ReportKafkaBroker(self, request, context):
-        """Replaces a broker's report. The plugin calls it at least every five seconds.
+        """Replaces a broker's report. The plugin calls this or `ReportKafkaBrokerUnchanged` at least every five seconds.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReportKafkaBrokerUnchanged(self, request, context):
+        """Says that a broker would repeat its stored report. The cost does not depend on that report's size.
 
         Errors: none beyond the service's.
         """
@@ -124,6 +138,11 @@ def add_KafkaClusterServiceServicer_to_server(servicer, server):
                     servicer.ReportKafkaBroker,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerResponse.SerializeToString,
+            ),
+            'ReportKafkaBrokerUnchanged': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReportKafkaBrokerUnchanged,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerUnchangedRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerUnchangedResponse.SerializeToString,
             ),
             'ClaimKafkaTopics': grpc.unary_unary_rpc_method_handler(
                     servicer.ClaimKafkaTopics,
@@ -177,6 +196,33 @@ class KafkaClusterService:
             '/aquifer.metadata.v1.KafkaClusterService/ReportKafkaBroker',
             aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportKafkaBrokerUnchanged(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.KafkaClusterService/ReportKafkaBrokerUnchanged',
+            aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerUnchangedRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ReportKafkaBrokerUnchangedResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -38,7 +38,12 @@ class KafkaClusterServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> KafkaClusterServiceAsyncStub: ...
     ReportKafkaBroker: _grpc.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.ReportKafkaBrokerRequest, _kafka_cluster_service_pb2.ReportKafkaBrokerResponse]
-    """Replaces a broker's report. The plugin calls it at least every five seconds.
+    """Replaces a broker's report. The plugin calls this or `ReportKafkaBrokerUnchanged` at least every five seconds.
+
+    Errors: none beyond the service's.
+    """
+    ReportKafkaBrokerUnchanged: _grpc.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.ReportKafkaBrokerUnchangedRequest, _kafka_cluster_service_pb2.ReportKafkaBrokerUnchangedResponse]
+    """Says that a broker would repeat its stored report. The cost does not depend on that report's size.
 
     Errors: none beyond the service's.
     """
@@ -73,7 +78,12 @@ class KafkaClusterServiceAsyncStub(KafkaClusterServiceStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     ReportKafkaBroker: _aio.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.ReportKafkaBrokerRequest, _kafka_cluster_service_pb2.ReportKafkaBrokerResponse]  # type: ignore[assignment]
-    """Replaces a broker's report. The plugin calls it at least every five seconds.
+    """Replaces a broker's report. The plugin calls this or `ReportKafkaBrokerUnchanged` at least every five seconds.
+
+    Errors: none beyond the service's.
+    """
+    ReportKafkaBrokerUnchanged: _aio.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.ReportKafkaBrokerUnchangedRequest, _kafka_cluster_service_pb2.ReportKafkaBrokerUnchangedResponse]  # type: ignore[assignment]
+    """Says that a broker would repeat its stored report. The cost does not depend on that report's size.
 
     Errors: none beyond the service's.
     """
@@ -111,7 +121,18 @@ class KafkaClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _kafka_cluster_service_pb2.ReportKafkaBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_kafka_cluster_service_pb2.ReportKafkaBrokerResponse, _abc.Awaitable[_kafka_cluster_service_pb2.ReportKafkaBrokerResponse]]:
-        """Replaces a broker's report. The plugin calls it at least every five seconds.
+        """Replaces a broker's report. The plugin calls this or `ReportKafkaBrokerUnchanged` at least every five seconds.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def ReportKafkaBrokerUnchanged(
+        self,
+        request: _kafka_cluster_service_pb2.ReportKafkaBrokerUnchangedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kafka_cluster_service_pb2.ReportKafkaBrokerUnchangedResponse, _abc.Awaitable[_kafka_cluster_service_pb2.ReportKafkaBrokerUnchangedResponse]]:
+        """Says that a broker would repeat its stored report. The cost does not depend on that report's size.
 
         Errors: none beyond the service's.
         """

@@ -610,6 +610,8 @@ kafka_broker = Table(
     Column("report", LargeBinary, nullable=False),
     # The report's offsets were read at this time or later. Null for a broker's first report.
     Column("measured_at", DateTime(timezone=True)),
+    # Random, and new with every stored report. Null makes the broker claim its topics and report its leaders again.
+    Column("revision", BigInteger),
 )
 
 kafka_topic = Table(

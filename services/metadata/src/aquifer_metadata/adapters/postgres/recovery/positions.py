@@ -16,7 +16,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.durability import durability_warnings
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
-from aquifer_metadata.adapters.postgres.tables import broker, kafka_partition, topic
+from aquifer_metadata.adapters.postgres.tables import broker, kafka_broker, kafka_partition, topic
 from aquifer_metadata.domain.rollback import History
 
 # Two writers are reserved. The first stands for every position up to its number. The second holds the highest number found missing, so
@@ -135,6 +135,7 @@ class SqlPositionStore:
             state.outdated = False
             await save_state(connection, state)
             # They may be those of a backup. Read replicas wait until the leaders have reported again.
+            await connection.execute(update(kafka_broker).values(revision=None))
             await connection.execute(kafka_partition.delete())
             await record_rebuild(connection)
 

@@ -1,6 +1,7 @@
 """The reports of Apache Kafka's brokers, and the owners of their topics."""
 
 import json
+import secrets
 import uuid
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
@@ -24,12 +25,25 @@ LAST_REASON: Final = "(SELECT reason FROM remote_log_segment_event e WHERE e.seg
 """SQL for the reason of the last event of the segment `s`. Pruning keeps that event."""
 
 # A broker measures a report only after the previous one was answered.
-_REPORT: Final = text("""
-INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report)
-VALUES (:cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report)
+_TIMES: Final = """reported_at = now(),
+  measured_at = least(now(), kafka_broker.reported_at + CAST(:rested_ms AS int) * interval '1 ms')"""
+_HAS_PREVIOUS: Final = (
+    "cluster_id = :cluster_id AND broker_id = :broker_id AND revision = :previous_revision"
+)
+_REPORT: Final = text(f"""
+INSERT INTO kafka_broker (cluster_id, broker_id, reported_at, topic_ids, report, revision)
+VALUES (:cluster_id, :broker_id, now(), CAST(:topic_ids AS uuid[]), :report, :revision)
 ON CONFLICT (cluster_id, broker_id) DO UPDATE
-SET reported_at = excluded.reported_at, topic_ids = excluded.topic_ids, report = excluded.report,
-  measured_at = least(now(), kafka_broker.reported_at + CAST(:rested_ms AS int) * interval '1 ms')
+SET {_TIMES}, topic_ids = excluded.topic_ids, report = excluded.report, revision = excluded.revision
+""")
+_REPORT_CHANGED: Final = text(f"""
+UPDATE kafka_broker SET {_TIMES}, topic_ids = CAST(:topic_ids AS uuid[]), report = :report, revision = :revision WHERE {_HAS_PREVIOUS}
+""")
+_REPORT_UNCHANGED: Final = text(f"UPDATE kafka_broker SET {_TIMES} WHERE {_HAS_PREVIOUS}")
+# A service of release 0.4.0 stores reports without a revision.
+_REVISIONS: Final = text("""
+SELECT cluster_id, broker_id, coalesce(revision::text, reported_at::text), reported_at > now() - CAST(:within_ms AS int) * interval '1 ms'
+FROM kafka_broker ORDER BY cluster_id, broker_id
 """)
 # Unchanged rows are not even locked, since nearly all of a report is repeated.
 _KEEP_LED: Final = text("""
@@ -112,26 +126,48 @@ class SqlKafkaClusters:
         *,
         final_starts: Sequence[FinalLogStart] = (),
         rested_ms: int = 0,
-    ) -> None:
+        previous_revision: int = 0,
+    ) -> int:
+        revision = secrets.randbits(62) + 1
         values = {
             "cluster_id": cluster_id,
             "broker_id": broker_id,
             "topic_ids": list(map(to_uuid, topic_ids)),
             "report": report,
             "rested_ms": rested_ms,
+            "revision": revision,
+            "previous_revision": previous_revision,
         }
         rows = {(partition.topic_id, partition.partition): partition for partition in led}.values()
         encoded = json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in rows])
 
-        async def work(connection: AsyncConnection) -> None:
-            await connection.execute(_REPORT, values)
+        async def work(connection: AsyncConnection) -> int:
+            if not previous_revision:
+                await connection.execute(_REPORT, values)
+            elif not (await connection.execute(_REPORT_CHANGED, values)).rowcount:
+                return 0
             if rows:
                 await connection.execute(_KEEP_LED, {"cluster_id": cluster_id, "rows": encoded})
             if final_starts:
                 starts = json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in final_starts])
                 await connection.execute(_RAISE_STARTS, {"cluster_id": cluster_id, "rows": starts})
+            return revision
 
-        await self._database.write(work)
+        return await self._database.write(work)
+
+    async def report_unchanged(
+        self, cluster_id: str, broker_id: int, revision: int, *, rested_ms: int
+    ) -> bool:
+        values = {
+            "cluster_id": cluster_id,
+            "broker_id": broker_id,
+            "previous_revision": revision,
+            "rested_ms": rested_ms,
+        }
+        return await self._database.execute(_REPORT_UNCHANGED, values) > 0
+
+    async def revisions(self, within_ms: int) -> object:
+        return await self._database.rows(_REVISIONS, {"within_ms": within_ms})
 
     async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
         values = {"cluster_id": cluster_id, "topic_ids": list(map(to_uuid, topic_ids))}

@@ -27,7 +27,7 @@ import org.slf4j.LoggerFactory;
 /**
  * Kafka's {@link RemoteLogMetadataManager} on Aquifer's metadata services.
  *
- * <p>Thread-safe. Queries are served from memory, which a watch on each assigned partition keeps current, and continue
+ * <p>Thread-safe. Queries are served from memory, which one watch of all assigned partitions keeps current, and continue
  * during an outage. They throw {@link RemoteStorageException}, its not-found subclass, or Kafka's retriable {@code
  * ReplicaNotAvailableException} while a partition is loading, and where a query or its iterator reaches tiered offsets
  * that the service does not know. A write's future completes when this broker's queries reflect it. Kafka's expiration task

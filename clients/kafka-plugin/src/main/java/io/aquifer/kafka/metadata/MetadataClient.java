@@ -74,7 +74,7 @@ public final class MetadataClient implements AutoCloseable {
         logDirs = new LogDirs(settings.logDir());
         retention = new RetentionShield(logDirs, KafkaRelease.running());
         deletions = new PartitionDeletions(caller, claims, writes::isInFlight, telemetry, settings, logDirs);
-        reporter = new Reporter(caller, claims, new Reporter.Sources(replicas, writes.failures(), deletions, logDirs), telemetry, settings);
+        reporter = new Reporter(caller, claims, new Reporter.Sources(replicas, views, writes.failures(), deletions, logDirs), telemetry, settings);
         readyWaitNanos = settings.duration(Property.READY_WAIT_MS).toNanos();
         endpoints.showIn(telemetry);
         telemetry.gauge("Partitions", "metadata.partitions", views::count);

@@ -31,7 +31,6 @@ import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
-import java.util.stream.Collectors;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.Uuid;
 import org.slf4j.LoggerFactory;
@@ -46,24 +45,27 @@ final class Reporter implements AutoCloseable {
     private static final int MAX_ERROR_TEXTS = 100;
 
     /** What a report is made from. */
-    record Sources(Map<TopicIdPartition, ReplicaReport> replicas, Failures failures, PartitionDeletions deletions, LogDirs logDirs) {
+    record Sources(
+            Map<TopicIdPartition, ReplicaReport> replicas, PartitionViews views, Failures failures, PartitionDeletions deletions, LogDirs logDirs) {
     }
 
     private final Caller caller;
-    private final TopicClaims claims;
+    private final ReportSender sender;
     private final Sources sources;
     private final Telemetry telemetry;
     private final Settings settings;
     private final Worker worker = new Worker("aquifer-report", this::pass);
     private final FinalLogStarts finalStarts;
     private volatile KafkaBrokerReport sent;
+    /** When a report last failed. An outage of the service is not held against the watch. */
+    private long failedNanos = System.nanoTime();
     /** When the last report was answered; empty if its call failed. */
     private OptionalLong answeredNanos = OptionalLong.empty();
 
     /** Starts reporting, unless the plugin runs outside a broker. */
     Reporter(Caller caller, TopicClaims claims, Sources sources, Telemetry telemetry, Settings settings) {
         this.caller = caller.within(INTERVAL);
-        this.claims = claims;
+        this.sender = new ReportSender(this.caller, claims);
         this.sources = sources;
         this.telemetry = telemetry;
         this.settings = settings;
@@ -84,8 +86,8 @@ final class Reporter implements AutoCloseable {
         worker.close();
         if (sent != null) {
             try (Operation operation = telemetry.routine("report")) {
-                send(operation, caller.within(FAREWELL), ReportKafkaBrokerRequest.newBuilder()
-                        .setReport(sent.toBuilder().setStopped(true)).addAllFinalLogStarts(finalStarts.measure(Map.of())));
+                caller.within(FAREWELL).unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(), ReportKafkaBrokerRequest.newBuilder()
+                        .setReport(sent.toBuilder().setStopped(true)).addAllFinalLogStarts(finalStarts.measure(Map.of())).build());
             } catch (RpcException error) {
                 LoggerFactory.getLogger(Reporter.class).debug("The stop was not reported: {}", error.getMessage());
             }
@@ -107,13 +109,13 @@ final class Reporter implements AutoCloseable {
         Duration rest = Duration.ofNanos(Math.min(INTERVAL.toNanos(), Math.max(MIN_PAUSE.toNanos(), REST_FACTOR * (System.nanoTime() - startNanos))));
         try (Operation operation = telemetry.routine("report")) {
             try {
-                claims.renew(operation, caller, replicas.keySet().stream().map(TopicIdPartition::topicId).collect(Collectors.toSet()));
-                send(operation, caller, request);
+                sender.send(operation, request.build());
                 answeredNanos = OptionalLong.of(System.nanoTime());
                 sent = report;
                 finalStarts.reported(led);
             } catch (RpcException error) {
-                // The watches log an outage, and an older service takes no reports.
+                failedNanos = System.nanoTime();
+                // The watch logs an outage, and an older service takes no reports.
                 if (!error.isEndpointDown() && error.code() != Code.UNIMPLEMENTED) {
                     throw operation.failed(error);
                 }
@@ -160,11 +162,9 @@ final class Reporter implements AutoCloseable {
                 .setReadsOnlyOwnSegments(storage.filter(each -> !each.hasPrevious()).isPresent())
                 .setPendingDeletions(sources.deletions.count())
                 .setDeletionError(sources.deletions.count() == 0 ? "" : sources.deletions.lastError());
+        sources.views.failure().ifPresent(failure -> report.setWatchError(failure.text()).setWatchFailingMs(
+                TimeUnit.NANOSECONDS.toMillis(Math.min(System.nanoTime() - failure.sinceNanos(), System.nanoTime() - failedNanos))));
         topics.values().forEach(report::addTopics);
         return report.build();
-    }
-
-    private static void send(Operation operation, Caller through, ReportKafkaBrokerRequest.Builder request) throws RpcException {
-        through.unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(), request.build());
     }
 }

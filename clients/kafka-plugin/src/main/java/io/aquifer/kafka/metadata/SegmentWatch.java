@@ -54,6 +54,7 @@ final class SegmentWatch {
     private int failuresInRow;
     private volatile long failedStreams;
     private volatile Failure failure;
+    private volatile boolean isRecovering;
 
     SegmentWatch(Endpoints endpoints, ScheduledExecutorService scheduler, Settings settings) {
         this.endpoints = endpoints;
@@ -85,9 +86,9 @@ final class SegmentWatch {
         });
     }
 
-    /** Why no stream works, if none does. */
+    /** Why no stream works, unless the current one makes progress. */
     Optional<Failure> failure() {
-        return Optional.ofNullable(failure);
+        return isRecovering ? Optional.empty() : Optional.ofNullable(failure);
     }
 
     /** Number of streams that have failed. */
@@ -123,6 +124,7 @@ final class SegmentWatch {
 
     private void failed(String text, boolean isOutage) {
         failedStreams++;
+        isRecovering = false;
         // An outage is logged once, but whatever else follows it is logged too.
         if (failure == null || (!isOutage && warnings.tryAcquire())) {
             LOG.warn("The watch of segment metadata failed; queries use cached metadata and new partitions wait: {}", text);
@@ -220,6 +222,7 @@ final class SegmentWatch {
                 laterIfCurrent(HEARTBEAT_MS, this::beat);
             }
             response.getUpdatesList().forEach(partitions::received);
+            isRecovering |= response.getUpdatesCount() > 0;
             if (!hasSettled && partitions.isSettled()) {
                 settled();
             }

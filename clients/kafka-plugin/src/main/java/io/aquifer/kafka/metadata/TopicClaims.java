@@ -6,10 +6,12 @@ import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
 import io.grpc.Status.Code;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Collectors;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.Uuid;
 
@@ -44,6 +46,15 @@ final class TopicClaims {
         if (!topicIds.isEmpty()) {
             claim(operation, hurried, topicIds);
         }
+    }
+
+    /** Claims the broker's topics that are new or another cluster's, and returns whether one of the latter has changed hands. */
+    boolean claimMissing(Operation operation, Caller hurried, Set<Uuid> topicIds) throws RpcException {
+        owners.keySet().retainAll(topicIds);
+        Map<Uuid, String> before = new HashMap<>(owners);
+        Set<Uuid> missing = topicIds.stream().filter(id -> !clusterId.orElseThrow().equals(before.get(id))).collect(Collectors.toSet());
+        return !missing.isEmpty() && claim(operation, hurried, missing).entrySet().stream()
+                .anyMatch(owner -> !owner.getValue().equals(before.getOrDefault(owner.getKey(), owner.getValue())));
     }
 
     private Map<Uuid, String> claim(Operation operation, Caller through, Set<Uuid> topicIds) throws RpcException {
