@@ -3,25 +3,19 @@ package io.aquifer.kafka.broker;
 import io.aquifer.kafka.telemetry.LogThrottle;
 import java.io.File;
 import java.io.IOException;
-import java.lang.reflect.Field;
 import java.lang.reflect.Method;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Optional;
-import java.util.regex.Pattern;
 import org.apache.kafka.common.TopicPartition;
 import org.slf4j.LoggerFactory;
 
 /**
  * Reads what Kafka's own log believes to be copied, {@code UnifiedLog.highestOffsetInRemoteStorage}. No interface or metric has
- * that value, but the log's gauges refer to the log. Nothing is written. Thread-safe.
+ * that value, but {@link LiveLogs} finds the log. Nothing is written. Thread-safe.
  */
 public final class CopiedOffsets {
-    /** The fields in which Java and Scala keep what a lambda or an anonymous class captures. */
-    private static final Pattern CAPTURED = Pattern.compile("(arg|val|this)\\$.*|\\$outer");
-    private static final int MAX_DEPTH = 4;
-
     private final LogDirs logDirs;
     private final LogThrottle warnings = new LogThrottle();
 
@@ -32,14 +26,14 @@ public final class CopiedOffsets {
 
     /** A lower bound of the offset from now on, since Kafka only raises it; -1 if it is unset or cannot be read. */
     public long atLeast(TopicPartition partition) {
-        Optional<Object> gauge = KafkaMetrics.gaugeOfLog("LogEndOffset", partition);
-        if (gauge.isEmpty()) {
+        Optional<Object> live = KafkaMetrics.liveLog(partition);
+        if (live.isEmpty()) {
             return -1;
         }
         try {
-            Object log = logBehind(gauge.get(), MAX_DEPTH).orElseThrow(() -> new NoSuchFieldException("no gauge refers to the log"));
+            Object log = live.get();
             long offset = (Long) call(log, "highestOffsetInRemoteStorage");
-            // At the end of a move to another log directory, the new log is in use before it takes over the gauges.
+            // At the end of a move to another log directory, the new log takes the folder's name before the partition uses it.
             List<Path> folders = logDirs.folders(partition).toList();
             Path own = ((File) call(log, "dir")).toPath();
             for (Path folder : folders) {
@@ -57,23 +51,6 @@ public final class CopiedOffsets {
             }
             return -1;
         }
-    }
-
-    private static Optional<Object> logBehind(Object holder, int depth) throws IllegalAccessException {
-        if (holder == null || holder.getClass().getName().endsWith("UnifiedLog")) {
-            return Optional.ofNullable(holder);
-        }
-        if (depth > 0) {
-            for (Field field : holder.getClass().getDeclaredFields()) {
-                if (CAPTURED.matcher(field.getName()).matches() && field.trySetAccessible()) {
-                    Optional<Object> log = logBehind(field.get(holder), depth - 1);
-                    if (log.isPresent()) {
-                        return log;
-                    }
-                }
-            }
-        }
-        return Optional.empty();
     }
 
     private static Object call(Object log, String name) throws ReflectiveOperationException {

@@ -32,9 +32,16 @@ public final class KafkaMetrics {
         return state() == RUNNING;
     }
 
-    /** A gauge of a local log, such as {@code LogEndOffset}. */
+    /** {@code LogStartOffset}, {@code LogEndOffset} or {@code Size} of a local log. Its gauge is the last resort; see {@link LiveLogs}. */
     public static OptionalLong ofLog(String name, TopicPartition partition) {
-        return ofPartition("kafka.log:type=Log,name=" + name, partition);
+        OptionalLong live = liveLog(partition).map(log -> LiveLogs.value(log, name)).orElse(OptionalLong.empty());
+        return live.isPresent() ? live : ofPartition("kafka.log:type=Log,name=" + name, partition);
+    }
+
+    /** The {@code UnifiedLog} that a partition uses now. */
+    static Optional<Object> liveLog(TopicPartition partition) {
+        return namesOf("kafka.cluster:type=Partition,name=ReplicasCount", partition)
+                .flatMap(name -> REGISTRY.map(all -> all.metric(name)).stream()).findFirst().flatMap(LiveLogs::behind);
     }
 
     /** The offsets from the last stable one to the high watermark. */
@@ -45,11 +52,6 @@ public final class KafkaMetrics {
     /** The failed runs of a topic's copy tasks, including those that never reached a plugin. */
     public static long copyErrors(String topic) {
         return value("kafka.server:type=BrokerTopicMetrics,name=RemoteCopyErrorsPerSec,topic=" + topic).orElse(0);
-    }
-
-    /** A gauge of a local log itself, not its value. */
-    static Optional<Object> gaugeOfLog(String name, TopicPartition partition) {
-        return namesOf("kafka.log:type=Log,name=" + name, partition).flatMap(full -> REGISTRY.map(all -> all.metric(full)).stream()).findFirst();
     }
 
     /** The JMX names that contain a text. */

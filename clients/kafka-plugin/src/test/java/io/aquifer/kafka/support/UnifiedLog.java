@@ -8,6 +8,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.NavigableMap;
+import java.util.Optional;
 import java.util.TreeMap;
 import java.util.function.Supplier;
 import org.apache.kafka.common.TopicPartition;
@@ -15,6 +16,13 @@ import org.apache.kafka.server.metrics.KafkaYammerMetrics;
 
 /** The files, gauges and methods of Kafka's log that the plugin reads. A record has one byte. The tests with real brokers use Kafka's. */
 public final class UnifiedLog implements AutoCloseable {
+    /** Kafka's class of this name, through whose gauges the plugin finds the log. */
+    public record Partition(Optional<UnifiedLog> log) {
+        long replicas() {
+            return 1;
+        }
+    }
+
     private final TopicPartition partition;
     private final Path folder;
     /** Sizes by base offset. */
@@ -31,8 +39,7 @@ public final class UnifiedLog implements AutoCloseable {
             Files.createFile(file(bounds.get(index - 1)));
         }
         Files.writeString(folder.resolve("leader-epoch-checkpoint"), "0\n1\n0 0\n");
-        gauge("LogStartOffset", this::logStartOffset);
-        gauge("LogEndOffset", this::logEndOffset);
+        KafkaYammerMetrics.defaultRegistry().newGauge(replicasCount(), gaugeOf(new Partition(Optional.of(this))::replicas));
     }
 
     public File dir() {
@@ -69,7 +76,7 @@ public final class UnifiedLog implements AutoCloseable {
 
     @Override
     public void close() {
-        List.of("LogStartOffset", "LogEndOffset").forEach(name -> KafkaYammerMetrics.defaultRegistry().removeMetric(metric(name)));
+        KafkaYammerMetrics.defaultRegistry().removeMetric(replicasCount());
     }
 
     long highestOffsetInRemoteStorage() {
@@ -80,13 +87,9 @@ public final class UnifiedLog implements AutoCloseable {
         return folder.resolve("%020d.log".formatted(base));
     }
 
-    private void gauge(String name, Supplier<Long> source) {
-        KafkaYammerMetrics.defaultRegistry().newGauge(metric(name), gaugeOf(source));
-    }
-
-    private MetricName metric(String name) {
-        return new MetricName("kafka.log", "Log", name, null,
-                "kafka.log:type=Log,name=" + name + ",topic=" + partition.topic() + ",partition=" + partition.partition());
+    private MetricName replicasCount() {
+        return new MetricName("kafka.cluster", "Partition", "ReplicasCount", null,
+                "kafka.cluster:type=Partition,name=ReplicasCount,topic=" + partition.topic() + ",partition=" + partition.partition());
     }
 
     private static Gauge<Long> gaugeOf(Supplier<Long> source) {

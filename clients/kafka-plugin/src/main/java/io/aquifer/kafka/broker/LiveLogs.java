@@ -1,0 +1,78 @@
+package io.aquifer.kafka.broker;
+
+import io.aquifer.kafka.telemetry.LogThrottle;
+import java.lang.reflect.Field;
+import java.lang.reflect.InvocationTargetException;
+import java.util.Optional;
+import java.util.OptionalLong;
+import java.util.regex.Pattern;
+import org.slf4j.LoggerFactory;
+
+/**
+ * Finds the log that a partition uses now, through a gauge of Kafka's {@code Partition}. Nothing is written. Thread-safe.
+ *
+ * <p>The gauges of a log are not reliable. A starting broker also loads the folders of removed replicas and deleted topics, and the
+ * first log of a name keeps the gauges of that name until the next restart.
+ */
+final class LiveLogs {
+    /** The fields in which Java and Scala keep what a lambda or an anonymous class captures. */
+    private static final Pattern CAPTURED = Pattern.compile("(arg|val|this)\\$.*|\\$outer");
+    private static final int MAX_DEPTH = 4;
+    private static final LogThrottle WARNINGS = new LogThrottle();
+
+    private LiveLogs() {
+    }
+
+    /** The {@code UnifiedLog} of the partition that has this gauge; empty if there is none, or it cannot be reached. */
+    static Optional<Object> behind(Object partitionGauge) {
+        try {
+            Object partition = partitionIn(partitionGauge, MAX_DEPTH).orElseThrow(() -> new NoSuchFieldException("no gauge refers to the partition"));
+            Object option = call(partition, "log");
+            return (Boolean) call(option, "isEmpty") ? Optional.empty() : Optional.of(call(option, "get"));
+        } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
+            warn(error);
+            return Optional.empty();
+        }
+    }
+
+    /** What a log's gauge of this name would show. */
+    static OptionalLong value(Object log, String gauge) {
+        try {
+            return OptionalLong.of((Long) call(log, Character.toLowerCase(gauge.charAt(0)) + gauge.substring(1)));
+        } catch (InvocationTargetException error) {
+            // Kafka is closing the log.
+            return OptionalLong.empty();
+        } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
+            warn(error);
+            return OptionalLong.empty();
+        }
+    }
+
+    private static Optional<Object> partitionIn(Object holder, int depth) throws IllegalAccessException {
+        if (holder == null || holder.getClass().getSimpleName().equals("Partition")) {
+            return Optional.ofNullable(holder);
+        }
+        if (depth > 0) {
+            for (Field field : holder.getClass().getDeclaredFields()) {
+                if (CAPTURED.matcher(field.getName()).matches() && field.trySetAccessible()) {
+                    Optional<Object> partition = partitionIn(field.get(holder), depth - 1);
+                    if (partition.isPresent()) {
+                        return partition;
+                    }
+                }
+            }
+        }
+        return Optional.empty();
+    }
+
+    private static Object call(Object target, String name) throws ReflectiveOperationException {
+        return target.getClass().getMethod(name).invoke(target);
+    }
+
+    private static void warn(Throwable error) {
+        if (WARNINGS.tryAcquire()) {
+            LoggerFactory.getLogger(LiveLogs.class).warn("The broker's logs cannot be read ({}), so reports may have the offsets of a removed"
+                    + " replica, and a partition may exceed retention.bytes by the size of its local log; use a supported Kafka release", error.toString());
+        }
+    }
+}
