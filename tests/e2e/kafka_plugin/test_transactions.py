@@ -8,6 +8,7 @@ from fixtures.apache_kafka.cluster import KAFKA_GROUP, MakeKafkaTopic
 from fixtures.apache_kafka.java_clients import JavaClients
 from fixtures.apache_kafka.java_process import JavaError
 from fixtures.apache_kafka.reads import remote_reads
+from fixtures.apache_kafka.replicas import move_to, reassign
 from fixtures.apache_kafka.transactional_offsets import commit_as_former_members, copied
 from fixtures.apache_kafka.transactions import Seen, seen_from_remote, until_remote
 from fixtures.clients.kafka_traffic import Record
@@ -184,3 +185,28 @@ async def test_offsets_of_former_member_are_rejected(
     seen = await seen_from_remote(java_clients, topic, end=8)
     assert seen.committed == ["committed"]
     assert len(seen.everything) == 4
+
+
+@pytest.mark.parametrize("destination", ["broker", "disk"])
+async def test_a_replica_that_starts_within_a_transaction_hides_its_aborted_records(
+    kafka_topics: MakeKafkaTopic, java_clients: JavaClients, destination: str
+) -> None:
+    """The record is remote and its marker local. Without the plugin's help, Kafka discards the snapshot that connects them."""
+    topic = await kafka_topics()
+    producer = await java_clients.producer(topic.name)
+    await producer.init()
+    await producer.begin()
+    assert await producer.send(topic.name, "aborted") == [0]
+    await producer.abort()
+    await topic.until_offsets(local_start=1, end=2)
+    if destination == "broker":
+        await reassign(topic, {0: (2,)})
+        await topic.until_led_by(2)
+    else:
+        [other] = set(topic.suite.cluster.log_dirs(1)) - {topic.folder().parent}
+        await move_to(topic, 1, other)
+    await producer.begin()
+    assert await producer.send(topic.name, "committed") == [2]
+    await producer.commit()
+    seen = await seen_from_remote(java_clients, topic, end=4)
+    assert seen == Seen(committed=["committed"], everything=["aborted", "committed"])

@@ -2,6 +2,7 @@ package io.aquifer.kafka;
 
 import io.aquifer.kafka.broker.KafkaCaller;
 import io.aquifer.kafka.broker.LogDirs;
+import io.aquifer.kafka.broker.RestoredProducers;
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
@@ -86,6 +87,9 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
     @Override
     public InputStream fetchIndex(RemoteLogSegmentMetadata metadata, IndexType indexType) throws RemoteStorageException {
         SegmentStore store = ready().store();
+        if (indexType == IndexType.PRODUCER_SNAPSHOT) {
+            RestoredProducers.makeRoomFor(metadata);
+        }
         return KafkaCaller.isForeground() ? store.fetchIndexPromptly(metadata, indexType) : store.fetchIndex(metadata, indexType);
     }
 

@@ -26,7 +26,7 @@ public final class CopiedOffsets {
 
     /** A lower bound of the offset from now on, since Kafka only raises it; -1 if it is unset or cannot be read. */
     public long atLeast(TopicPartition partition) {
-        Optional<Object> live = KafkaMetrics.liveLog(partition);
+        Optional<Object> live = KafkaMetrics.liveLog(partition, false);
         if (live.isEmpty()) {
             return -1;
         }

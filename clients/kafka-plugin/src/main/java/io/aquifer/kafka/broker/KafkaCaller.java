@@ -21,8 +21,18 @@ public final class KafkaCaller {
 
     /** Whether this thread replicates partitions, and holds the lock of all of them. */
     public static boolean isFetcher() {
-        String name = Thread.currentThread().getName();
-        return name.contains("ReplicaFetcherThread") || name.contains("ReplicaAlterLogDirsThread");
+        return Thread.currentThread().getName().contains("ReplicaFetcherThread") || isMovingToAnotherDisk();
+    }
+
+    /** Whether this thread fills the future logs of replicas that move to another log directory. */
+    static boolean isMovingToAnotherDisk() {
+        return Thread.currentThread().getName().contains("ReplicaAlterLogDirsThread");
+    }
+
+    /** Whether the call is a step of {@code TierStateMachine.buildProducerSnapshotFile}. */
+    static boolean isRestoringProducers() {
+        return StackWalker.getInstance().walk(all -> all.limit(FRAMES).anyMatch(frame ->
+                frame.getClassName().endsWith("TierStateMachine") && frame.getMethodName().equals("buildProducerSnapshotFile")));
     }
 
     /** Whether clients or other partitions wait while this thread does. */

@@ -34,14 +34,14 @@ public final class KafkaMetrics {
 
     /** {@code LogStartOffset}, {@code LogEndOffset} or {@code Size} of a local log. Its gauge is the last resort; see {@link LiveLogs}. */
     public static OptionalLong ofLog(String name, TopicPartition partition) {
-        OptionalLong live = liveLog(partition).map(log -> LiveLogs.value(log, name)).orElse(OptionalLong.empty());
+        OptionalLong live = liveLog(partition, false).map(log -> LiveLogs.value(log, name)).orElse(OptionalLong.empty());
         return live.isPresent() ? live : ofPartition("kafka.log:type=Log,name=" + name, partition);
     }
 
-    /** The {@code UnifiedLog} that a partition uses now. */
-    static Optional<Object> liveLog(TopicPartition partition) {
+    /** The {@code UnifiedLog} that a partition uses now, or else the future one in another log directory. */
+    static Optional<Object> liveLog(TopicPartition partition, boolean isFuture) {
         return namesOf("kafka.cluster:type=Partition,name=ReplicasCount", partition)
-                .flatMap(name -> REGISTRY.map(all -> all.metric(name)).stream()).findFirst().flatMap(LiveLogs::behind);
+                .flatMap(name -> REGISTRY.map(all -> all.metric(name)).stream()).findFirst().flatMap(gauge -> LiveLogs.behind(gauge, isFuture));
     }
 
     /** The offsets from the last stable one to the high watermark. */

@@ -23,11 +23,11 @@ final class LiveLogs {
     private LiveLogs() {
     }
 
-    /** The {@code UnifiedLog} of the partition that has this gauge; empty if there is none, or it cannot be reached. */
-    static Optional<Object> behind(Object partitionGauge) {
+    /** The current or future {@code UnifiedLog} of the partition that has this gauge; empty if there is none, or it cannot be reached. */
+    static Optional<Object> behind(Object partitionGauge, boolean isFuture) {
         try {
             Object partition = partitionIn(partitionGauge, MAX_DEPTH).orElseThrow(() -> new NoSuchFieldException("no gauge refers to the partition"));
-            Object option = call(partition, "log");
+            Object option = call(partition, isFuture ? "futureLog" : "log");
             return (Boolean) call(option, "isEmpty") ? Optional.empty() : Optional.of(call(option, "get"));
         } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
             warn(error);
@@ -72,7 +72,7 @@ final class LiveLogs {
     private static void warn(Throwable error) {
         if (WARNINGS.tryAcquire()) {
             LoggerFactory.getLogger(LiveLogs.class).warn("The broker's logs cannot be read ({}), so reports may have the offsets of a removed"
-                    + " replica, and a partition may exceed retention.bytes by the size of its local log; use a supported Kafka release", error.toString());
+                    + " replica, a partition may exceed retention.bytes, and a new replica may forget its producers; use a supported Kafka release", error.toString());
         }
     }
 }
