@@ -216,3 +216,26 @@ async def test_only_the_newest_broker_changes_topics(metadata_channel, cluster):
         request = pb.AlterReplicaTopicsRequest(broker_epoch=epoch, topics=topics)
         await call_unary(ReadReplicaServiceStub(metadata_channel).AlterReplicaTopics, request)
     assert [each.name for each in (await snapshot(cluster)).snapshot.topics] == ["second"]
+
+
+async def test_a_topic_that_is_created_again_returns_to_its_home(metadata_channel, cluster):
+    await bind(metadata_channel, "source")
+    for broker_id in (1, 2):
+        await register(cluster, broker_id, features=FEATURES)
+    epoch = max(broker.broker_epoch for broker in (await snapshot(cluster)).snapshot.brokers)
+
+    async def homes_after(removed=(), **added):
+        topics = [
+            pb.SourceTopic(topic_id=topic_id, name=name, partitions=1)
+            for name, topic_id in added.items()
+        ]
+        request = pb.AlterReplicaTopicsRequest(
+            broker_epoch=epoch, removed_topic_ids=removed, topics=topics
+        )
+        await call_unary(ReadReplicaServiceStub(metadata_channel).AlterReplicaTopics, request)
+        listed = (await snapshot(cluster)).snapshot.topics
+        return {topic.name: topic.partitions[0].leader for topic in listed}
+
+    assert await homes_after(orders=OLD) == {"orders": 1}
+    assert await homes_after([OLD], other=str(KafkaUuid.random())) == {"other": 1}
+    assert await homes_after(orders=NEW) == {"other": 1, "orders": 1}

@@ -104,3 +104,11 @@ def test_an_unheard_of_epoch_is_unknown_until_the_leader_has_been_asked(leader_e
     assert log.checked_epoch_end(consumer, 3) is None
     log.measured(MeasuredEnd(leader_epoch, 35, NOW()))
     assert log.checked_epoch_end(consumer, 3) == expected
+
+
+def test_an_epoch_that_began_among_deleted_records_resets_nobody():
+    log, consumer = new_log(), {}
+    log.follow(SourceRange(15, 15, 0, leader_epoch=1), [])
+    log.is_lost(consumer, 15)
+    log.follow(SourceRange(15, 20, 1, leader_epoch=1), [LeaderEpochEntry(1, 12)])
+    assert not log.is_lost(consumer, 15)

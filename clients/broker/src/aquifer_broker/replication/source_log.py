@@ -175,8 +175,9 @@ class SourceLog:
             return offset > self._tiered.start_offset
         if before.tiered is self._tiered:
             return False
-        # Beyond the tiered end, the consumer may have come from a leader that was not known yet.
-        return offset <= before.tiered.end_offset and any(
-            entry.epoch > before.tiered.last_epoch >= 0 and entry.start_offset < offset
+        # Only then is the epoch of the record before the offset known.
+        follows_tiered = before.tiered.start_offset < offset <= before.tiered.end_offset
+        return follows_tiered and any(
+            entry.epoch > before.tiered.last_epoch and entry.start_offset < offset
             for entry in self._lineage.entries
         )

@@ -1,12 +1,12 @@
 """`ReadReplicaStore` on PostgreSQL. A read replica's partitions are placed like coordinated ones, on one broker each."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, EpochFloor, SourceTopic
-from aquifer_core.cluster_metadata.topology import BrokerInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import delete, func, select, text, update
@@ -47,6 +47,7 @@ WHERE (p.topic_id, p.partition) = (f.topic_id, f.partition) AND p.leader_epoch <
 """)
 _EPOCH_LEAD: Final = 1 << 20
 """Keeps a partition's epoch above those of later elections at the source, which a consumer may bring along when it moves over."""
+_MAX_FORMER_TOPICS: Final = 1000
 _OWN_DATABASE: Final = "give the replica a metadata service with an empty database, and name it in aquifer.metadata.endpoints"
 
 
@@ -56,6 +57,8 @@ class SqlReadReplicaStore:
     def __init__(self, database: Database, signal: ChangeSignal) -> None:
         self._database = database
         self._signal = signal
+        # The homes of removed topics, by name. Only a former home can tell that a consumer's position is of the deleted topic.
+        self._former_homes: dict[str, Sequence[int]] = {}
 
     async def bind(self, source_cluster_id: str) -> None:
 
@@ -88,8 +91,9 @@ class SqlReadReplicaStore:
                 )
             live = await load_brokers(connection, broker.c.alive)
             if live and broker_epoch == max(broker.broker_epoch for broker in live):
+                await self._remember_homes(connection, removed)
                 await _remove(changes, removed)
-                await _add(changes, topics, live, source)
+                await _add(changes, topics, live, source, self._former_homes)
             await _raise_epochs(changes, floors)
             return await changes.finish()
 
@@ -106,6 +110,18 @@ class SqlReadReplicaStore:
         rows = await self._database.rows(_STATE)
         return ReadReplicaState(*rows[0]) if rows else ReadReplicaState()
 
+    async def _remember_homes(
+        self, connection: AsyncConnection, topic_ids: Sequence[KafkaUuid]
+    ) -> None:
+        if not topic_ids:
+            return
+        named = has_id_of(topic.c.topic_id, map(to_uuid, topic_ids[:_MAX_FORMER_TOPICS]))
+        for removed in await load_topics(connection, named):
+            self._former_homes.pop(removed.name, None)
+            self._former_homes[removed.name] = [info.leader for info in removed.partitions]
+        for name in list(self._former_homes)[:-_MAX_FORMER_TOPICS]:
+            del self._former_homes[name]
+
 
 async def _remove(changes: ClusterTransaction, topic_ids: Sequence[KafkaUuid]) -> None:
     for table in (topic_partition, topic) if topic_ids else ():
@@ -119,6 +135,7 @@ async def _add(
     topics: Sequence[SourceTopic],
     brokers: Sequence[BrokerInfo],
     source: str,
+    former_homes: Mapping[str, Sequence[int]],
 ) -> None:
     if not topics:
         return
@@ -128,6 +145,7 @@ async def _add(
     present = {topic.topic_id: topic.partitions for topic in known}
     counts = await connection.execute(select(leader, func.count()).group_by(leader))
     load: Counter[int] = Counter(dict(counts.all()))
+    able = homes.candidates(brokers)
     new, grown = [], []
     for source_topic in wanted.values():
         before = present.get(source_topic.topic_id, ())
@@ -135,7 +153,9 @@ async def _add(
         # Clients ignore a leader epoch below one that they have seen: in a batch, or before the topic was last removed.
         epoch = source_topic.leader_epoch + _EPOCH_LEAD + changes.version
         made = homes.created(numbers, brokers, present=before, load=load)
-        made = tuple(replace(info, leader_epoch=epoch) for info in made)
+        former = enumerate(former_homes.get(source_topic.name, ()))
+        kept = {number: home for number, home in former if home in able}
+        made = tuple(_placed(info, kept.get(info.partition, info.leader), epoch) for info in made)
         load.update(info.leader for info in made)
         if before:
             grown += [(to_uuid(source_topic.topic_id), info) for info in made]
@@ -153,6 +173,10 @@ async def _add(
     if grown:
         await insert_partitions(connection, grown)
         changes.topic_ids.update(topic_id for topic_id, _ in grown)
+
+
+def _placed(info: PartitionInfo, home: int, leader_epoch: int) -> PartitionInfo:
+    return replace(info, replicas=(home,), isr=(home,), leader=home, leader_epoch=leader_epoch)
 
 
 async def _raise_epochs(changes: ClusterTransaction, floors: Sequence[EpochFloor]) -> None:
