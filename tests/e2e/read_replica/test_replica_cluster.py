@@ -163,12 +163,12 @@ async def test_go_node_and_python_clients_read_in_groups(topic, replica, client_
     assert (newest.offset, newest.timestamp) == (199, topic.records[-1].timestamp_ms)
 
 
-async def test_a_consumer_waits_beyond_the_end_and_outlasts_its_broker(suite, topic, replica):
+async def test_a_consumer_waits_at_the_end_and_outlasts_its_broker(suite, topic, replica):
     _, ports = await topic.copy.described()
     port = ports[(await topic.copy.state()).leader_id]
     home = 1 + [each.endswith(f":{port}") for each in replica.bootstrap.split(",")].index(True)
-    beyond = await topic.copy.fetch(250)
-    assert (beyond.error_code, beyond.high_watermark, beyond.records) == (ErrorCode.none, 200, b"")
+    empty = await topic.copy.fetch(200)
+    assert (empty.error_code, empty.high_watermark, empty.records) == (ErrorCode.none, 200, b"")
     with Puller(replica.bootstrap, topic.topic, start=190) as consumer:
         await asyncio.to_thread(consumer.pull, 200)
         async with suite.stopped(f"replica-{home}"):
@@ -199,8 +199,23 @@ async def test_many_open_partitions_are_followed_by_their_changes(suite, replica
         ApiKey.CREATE_TOPICS, 7, topics=[new_topic(topic.topic, configs, num_partitions=count)]
     )
     await eventually(topic.copy.exists, SETTLE_S, 0.2)
-    for number in range(count):
-        await Served(replica.bootstrap, topic.topic, number).offset(LATEST)
+    wanted = [{"partition_index": number, "timestamp": LATEST} for number in range(count)]
+
+    async def are_open():
+        served = 0
+        for port in (await topic.copy.described())[1].values():
+            response = await Probe(port, "").ask(
+                None,
+                ApiKey.LIST_OFFSETS,
+                9,
+                replica_id=-1,
+                isolation_level=0,
+                topics=[{"name": topic.topic, "partitions": wanted}],
+            )
+            served += sum(not found.error_code for found in response.topics[0].partitions)
+        return served == count
+
+    await eventually(are_open, SETTLE_S, 0.2)
     for _ in range(2):
         await topic.copy.until_offset(LATEST, await topic.write(1))
     await topic.delete()

@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 
 _DEADLINE_S: Final = 10.0
 _ENDS_DEADLINE_S: Final = 4.0
+_HOME_LAG_S: Final = 1.0
+"""On a broker of release 0.4.0, the log end of a coordinated partition can trail the acknowledged records."""
 _ALTER_DEADLINE_S: Final = 30.0
 
 LogEnds = dict[tuple[str, int], int]
@@ -146,7 +148,7 @@ class SourceClient:
             return [
                 (
                     tip_from_pb(end.topic_id_partition),
-                    MeasuredEnd(end.leader_epoch, end.log_end_offset, asked_s),
+                    MeasuredEnd(end.leader_epoch, end.log_end_offset, asked_s - _HOME_LAG_S),
                 )
                 for end in response.ends
             ]
