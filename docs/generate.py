@@ -11,9 +11,10 @@ import sys
 from collections import defaultdict
 from collections.abc import Callable
 
+from aquifer_admin.health.kafka_faults import FAULTS
 from aquifer_core.health.findings import FindingCode
 from generators.configuration import advanced_page, configuration_page, variables_page
-from generators.page import DOCS, MARK, ROOT
+from generators.page import DOCS, MARK, ROOT, table
 from generators.telemetry import telemetry_page
 
 _STATES = ("done", "partly", "later")
@@ -71,6 +72,23 @@ def findings_page() -> str:
     )
 
 
+def kafka_faults_page() -> str:
+    """The known faults of Apache Kafka's tiered storage."""
+    head = (
+        "# Faults of Apache Kafka\n\n`aquifer status` and `aquifer kafka check` report these as `kafka_fault`. Aquifer's metadata manager "
+        "prevents the shielded ones; jars before 0.5.0 and Kafka's own manager do not.\n\n"
+    )
+    rows = (
+        (
+            *(fault.key, fault.releases_text, fault.condition, fault.danger, fault.remedy),
+            "yes" if fault.is_shielded else "no",
+        )
+        for fault in FAULTS
+    )
+    header = ("fault", "releases", "topics", "danger", "remedy", "shielded")
+    return MARK + head + table(header, rows)
+
+
 def errors_page() -> str:
     """Every error reason with its documentation from the .proto file."""
     text = (ROOT / "protos/aquifer/errors/v1/error_reason.proto").read_text()
@@ -105,6 +123,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "reference/configuration.md": configuration_page,
     "reference/errors.md": errors_page,
     "reference/findings.md": findings_page,
+    "reference/kafka-faults.md": kafka_faults_page,
     "reference/telemetry.md": telemetry_page,
     "reference/variables.md": variables_page,
     "reference/why.md": why_page,

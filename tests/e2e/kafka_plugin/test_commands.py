@@ -5,9 +5,10 @@ import asyncio
 import pytest
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_standalone.kafka.installation import NEWEST
 from aquifer_standalone.stack import BUCKET
 from fixtures.apache_kafka.cluster import KAFKA_GROUP
-from fixtures.apache_kafka.operator import Operator, is_well
+from fixtures.apache_kafka.operator import Operator, assert_release_is_recognized, is_well
 from fixtures.apache_kafka.replicas import broker_configs
 from fixtures.clients.kafka_traffic import records_of
 from fixtures.stack.scrub import stored_objects
@@ -196,3 +197,17 @@ async def test_the_check_names_the_line_to_change(operator, kafka_topics):
     assert "`remote.log.manager.copy.max.bytes.per.second=104857600`" in of_broker["remedy"]
     assert f"--topic {topic.name} --add-config local.retention.ms=3600000" in of_topic["cause"]
     assert (await operator.run("kafka", "check")).code == 2
+
+
+async def test_a_fault_of_kafka_is_named_with_the_running_release(operator, kafka_topics):
+    topic = await kafka_topics(unclean_leader_election_enable="true", retention_bytes="1000000")
+    for command in (("status",), ("kafka", "check")):
+        answer = await operator.until(
+            lambda found: any(row["code"] == "kafka_fault" for row in found["findings"]),
+            *(*command, *operator.asking),
+        )
+        [finding] = [row for row in answer["findings"] if row["code"] == "kafka_fault"]
+        assert f"runs Kafka {NEWEST}, which has the fault unclean-election" in finding["cause"]
+        assert topic.name in finding["cause"]
+    assert set(answer["releases"].values()) == {f"Kafka {NEWEST}"}
+    await assert_release_is_recognized(topic.suite, NEWEST)

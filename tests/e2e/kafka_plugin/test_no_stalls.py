@@ -17,7 +17,7 @@ from fixtures.apache_kafka.cluster import (
     kafka_stack_settings,
     tiered_configs,
 )
-from fixtures.apache_kafka.operator import Operator, is_well
+from fixtures.apache_kafka.operator import Operator, assert_release_is_recognized, is_well
 from fixtures.apache_kafka.replicas import reassign
 from fixtures.clients.kafka_traffic import assert_same, consume, records_of
 from fixtures.polling import eventually
@@ -85,7 +85,6 @@ async def test_tiering_is_turned_off_and_on_during_outages(kafka_suite, kafka_to
             # Varies how far the deletion gets before tiering is enabled again.
             await asyncio.sleep(rng.uniform(0, 0.3))
             await topic.alter(remote_storage_enable="true")
-        # Kafka remembers the highest remote offset, so local retention waits until copying has caught up.
         acked += await topic.produce(records_of(1, seed=100 + number))
         await topic.until_offsets(tiered=len(acked) - 2)
         await topic.alter(local_retention_bytes="1")
@@ -113,11 +112,14 @@ def test_deletions_of_a_second_cluster(kafka_suite, kafka_plugin, tmp_path):
     guest, [spec] = GuestCluster(kafka_suite, cluster), cluster.specs()
     asyncio.run(Operator(kafka_suite).forget_other_clusters())
     with ExitStack() as outage:
-        with running(spec, tmp_path):
+        with running(spec, tmp_path) as supervisor:
             topics = asyncio.run(_tier(guest))
+            asyncio.run(assert_release_is_recognized(guest, VERSIONS[-1]))
             asyncio.run(_look_up_a_timestamp(kafka_suite, topics[0]))
             outage.enter_context(silent(kafka_suite, "metadata", "storage"))
             asyncio.run(_delete(guest, topics))
+            log = supervisor.child(spec.name).log_file.read_text(errors="replace")
+        assert "use a supported Kafka release" not in log
         # As if the broker that led this topic had lost its disk.
         [file] = [
             each

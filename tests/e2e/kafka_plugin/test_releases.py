@@ -43,6 +43,7 @@ def test_an_older_release_tiers_and_reads_back(
         asyncio.run(_tier_and_read(GuestCluster(kafka_suite, cluster)))
         log = supervisor.child(spec.name).log_file.read_text(errors="replace")
     assert "Error occurred while reading the remote data" not in log
+    assert "use a supported Kafka release" not in log
 
 
 async def _tier_and_read(suite: KafkaSuite) -> None:

@@ -195,3 +195,33 @@ async def test_copying_is_turned_off_and_on_and_tiering_ends_with_the_remote_dat
     await until_starts(topic, None)
     await topic.until_offsets(log_start=3, end=4)
     assert_same(await asyncio.to_thread(consume, bootstrap, topic.name, 4, start=3), acked[3:])
+
+
+async def test_records_stay_local_until_they_are_copied_a_second_time(
+    kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
+) -> None:
+    """By itself, Kafka still takes them for copied after tiering was disabled."""
+    topic = await kafka_topics(local_retention_bytes="-2")
+    acked = await topic.produce(records_of(4))
+    await topic.until_offsets(local_start=0, tiered=2)
+    await topic.alter(remote_storage_enable="false", remote_log_delete_on_disable="true")
+    await until_starts(topic, None)
+    with kafka_suite.paused("storage"):
+        await topic.alter(remote_storage_enable="true", local_retention_bytes="1")
+        await until_starts(topic, 0)  # the first copy has started
+        await topic.until_offsets(local_start=0, tiered=-1)
+    await topic.until_offsets(log_start=0, local_start=3, tiered=2)
+    assert_same(await read_from_start(topic, 4), acked)
+
+
+async def test_a_size_limit_counts_segments_that_are_both_local_and_remote_once(
+    kafka_topics: MakeKafkaTopic,
+) -> None:
+    """Behind the shield, Kafka still deletes exactly the excess."""
+    topic = await kafka_topics(local_retention_bytes="-2")
+    await topic.produce(records_of(6))
+    await topic.until_offsets(local_start=0, tiered=4)
+    sizes = [file.stat().st_size for file in sorted(topic.folder().glob("*.log"))]
+    await topic.alter(retention_bytes=str(sum(sizes[2:])))
+    await until_starts(topic, 2)
+    await topic.until_offsets(log_start=2, local_start=2, tiered=4)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 from uuid import UUID
@@ -38,6 +38,7 @@ _SET_ON_TOPIC: Final = 1
 _TOPICS_AT_ONCE: Final = 200
 _TIERING_KEYS: Final = (
     *(REMOTE_STORAGE_ENABLE, "remote.log.copy.disable", "cleanup.policy"),
+    *("remote.log.delete.on.disable", "unclean.leader.election.enable"),
     *(
         f"{prefix}.{unit}"
         for prefix in ("retention", "local.retention", "segment", "remote.copy.lag")
@@ -88,6 +89,26 @@ async def ask_cluster(cluster: KafkaCluster, topic: str | None, *, logs: bool) -
         )
         await _ask_growth(cluster, asked)
     return asked
+
+
+async def ask_metadata_levels(cluster: KafkaCluster, broker_ids: Iterable[int]) -> dict[int, int]:
+    """Returns the highest `metadata.version` that each of these brokers supports, if it says. No request tells a broker's release."""
+    levels = {}
+
+    async def ask(broker_id: int) -> None:
+        with suppress(AquiferError):
+            response = await cluster.ask(
+                cluster.brokers[broker_id],
+                "api_versions",
+                client_software_name="aquifer",
+                client_software_version="unknown",
+            )
+            for feature in response.supported_features:
+                if feature.name == "metadata.version":
+                    levels[broker_id] = feature.max_version
+
+    await in_parallel(map(ask, broker_ids))
+    return levels
 
 
 async def ask_group_offsets(session: Session, topic: str) -> list[GroupOffset]:

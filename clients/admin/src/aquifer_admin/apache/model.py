@@ -32,6 +32,7 @@ class Asked:
     snapshot: Snapshot
     settings: dict[str, dict[str, str]] = field(default_factory=dict)
     broker_configs: dict[int, dict[str, str]] = field(default_factory=dict)
+    metadata_levels: dict[int, int] = field(default_factory=dict)
     offsets: dict[tuple[str, int], tuple[ReportedLog, int]] = field(default_factory=dict)
     sizes: Mapping[tuple[str, int], Mapping[int, int]] = field(default_factory=dict)
     growth: dict[tuple[str, int], LogGrowth] = field(default_factory=dict)
@@ -128,6 +129,7 @@ class ApacheCluster:
         is_asked: it is the one at `--bootstrap`. Of another, only the tiered topics are info.
         brokers: by id. A broker is alive if Kafka says so, or else if it reports.
         configs: those of the live brokers that Kafka was asked about. The value of an unknown key is hidden.
+        metadata_levels: the highest `metadata.version` that each of them supports.
     """
 
     cluster_id: str
@@ -136,6 +138,7 @@ class ApacheCluster:
     reports: Sequence[ReportedBroker] = ()
     topics: Sequence[ApacheTopic] = ()
     configs: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
+    metadata_levels: Mapping[int, int] = field(default_factory=dict)
 
     @property
     def brokers_on_service(self) -> set[int]:

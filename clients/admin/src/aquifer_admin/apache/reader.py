@@ -81,6 +81,8 @@ async def _ask(
         for broker_id, configs in (await cluster.broker_configs(wanted)).items():
             if not isinstance(configs, AquiferError):
                 asked.broker_configs[broker_id] = configs
+        if topic is None:
+            asked.metadata_levels = await asking.ask_metadata_levels(cluster, list(cluster.brokers))
         return asked
 
 
@@ -116,6 +118,7 @@ def _cluster(
         reports=reports,
         topics=sorted(topics, key=lambda topic: (topic.name, topic.topic_id)),
         configs=asked.broker_configs if asked else {},
+        metadata_levels=asked.metadata_levels if asked else {},
     )
     return replace(cluster, topics=list(_with_unknown_segments(cluster))) if asked else cluster
 

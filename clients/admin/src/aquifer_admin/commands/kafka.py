@@ -54,10 +54,13 @@ async def check(session: Session) -> Report:
         f"Cluster {cluster.cluster_id}, with {counted(len(brokers), 'broker')} and {counted(tiered, 'tiered topic')},"
         f" {'is set up for tiering' if ok else 'needs the changes above'}."
     )
+    if checked.releases:
+        verdict += f" It runs {' and '.join(sorted(set(checked.releases.values())))}."
     document = {
         "ok": ok,
         "cluster_id": cluster.cluster_id,
         "brokers": brokers,
+        "releases": {str(broker_id): text for broker_id, text in checked.releases.items()},
         "tiered_topics": tiered,
         "findings": finding_documents(checked.findings),
     }

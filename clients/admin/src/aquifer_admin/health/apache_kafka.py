@@ -17,6 +17,7 @@ from aquifer_admin.cluster.lookup import has_broker_nodes
 from aquifer_admin.health.audit import Audit
 from aquifer_admin.health.differing_brokers import disputed_defaults, unsafe_brokers
 from aquifer_admin.health.early_deletions import early_deletion_findings
+from aquifer_admin.health.kafka_faults import fault_findings
 from aquifer_admin.health.replicas import replica_findings, unhealthy_partitions
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
@@ -39,6 +40,7 @@ def apache_findings(apache: Apache, nodes: Snapshot) -> Iterator[Finding]:
     for cluster in apache.clusters:
         yield from _broker_findings(cluster)
         yield from disputed_defaults(cluster)
+        yield from fault_findings(cluster)
         yield from _topic_findings(cluster)
         if cluster.is_asked:
             described = tuple(topic.info for topic in cluster.topics if topic.settings is not None)

@@ -22,6 +22,7 @@ from aquifer_admin.apache.model import ApacheCluster, ApacheTopic
 from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.retention import kafka_configs_command
 from aquifer_admin.health.differing_brokers import disputed_defaults, unsafe_brokers
+from aquifer_admin.health.kafka_faults import fault_findings, releases_of
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.health.tiering import tiering_findings
 from aquifer_admin.output.errors import UsageError
@@ -73,9 +74,10 @@ class _Problem(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Checked:
-    """A cluster, and the findings, errors first."""
+    """A cluster, the release of each broker that tiers, and the findings, errors first."""
 
     cluster: ApacheCluster
+    releases: Mapping[int, str]
     findings: Sequence[Finding]
 
 
@@ -105,6 +107,7 @@ async def check_kafka(session: Session) -> Checked:
             configs[broker_id] = answer
     findings += [*unsafe_brokers(cluster).values(), *disputed_defaults(cluster)]
     findings += broker_findings(cluster, configs)
+    findings += fault_findings(cluster, with_doubtful=True)
     max_segment_bytes = None
     try:
         storage = await session.storage.get_capabilities()
@@ -117,7 +120,7 @@ async def check_kafka(session: Session) -> Checked:
     findings += await _unreadable_segments(session, cluster)
     rows = await ApacheView(session, cluster).tiering_states()
     findings += tiering_findings([row for row in rows if row.failing_task and not row.state.paused])
-    return Checked(cluster=cluster, findings=errors_first(findings))
+    return Checked(cluster=cluster, releases=releases_of(cluster), findings=errors_first(findings))
 
 
 def broker_findings(

@@ -46,6 +46,7 @@ _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
     "alter_client_quotas": (1,),
     "alter_share_group_offsets": (0,),
     "alter_user_scram_credentials": (0,),
+    "api_versions": (4, 3),
     "consumer_group_describe": (0,),
     "create_acls": (3, 2),
     "delete_acls": (3, 2),
@@ -236,7 +237,9 @@ class _Request:
         return api.RequestHeader_v2(self, correlation_id, client_id)
 
     def parse_response_header(self, response: io.BytesIO) -> Any:
-        return api.ResponseHeader_v1.decode(response)
+        # ApiVersions keeps the first header, so that any client can read it.
+        header = api.ResponseHeader_v0 if self._name == "api_versions" else api.ResponseHeader_v1
+        return header.decode(response)
 
     def encode(self) -> bytes:
         body = io.BytesIO()

@@ -62,6 +62,7 @@ class KafkaBrokerReport(_message.Message):
     DELETION_ERROR_FIELD_NUMBER: _builtins.int
     WATCH_ERROR_FIELD_NUMBER: _builtins.int
     WATCH_FAILING_MS_FIELD_NUMBER: _builtins.int
+    KAFKA_VERSION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Kafka's cluster id."""
     broker_id: _builtins.int
@@ -78,6 +79,8 @@ class KafkaBrokerReport(_message.Message):
     """Why the watch of segment metadata fails, for all partitions or for the one that the text names; empty if it does not."""
     watch_failing_ms: _builtins.int
     """For how long, not counting the time in which reports failed too."""
+    kafka_version: _builtins.str
+    """The broker's release as it logs it, or `unknown`. Empty from a plugin before 0.5.0, which does not shield it from Kafka's faults."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedTopic]:
         """The tiered topics of which it has a replica."""
@@ -94,10 +97,11 @@ class KafkaBrokerReport(_message.Message):
         deletion_error: _builtins.str = ...,
         watch_error: _builtins.str = ...,
         watch_failing_ms: _builtins.int = ...,
+        kafka_version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "stopped", b"stopped", "topics", b"topics", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "stopped", b"stopped", "topics", b"topics", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,7 +3,7 @@ package io.aquifer.kafka.broker;
 import io.aquifer.kafka.telemetry.LogThrottle;
 import java.io.File;
 import java.io.IOException;
-import java.lang.reflect.Method;
+import java.lang.reflect.Field;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
@@ -12,8 +12,8 @@ import org.apache.kafka.common.TopicPartition;
 import org.slf4j.LoggerFactory;
 
 /**
- * Reads what Kafka's own log believes to be copied, {@code UnifiedLog.highestOffsetInRemoteStorage}. No interface or metric has
- * that value, but {@link LiveLogs} finds the log. Nothing is written. Thread-safe.
+ * What Kafka's own log believes to be copied, {@code UnifiedLog.highestOffsetInRemoteStorage}. No interface or metric has
+ * that value, but {@link LiveLogs} finds the log. Thread-safe.
  */
 public final class CopiedOffsets {
     private final LogDirs logDirs;
@@ -24,18 +24,17 @@ public final class CopiedOffsets {
         this.logDirs = logDirs;
     }
 
-    /** A lower bound of the offset from now on, since Kafka only raises it; -1 if it is unset or cannot be read. */
+    /** A lower bound of the offset for as long as the partition is tiered, since Kafka only raises it; -1 if it is unset or cannot be read. */
     public long atLeast(TopicPartition partition) {
-        Optional<Object> live = KafkaMetrics.liveLog(partition, false);
-        if (live.isEmpty()) {
-            return -1;
-        }
         try {
-            Object log = live.get();
-            long offset = (Long) call(log, "highestOffsetInRemoteStorage");
+            Optional<Object> log = KafkaMetrics.liveLog(partition, false);
+            if (log.isEmpty()) {
+                return -1;
+            }
+            long offset = offsetField(log.get()).getLong(log.get());
             // At the end of a move to another log directory, the new log takes the folder's name before the partition uses it.
             List<Path> folders = logDirs.folders(partition).toList();
-            Path own = ((File) call(log, "dir")).toPath();
+            Path own = ((File) log.get().getClass().getMethod("dir").invoke(log.get())).toPath();
             for (Path folder : folders) {
                 if (!Files.isSameFile(folder, own)) {
                     return -1;
@@ -45,18 +44,39 @@ public final class CopiedOffsets {
         } catch (IOException error) {
             return -1;
         } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
-            if (warnings.tryAcquire()) {
-                LoggerFactory.getLogger(CopiedOffsets.class).warn("The broker's highest copied offsets cannot be read ({}), so a partition"
-                        + " may exceed retention.bytes by the size of its local log; use a supported Kafka release", error.toString());
-            }
+            warn(error);
             return -1;
         }
     }
 
-    private static Object call(Object log, String name) throws ReflectiveOperationException {
-        Method method = log.getClass().getDeclaredMethod(name);
-        // Kafka 4.1 and 4.2 keep the offset package-private.
-        method.setAccessible(true);
-        return method.invoke(log);
+    /**
+     * Unsets the offset of a partition that is no longer tiered, as a restart would. Kafka keeps it although the copies are deleted, and
+     * once tiering is enabled again, local retention would delete records that have no copy yet.
+     */
+    public void unset(TopicPartition partition) {
+        try {
+            Optional<Object> log = KafkaMetrics.liveLog(partition, false);
+            if (log.isPresent()) {
+                offsetField(log.get()).setLong(log.get(), -1);
+            }
+        } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
+            warn(error);
+        }
+    }
+
+    private void warn(Throwable error) {
+        if (warnings.tryAcquire()) {
+            LoggerFactory.getLogger(CopiedOffsets.class).warn("The broker's highest copied offsets cannot be read ({}), so a partition may"
+                    + " exceed retention.bytes by its local size, and brokers must restart before a topic is tiered a second time;"
+                    + " use a supported Kafka release", error.toString());
+        }
+    }
+
+    private static Field offsetField(Object log) throws NoSuchFieldException {
+        // The log is written in Scala until 4.0.
+        String prefix = log.getClass().getName().startsWith("kafka.") ? "_" : "";
+        Field field = log.getClass().getDeclaredField(prefix + "highestOffsetInRemoteStorage");
+        field.setAccessible(true);
+        return field;
     }
 }

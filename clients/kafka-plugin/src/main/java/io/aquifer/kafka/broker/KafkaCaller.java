@@ -45,6 +45,12 @@ public final class KafkaCaller {
         return StackWalker.getInstance().walk(all -> all.limit(FRAMES).anyMatch(frame -> frame.getClassName().endsWith("RLMExpirationTask")));
     }
 
+    /** Whether Kafka is looking for the segment that has a timestamp. */
+    public static boolean isTimestampLookup() {
+        return StackWalker.getInstance().walk(all -> all.limit(FRAMES)
+                .anyMatch(frame -> frame.getClassName().endsWith(MANAGER) && frame.getMethodName().equals("findOffsetByTimestamp")));
+    }
+
     /** Present if the call is a step of {@code RemoteLogManager.deleteRemoteLogPartition}. */
     public static Optional<Deletion> deletion() {
         List<StackWalker.StackFrame> frames = StackWalker.getInstance().walk(all -> all.limit(FRAMES)

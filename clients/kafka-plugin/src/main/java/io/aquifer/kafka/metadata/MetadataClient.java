@@ -3,8 +3,10 @@ package io.aquifer.kafka.metadata;
 import aquifer.metadata.v1.RemoteLogMetadataServiceGrpc;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.GetHighestOffsetForEpochRequest;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.GetHighestOffsetForEpochResponse;
+import com.google.common.collect.Iterators;
 import io.aquifer.kafka.background.Prefetcher;
 import io.aquifer.kafka.background.Worker;
+import io.aquifer.kafka.broker.CopiedOffsets;
 import io.aquifer.kafka.broker.KafkaCaller;
 import io.aquifer.kafka.broker.KafkaRelease;
 import io.aquifer.kafka.broker.LogDirs;
@@ -54,6 +56,7 @@ public final class MetadataClient implements AutoCloseable {
     private final PartitionViews views;
     private final MetadataWrites writes;
     private final LogDirs logDirs;
+    private final CopiedOffsets copiedOffsets;
     private final RetentionShield retention;
     private final PartitionDeletions deletions;
     private final Reporter reporter;
@@ -72,7 +75,8 @@ public final class MetadataClient implements AutoCloseable {
         views = new PartitionViews(endpoints, scheduler, settings);
         writes = new MetadataWrites(caller, claims, views, telemetry, settings);
         logDirs = new LogDirs(settings.logDir());
-        retention = new RetentionShield(logDirs, KafkaRelease.running());
+        copiedOffsets = new CopiedOffsets(logDirs);
+        retention = new RetentionShield(logDirs, copiedOffsets, KafkaRelease.running());
         deletions = new PartitionDeletions(caller, claims, writes::isInFlight, telemetry, settings, logDirs);
         reporter = new Reporter(caller, claims, new Reporter.Sources(replicas, views, writes.failures(), deletions, logDirs), telemetry, settings);
         readyWaitNanos = settings.duration(Property.READY_WAIT_MS).toNanos();
@@ -110,6 +114,7 @@ public final class MetadataClient implements AutoCloseable {
     /** Stops watching partitions, without blocking. */
     public void stop(Set<TopicIdPartition> partitions) {
         partitions.forEach(replicas::remove);
+        partitions.forEach(partition -> copiedOffsets.unset(partition.topicPartition()));
         views.stop(partitions);
         reporter.changed();
     }
@@ -171,7 +176,9 @@ public final class MetadataClient implements AutoCloseable {
 
     /** The segments of an epoch, by start offset. */
     public Iterator<RemoteLogSegmentMetadata> list(TopicIdPartition partition, int epoch) throws RemoteStorageException {
-        return retention.listEpoch(partition, guarded(partition, false).list(epoch));
+        // A lookup by timestamp reads only the first segment that is late enough, and would skip the rest if compaction has emptied it.
+        return Iterators.filter(retention.listEpoch(partition, guarded(partition, false).list(epoch)),
+                segment -> segment.segmentSizeInBytes() > 0 || !KafkaCaller.isTimestampLookup());
     }
 
     @Override

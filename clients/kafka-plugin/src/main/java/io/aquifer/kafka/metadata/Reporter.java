@@ -12,6 +12,7 @@ import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedTopic;
 import com.google.protobuf.InvalidProtocolBufferException;
 import io.aquifer.kafka.background.Worker;
 import io.aquifer.kafka.broker.KafkaMetrics;
+import io.aquifer.kafka.broker.KafkaRelease;
 import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.rpc.Caller;
@@ -43,6 +44,7 @@ final class Reporter implements AutoCloseable {
     /** Changes bring a report forward only while measuring takes less than a twentieth of a core. */
     private static final int REST_FACTOR = 20;
     private static final int MAX_ERROR_TEXTS = 100;
+    private static final KafkaRelease RELEASE = KafkaRelease.running();
 
     /** What a report is made from. */
     record Sources(
@@ -160,6 +162,7 @@ final class Reporter implements AutoCloseable {
                 .setClusterId(settings.clusterId().orElseThrow())
                 .setBrokerId(settings.brokerNumber().orElseThrow())
                 .setReadsOnlyOwnSegments(storage.filter(each -> !each.hasPrevious()).isPresent())
+                .setKafkaVersion(RELEASE.name())
                 .setPendingDeletions(sources.deletions.count())
                 .setDeletionError(sources.deletions.count() == 0 ? "" : sources.deletions.lastError());
         sources.views.failure().ifPresent(failure -> report.setWatchError(failure.text()).setWatchFailingMs(

@@ -57,9 +57,9 @@ final class RetentionShield {
     /** A cancelled task may still be running beside its successor. */
     private final ThreadLocal<Run> runs = new ThreadLocal<>();
 
-    RetentionShield(LogDirs logDirs, KafkaRelease release) {
+    RetentionShield(LogDirs logDirs, CopiedOffsets copiedOffsets, KafkaRelease release) {
         this.logDirs = logDirs;
-        copiedOffsets = new CopiedOffsets(logDirs);
+        this.copiedOffsets = copiedOffsets;
         countsDeletions = !release.isAtLeast(4, 0);
         countsSegmentAtCopiedOffset = !release.isAtLeast(4, 4);
     }

@@ -195,6 +195,14 @@ class RetentionShieldTest {
     }
 
     @Test
+    void aLogThatIsNoLongerTieredHasNothingCopied() throws IOException {
+        local(0, 10, 15);
+        log.raiseCopied(9);
+        new CopiedOffsets(new LogDirs(Optional.of(logDir))).unset(partition.topicPartition());
+        assertEquals(15, log.onlyLocalSize(false));
+    }
+
+    @Test
     void aReleaseThatIsNotApacheKafkasIsTakenForAnOldOne() {
         assertTrue(KafkaRelease.running().isAtLeast(4, 0));
         assertTrue(new KafkaRelease("4.10.0-SNAPSHOT").isAtLeast(4, 4));
@@ -209,7 +217,8 @@ class RetentionShieldTest {
     }
 
     private RetentionShield shield(Release release) {
-        return new RetentionShield(new LogDirs(Optional.of(logDir)), release.named());
+        LogDirs logDirs = new LogDirs(Optional.of(logDir));
+        return new RetentionShield(logDirs, new CopiedOffsets(logDirs), release.named());
     }
 
     private void local(long... bounds) throws IOException {

@@ -2,7 +2,7 @@ package io.aquifer.kafka.support;
 
 import java.util.concurrent.Callable;
 
-/** Has the frames by which the plugin knows the deletion of a topic. The tests with real brokers check that Kafka has them too. */
+/** Has the frames by which the plugin knows its callers. The tests with real brokers check that Kafka has them too. */
 public final class ReplicaManager {
     private ReplicaManager() {
     }
@@ -11,6 +11,11 @@ public final class ReplicaManager {
     public static <T> T stopPartitions(Callable<T> step) throws Exception {
         return RemoteLogManager.deleteRemoteLogPartition(step);
     }
+
+    /** Makes a call as a step of a lookup by timestamp. */
+    public static <T> T fetchOffset(Callable<T> step) throws Exception {
+        return RemoteLogManager.findOffsetByTimestamp(step);
+    }
 }
 
 final class RemoteLogManager {
@@ -18,6 +23,10 @@ final class RemoteLogManager {
     }
 
     static <T> T deleteRemoteLogPartition(Callable<T> step) throws Exception {
+        return step.call();
+    }
+
+    static <T> T findOffsetByTimestamp(Callable<T> step) throws Exception {
         return step.call();
     }
 }

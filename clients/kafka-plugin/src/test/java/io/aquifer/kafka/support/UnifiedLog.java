@@ -14,7 +14,7 @@ import java.util.function.Supplier;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.server.metrics.KafkaYammerMetrics;
 
-/** The files, gauges and methods of Kafka's log that the plugin reads. A record has one byte. The tests with real brokers use Kafka's. */
+/** The files, gauges and members of Kafka's log that the plugin reads. A record has one byte. The tests with real brokers use Kafka's. */
 public final class UnifiedLog implements AutoCloseable {
     /** Kafka's class of this name, through whose gauges the plugin finds the log. */
     public record Partition(Optional<UnifiedLog> log) {
@@ -28,7 +28,7 @@ public final class UnifiedLog implements AutoCloseable {
     /** Sizes by base offset. */
     private final NavigableMap<Long, Long> segments = new TreeMap<>();
     private long logStart;
-    private long copied = -1;
+    private long highestOffsetInRemoteStorage = -1;
 
     /** A log in leader epoch 0 with segments at these base offsets; the last number is the log end offset. */
     public UnifiedLog(Path logDir, TopicPartition partition, List<Long> bounds) throws IOException {
@@ -59,12 +59,12 @@ public final class UnifiedLog implements AutoCloseable {
     }
 
     public void raiseCopied(long offset) {
-        copied = Math.max(copied, offset);
+        highestOffsetInRemoteStorage = Math.max(highestOffsetInRemoteStorage, offset);
     }
 
     /** The bytes that Kafka takes for not copied. Before 4.4 they include a segment that begins at the copied offset. */
     public long onlyLocalSize(boolean isInclusive) {
-        return segments.tailMap(copied, isInclusive).values().stream().mapToLong(Long::longValue).sum();
+        return segments.tailMap(highestOffsetInRemoteStorage, isInclusive).values().stream().mapToLong(Long::longValue).sum();
     }
 
     /** Removes the segments below the log start, as the check of local retention does. */
@@ -77,10 +77,6 @@ public final class UnifiedLog implements AutoCloseable {
     @Override
     public void close() {
         KafkaYammerMetrics.defaultRegistry().removeMetric(replicasCount());
-    }
-
-    long highestOffsetInRemoteStorage() {
-        return copied;
     }
 
     private Path file(long base) {

@@ -1,0 +1,42 @@
+"""Which release of Apache Kafka a broker runs, as far as that is known."""
+
+import math
+import re
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+Version: TypeAlias = tuple[float, ...]
+
+NEWEST: Final[Version] = (math.inf,)
+_APACHE_VERSION: Final = re.compile(r"(\d{1,4})\.(\d{1,4})\.(\d{1,4})(?!\d|-ccs|-ce)")
+"""Confluent's builds have numbers of their own."""
+_SERIES_BY_LEVEL: Final = {21: (3, 9), 25: (4, 0), 27: (4, 1), 29: (4, 2), 30: (4, 3), 33: (4, 4)}
+"""The highest stable level of the feature `metadata.version` in each series."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Release:
+    """The releases from `first` to `last`, one of which a broker runs. By default nothing is known."""
+
+    first: Version = ()
+    last: Version = NEWEST
+    text: str = "an unknown release of Kafka"
+
+
+def release_of(reported: str, metadata_level: int | None) -> Release:
+    """Combines the version in the plugin's report, if any, with the highest `metadata.version` that the broker supports."""
+    if match := _APACHE_VERSION.match(reported):
+        version = tuple(map(int, match.groups()))
+        return Release(first=version, last=version, text=f"Kafka {match[0]}")
+    if series := _SERIES_BY_LEVEL.get(metadata_level or 0):
+        text = f"Kafka {version_text(series)} (patch release unknown)"
+        return Release(first=(*series, 0), last=(*series, math.inf), text=text)
+    if (metadata_level or 0) > (newest := max(_SERIES_BY_LEVEL)):
+        series = _SERIES_BY_LEVEL[newest]
+        return Release(first=(*series, 0), text=f"Kafka {version_text(series)} or later")
+    return Release()
+
+
+def version_text(version: Version) -> str:
+    """Formats a version, such as `4.0.2`."""
+    return ".".join(map(str, version))

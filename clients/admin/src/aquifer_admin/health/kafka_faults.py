@@ -1,0 +1,210 @@
+"""The known faults of Apache Kafka's tiered storage, and the brokers that are exposed to them."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from aquifer_core.health.findings import Finding, FindingCode, Severity
+
+from aquifer_admin.apache.managers import has_other_metadata_manager, is_tiering_on
+from aquifer_admin.apache.model import ApacheCluster, ApacheTopic
+from aquifer_admin.apache.releases import NEWEST, Release, Version, release_of, version_text
+from aquifer_admin.output.values import counted
+
+_OLDEST: Final[Version] = ()
+_AGE_OF_UNIX_TIME_MS: Final = 1_700_000_000_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fault:
+    """A fault of Apache Kafka.
+
+    Attributes:
+        key: Kafka's issue, or a name if none is known.
+        releases: the affected ones, as ranges that exclude their end.
+        condition: the topics for which `applies` is true, in words.
+        remedy: what helps other than the shield.
+        is_shielded: Aquifer's metadata manager prevents it, since release 0.5.0.
+        is_urgent: ordinary operation loses records through it.
+    """
+
+    key: str
+    releases: Sequence[tuple[Version, Version]] = ((_OLDEST, NEWEST),)
+    condition: str
+    applies: Callable[[ApacheTopic], bool]
+    danger: str
+    remedy: str
+    is_shielded: bool = False
+    is_urgent: bool = False
+
+    @property
+    def releases_text(self) -> str:
+        """The affected releases in words."""
+        return ", ".join(_range_text(*bounds) for bounds in self.releases)
+
+    def may_affect(self, release: Release) -> bool:
+        """Whether any release that the broker may run has the fault."""
+        return any(start <= release.last and release.first < end for start, end in self.releases)
+
+    def affects(self, release: Release) -> bool:
+        """Whether every release that the broker may run has the fault."""
+        return any(
+            start <= release.first and (release.last < end or end == NEWEST)
+            for start, end in self.releases
+        )
+
+
+def _tiered_with(key: str, test: Callable[..., bool]) -> Callable[[ApacheTopic], bool]:
+    return lambda topic: topic.is_tiered and bool(topic.settings and test(topic.settings[key]))
+
+
+def _was_tiered(topic: ApacheTopic) -> bool:
+    settings = topic.settings
+    return not topic.is_tiered and bool(settings and settings["remote.log.delete.on.disable"])
+
+
+_HAS_SIZE_LIMIT: Final = _tiered_with("retention.bytes", lambda size_bytes: size_bytes >= 0)
+
+FAULTS: Final = (
+    Fault(
+        key="KAFKA-20732",
+        releases=[(_OLDEST, (4, 3, 2))],
+        condition="tiered, with `retention.bytes`",
+        applies=_HAS_SIZE_LIMIT,
+        danger="after a restart or a reassignment, a new leader can count its local log twice, and delete records within retention.bytes",
+        remedy="upgrade Kafka to 4.3.2 or later; until then, raise retention.bytes by the partition's local size",
+        is_shielded=True,
+        is_urgent=True,
+    ),
+    Fault(
+        key="outdated-copied-offset",
+        releases=[((4, 3, 2), NEWEST)],
+        condition="tiered, with `retention.bytes`",
+        applies=_HAS_SIZE_LIMIT,
+        danger="a new leader can count the latest copies twice, and delete as many bytes within retention.bytes",
+        remedy="leave room in retention.bytes for what is copied in one remote.log.manager.task.interval.ms",
+        is_shielded=True,
+    ),
+    Fault(
+        key="tiering-enabled-again",
+        condition="no longer tiered, with `remote.log.delete.on.disable`",
+        applies=_was_tiered,
+        danger="if tiering is enabled again, local retention can delete segments before they are copied again",
+        remedy="keep local.retention.ms and local.retention.bytes at -2 until copying has caught up",
+        is_shielded=True,
+    ),
+    Fault(
+        key="unclean-election",
+        condition="tiered, with `unclean.leader.election.enable`",
+        applies=_tiered_with("unclean.leader.election.enable", bool),
+        danger="after an unclean election, consumers can get records from a remote segment that the election gave up",
+        remedy="set unclean.leader.election.enable=false",
+    ),
+    Fault(
+        key="KAFKA-17801",
+        releases=[(_OLDEST, (3, 9, 1))],
+        condition="tiered",
+        applies=lambda topic: topic.is_tiered,
+        danger="a remote read can omit aborted transactions from its list, so that read_committed consumers get their records",
+        remedy="upgrade Kafka to 3.9.1 or later",
+    ),
+    Fault(
+        key="KAFKA-15931",
+        releases=[(_OLDEST, (3, 9, 1)), ((4, 0, 0), (4, 0, 1))],
+        condition="tiered",
+        applies=lambda topic: topic.is_tiered,
+        danger="a slow remote read can close a cached transaction index, and read_committed consumers then fail until the broker restarts",
+        remedy="upgrade Kafka to 3.9.1, or to 4.0.1 or later",
+    ),
+    Fault(
+        key="KAFKA-17995",
+        releases=[(_OLDEST, (3, 9, 1))],
+        condition="tiered, with a `retention.ms` that reaches back before 1970",
+        applies=_tiered_with("retention.ms", lambda age_ms: age_ms > _AGE_OF_UNIX_TIME_MS),
+        danger="no remote segment is deleted, not even by retention.bytes or DeleteRecords",
+        remedy="set retention.ms=-1, or upgrade Kafka to 3.9.1 or later",
+    ),
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Setup:
+    """A broker's release, and how it gets the shield; None if it has it."""
+
+    release: Release
+    to_shield: str | None
+
+
+def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> Iterator[Finding]:
+    """Yields a finding for each fault and each kind of broker that has a replica of a topic to which the fault applies.
+
+    A fault that a broker's release may or may not have is named only if it is urgent, or `with_doubtful`.
+    """
+    setups = _setups(cluster)
+    for fault in FAULTS:
+        exposed = {
+            broker_id: setup
+            for broker_id, setup in setups.items()
+            if (setup.to_shield or not fault.is_shielded)
+            and fault.may_affect(setup.release)
+            and (with_doubtful or fault.is_urgent or fault.affects(setup.release))
+        }
+        brokers: defaultdict[_Setup, set[int]] = defaultdict(set)
+        topics: defaultdict[_Setup, set[str]] = defaultdict(set)
+        for topic in filter(fault.applies, cluster.topics if exposed else ()):
+            for broker_id in topic.replicas & exposed.keys():
+                brokers[exposed[broker_id]].add(broker_id)
+                topics[exposed[broker_id]].add(topic.name)
+        for setup, broker_ids in brokers.items():
+            yield _finding(fault, setup, cluster.cluster_id, sorted(broker_ids), topics[setup])
+
+
+def releases_of(cluster: ApacheCluster) -> dict[int, str]:
+    """Returns the release of each running broker that tiers, in words."""
+    return {broker_id: setup.release.text for broker_id, setup in _setups(cluster).items()}
+
+
+def _setups(cluster: ApacheCluster) -> dict[int, _Setup]:
+    """Describes the running brokers that tier."""
+    reports = {broker.report.broker_id: broker.report for broker in cluster.reports}
+    setups = {}
+    for broker_id in (broker.broker_id for broker in cluster.brokers if broker.alive):
+        configs, report = cluster.configs.get(broker_id), reports.get(broker_id)
+        version, to_shield = report.kafka_version if report else "", None
+        if configs is not None and not is_tiering_on(configs):
+            continue
+        if configs is not None and has_other_metadata_manager(configs):
+            # A report is from before the change of managers, and Kafka may have been replaced since.
+            version, to_shield = "", "use Aquifer's metadata manager, which prevents it"
+        elif report and not version:
+            to_shield = "upgrade the plugin's jar, which prevents it"
+        release = release_of(version, cluster.metadata_levels.get(broker_id))
+        setups[broker_id] = _Setup(release=release, to_shield=to_shield)
+    return setups
+
+
+def _finding(
+    fault: Fault, setup: _Setup, cluster_id: str, broker_ids: Sequence[int], topics: set[str]
+) -> Finding:
+    is_certain = fault.affects(setup.release)
+    ids = ", ".join(map(str, broker_ids))
+    who = f"brokers {ids} run" if broker_ids[1:] else f"broker {ids} runs"
+    has = "has" if is_certain else "may have"
+    others = f" and {counted(len(topics) - 1, 'other topic')}" if len(topics) > 1 else ""
+    found = FindingCode.KAFKA_FAULT.found(
+        f"{fault.key} in cluster {cluster_id}",
+        f"{who} {setup.release.text}, which {has} the fault {fault.key} (releases: {fault.releases_text}): {fault.danger};"
+        f" this concerns topic {min(topics)}{others}",
+        f"{setup.to_shield}; or {fault.remedy}" if fault.is_shielded else fault.remedy,
+    )
+    return found if fault.is_urgent and is_certain else replace(found, severity=Severity.WARNING)
+
+
+def _range_text(start: Version, end: Version) -> str:
+    if start == _OLDEST:
+        return "all" if end == NEWEST else f"before {version_text(end)}"
+    if end == NEWEST:
+        return f"{version_text(start)} and later"
+    is_single = end == (*start[:-1], start[-1] + 1)
+    return version_text(start) + ("" if is_single else f" to before {version_text(end)}")
