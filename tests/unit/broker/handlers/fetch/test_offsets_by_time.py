@@ -3,12 +3,14 @@
 from pathlib import Path
 from typing import Any, cast
 
+import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
 from aquifer_broker.tiering.reads.stall_detection import StallDetector
+from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import connect
 from fixtures.broker.logs import NOW_MS, LogWorkshop, client_batch
@@ -59,3 +61,34 @@ async def test_a_record_that_leaves_the_local_log_during_the_lookup_is_found(
         assert log.local_log_start_offset == 2
         assert found is not None
         assert (found.offset, found.timestamp_ms) == (1, NOW_MS + 1)
+
+
+async def test_a_lost_segment_fails_only_its_own_searches_and_is_named(
+    workshop: LogWorkshop, tmp_path: Path
+) -> None:
+    log = await workshop.open(LogConfig(remote_storage_enable=True, local_retention_bytes=1))
+    async with (
+        manager_bench(tmp_path / "manager") as bench,
+        connect(f"127.0.0.1:{bench.manager.server.port}") as channel,
+    ):
+        for offset in range(3):
+            await log.append(client_batch(timestamp_ms=NOW_MS + offset), leader_epoch=0)
+            await log.roll_active()
+            segment = Segment(
+                tip=log.topic_id_partition, batches=[batch(offset, timestamp_ms=NOW_MS + offset)]
+            )
+            stored = await put(segment, bench.storage, bench.metadata)
+            if offset == 1:
+                await bench.storage.delete_log_segment_data(stored)
+        await log.append(client_batch(timestamp_ms=NOW_MS + 3), leader_epoch=0)
+        log.update_highest_offset_in_remote_storage(2)
+        assert await log.apply_local_retention() == 3
+
+        client = ManagerClient(channel, broker_id=1, incarnation=KafkaUuid.random())
+        remote = TieredRemoteLog(client, cast(Any, None), None, StallDetector(5.0), bench.metadata)
+        for offset in (0, 2):
+            assert (await remote.offset_for_timestamp(log, NOW_MS + offset)).offset == offset
+        assert log.losses.unreadable(0) is None
+        with pytest.raises(RemoteResourceNotFoundError):
+            await remote.offset_for_timestamp(log, NOW_MS + 1)
+        assert log.losses.unreadable(0)[0] == 1

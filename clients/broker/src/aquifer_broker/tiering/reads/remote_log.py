@@ -1,12 +1,19 @@
 """Remote log access for request handlers."""
 
+import asyncio
 from bisect import bisect_right
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
 from typing import Final
 
-from aquifer_core.errors import CorruptDataError, OffsetOutOfRangeError, RemoteResourceNotFoundError
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    OffsetOutOfRangeError,
+    RemoteResourceNotFoundError,
+)
 from aquifer_core.formats.batches.batch_layout import BATCH_HEADER_BYTES
 from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
@@ -33,6 +40,7 @@ from aquifer_broker.tiering.reads.stall_detection import StallDetector
 from aquifer_broker.tiering.restore.remote_part import find_remote_part
 
 _FIND_OFFSET_DEADLINE_S: Final = 30.0
+_FIND_LOSS_DEADLINE_S: Final = 2.0
 # The least that is read after an empty batch, so that a small fetch does not pass them one at a time.
 _SCAN_BYTES: Final = 64 * 1024
 _REMEMBERED_SCANS: Final = 4096
@@ -51,7 +59,7 @@ class TieredRemoteLog:
         *,
         outcomes: SegmentOutcomes | None = None,
     ) -> None:
-        """Only `max_timestamps` needs `metadata`, and only transactional records need `outcomes`. A read replica has no `announcer`."""
+        """Only searches by time need `metadata`, and only transactional records need `outcomes`. A read replica has no `announcer`."""
         self._outcomes = outcomes
         self._metadata = metadata
         self._manager = manager
@@ -206,16 +214,32 @@ class TieredRemoteLog:
         """
         while True:
             local_log_start_offset = log.local_log_start_offset
-            found = await self._manager.find_offset(
-                log.topic_id_partition,
-                log.leader_epochs.as_map(),
-                timestamp_ms,
-                log_start_offset=log.log_start_offset,
-                local_log_start_offset=local_log_start_offset,
-                deadline_s=_FIND_OFFSET_DEADLINE_S,
-            )
+            try:
+                found = await self._manager.find_offset(
+                    log.topic_id_partition,
+                    log.leader_epochs.as_map(),
+                    timestamp_ms,
+                    log_start_offset=log.log_start_offset,
+                    local_log_start_offset=local_log_start_offset,
+                    deadline_s=_FIND_OFFSET_DEADLINE_S,
+                )
+            except (RemoteResourceNotFoundError, CorruptDataError) as error:
+                await self._note_failed_search(log, timestamp_ms, error.message)
+                raise
             if found is not None or log.local_log_start_offset == local_log_start_offset:
                 return found
+
+    async def _note_failed_search(self, log: Log, timestamp_ms: int, cause: str) -> None:
+        """Records as unreadable the segment in which a search by time begins, so that `aquifer status` names it."""
+        assert self._metadata is not None
+        start = log.log_start_offset
+        with suppress(AquiferError, TimeoutError):
+            async with asyncio.timeout(_FIND_LOSS_DEADLINE_S):
+                segment = await self._metadata.find_segment_for_timestamp(
+                    log.topic_id_partition, log.leader_epochs.as_map(), timestamp_ms, start
+                )
+            if segment is not None:
+                log.losses.note_unreadable(max(segment.start_offset, start), cause)
 
     async def max_timestamps(self, log: Log) -> Sequence[int]:
         assert self._metadata is not None
