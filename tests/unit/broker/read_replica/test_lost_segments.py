@@ -1,7 +1,7 @@
 """What a read replica serves and reports when segments are lost, or its source is unusable."""
 
 import pytest
-from aquifer_broker.read_replica.damage import DamagedPartitions
+from aquifer_broker.read_replica.damage import DamagedPartitions, recorded_losses
 from aquifer_broker.read_replica.health import ReadHealth
 from aquifer_broker.read_replica.probe import SourceProbe
 from aquifer_broker.read_replica.tiered_end import TieredEnds
@@ -157,6 +157,21 @@ async def test_an_accepted_loss_of_the_newest_segment_is_no_finding(source):
         assert not list(source.damaged.findings())
 
 
+@pytest.mark.parametrize(
+    ("gap", "named"),
+    [
+        (Gap(0, 20, 30, accepted=False), [20]),
+        (Gap(0, 10, 20, accepted=False), [15]),
+        (Gap(0, 20, 30, accepted=True), []),
+        (Gap(0, 5, 15, accepted=False), []),
+        (Gap(0, 40, 50, accepted=False), []),
+    ],
+)
+def test_a_recorded_loss_is_named_while_it_stops_consumers(gap, named):
+    found = recorded_losses(TIP, SourceRange(15, 40, gaps=(gap,)))
+    assert [int(finding.cause.split()[1]) for finding in found] == named
+
+
 async def test_the_lineage_comes_from_metadata(source):
     await source.add([(0, 0), (2, 40)])
     await source.add([(0, 0), (2, 40), (5, 50)])
@@ -201,6 +216,17 @@ async def test_the_probe_gives_the_remedy(source, error, remedy):
     [finding] = await source.probed()
     assert (finding.code, finding.is_error) == ("source_unavailable", True)
     assert remedy in finding.remedy
+
+
+async def test_the_probe_fails_while_the_source_cannot_describe_its_records(source):
+    source.partitions = [TIP, *[partition("empty", number) for number in range(2000)]]
+    source.extent = source.extent._replace(is_known=False)
+    [finding] = await source.probed()
+    assert (finding.code, "no leader has reported" in finding.cause) == ("source_unavailable", True)
+    source.extent = source.extent._replace(is_known=True)
+    assert await source.probed() == []
+    source.extent = SourceRange(0, 0, is_known=False)
+    assert await source.probed() == []
 
 
 async def test_one_failure_of_the_manager_is_not_reported_but_two_are(source):

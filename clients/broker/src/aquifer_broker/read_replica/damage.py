@@ -38,6 +38,14 @@ def unreadable(tip: TopicIdPartition, offset: int, cause: str) -> Finding:
     )
 
 
+def recorded_losses(tip: TopicIdPartition, extent: SourceRange) -> Iterator[Finding]:
+    """Yields a finding for each loss that the source has recorded and nobody has accepted, since it stops consumers."""
+    for gap in extent.gaps if extent.is_known else ():
+        offset = max(gap.start_offset, extent.start_offset)
+        if not gap.accepted and offset < min(gap.end_offset, extent.end_offset):
+            yield unreadable(tip, offset, "the source has recorded it as lost")
+
+
 @dataclass(slots=True, kw_only=True)
 class Damage:
     """The result of loading a partition whose tiered end is lost.

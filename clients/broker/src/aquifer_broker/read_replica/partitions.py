@@ -19,7 +19,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog, TieredEnd
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient
-from aquifer_broker.read_replica.damage import unreadable
+from aquifer_broker.read_replica.damage import recorded_losses, unreadable
 from aquifer_broker.read_replica.log_ends import SourceLogEnds
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
@@ -103,12 +103,13 @@ class SourcePartitions:
         return [tip for tip in wanted if self._hosted(tip) is None]
 
     def losses(self) -> Iterator[Finding]:
-        """Yields the lost segments that loads and consumers have met."""
+        """Yields the lost segments that loads and consumers have met, and the open partitions' recorded losses."""
         yield from self._ends.damaged.findings()
         for tip, opened in self._open.items():
             log = opened.hosted.log
             if failure := log.losses.unreadable(log.log_start_offset):
                 yield unreadable(tip, *failure)
+            yield from recorded_losses(tip, opened.source_range)
 
     def _is_served_here(self, tip: TopicIdPartition) -> bool:
         topic = self._view.topic_by_id(tip.topic_id)

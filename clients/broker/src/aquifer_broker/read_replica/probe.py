@@ -118,7 +118,11 @@ class SourceProbe:
         return [unreadable(tip, offset, error.message) for tip, offset, error in losses]
 
     async def _sampled(self) -> list[tuple[TopicIdPartition, SourceRange]]:
-        """Returns the sample with its ranges. While it is short, each call searches some more partitions."""
+        """Returns the sample with its ranges. While it is short, each call searches some more partitions.
+
+        Raises:
+            _UnusableError: It has found records only in partitions that the source cannot describe.
+        """
         tips = self._sample
         if len(tips) < _SAMPLED_PARTITIONS:
             unsearched = self._unsearched = self._unsearched or deque(self._partitions())
@@ -127,7 +131,15 @@ class SourceProbe:
         tips = list(filter(self._is_known, dict.fromkeys(tips)))
         with _asking(_METADATA):
             extents = await self._ranges(tips)
-        found = [item for item in zip(tips, extents, strict=True) if _has_records(item[1])]
+        tiered = [item for item in zip(tips, extents, strict=True) if _has_records(item[1])]
+        found = [(tip, extent) for tip, extent in tiered if extent.is_known]
+        if tiered and not found:
+            tip = tiered[0][0]
+            self._sample = [tip]
+            raise _UnusableError(
+                f"no leader has reported {tip.topic}-{tip.partition} to the source's database, as after a rebuild",
+                "start the source's brokers, and run `aquifer status` at the source",
+            )
         sample, rest = found[:_SAMPLED_PARTITIONS], found[_SAMPLED_PARTITIONS:]
         if rest:
             self._unsearched.extendleft(tip for tip, _ in reversed(rest))
@@ -185,7 +197,7 @@ class SourceProbe:
 def _has_records(extent: SourceRange) -> bool:
     last = extent.end_offset - 1
     is_given_up = any(gap.accepted and last in gap.offsets for gap in extent.gaps)
-    return extent.is_known and extent.start_offset <= last and not is_given_up
+    return extent.start_offset <= last and not is_given_up
 
 
 @contextmanager
