@@ -191,6 +191,14 @@ async def test_the_end_of_a_coordinated_log_and_a_deletion_during_a_pause_are_fo
     await command.json("partitions", "resume", topic.topic)
 
 
+@pytest.mark.wide
+async def test_a_new_topic_is_known_at_once_to_every_broker(suite, replica):
+    for address in replica.bootstrap.split(","):
+        topic = SourceTopic(suite.bootstrap, replica)
+        await topic.admin(ApiKey.CREATE_TOPICS, 7, topics=[new_topic(topic.topic, SMALL_SEGMENTS)])
+        assert await Served(address, topic.topic).exists()
+
+
 async def test_many_open_partitions_are_followed_by_their_changes(suite, replica):
     """Each of the two brokers has too many to ask for all their ranges."""
     topic, count = SourceTopic(suite.bootstrap, replica), 220

@@ -127,6 +127,7 @@ async def start_components(
         windows=diskless.windows if diskless else None,
         hot=hot,
         source_cluster_id=replica.source_cluster_id if replica else None,
+        wait_for_topics=replica.new_topics.wait_for if replica else None,
     )
     return Components(
         services=services,

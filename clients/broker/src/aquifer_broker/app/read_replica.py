@@ -27,6 +27,7 @@ from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient, check_storage
 from aquifer_broker.read_replica.health import ReadHealth
 from aquifer_broker.read_replica.log_ends import SourceLogEnds
+from aquifer_broker.read_replica.new_topics import NewTopics
 from aquifer_broker.read_replica.partitions import SourcePartitions
 from aquifer_broker.read_replica.probe import SourceProbe
 from aquifer_broker.read_replica.tiered_end import TieredEnds
@@ -47,6 +48,7 @@ class ReadReplica:
     source_cluster_id: str
     remote_log: RemoteLog
     topics: SourceTopicsFollower
+    new_topics: NewTopics
     broker_logs: BrokerLogs
     broker_log_address: str
 
@@ -132,7 +134,14 @@ async def start_read_replica(
         source=source,
         own=own,
     )
-    return ReadReplica(cluster_id, reading.remote_log(None), topics, logs, server.advertised)
+    new_topics = NewTopics(
+        pattern=config.values[REPLICA_TOPICS],
+        view=base.view,
+        listing=partial(source.topics, cluster_id),
+    )
+    return ReadReplica(
+        cluster_id, reading.remote_log(None), topics, new_topics, logs, server.advertised
+    )
 
 
 async def _storage_channels(

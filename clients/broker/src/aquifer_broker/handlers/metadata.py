@@ -105,7 +105,10 @@ class MetadataHandler:
         if requested is None or (call.version == 0 and not requested):
             return await self._describe_all(call, allows)
         errors: dict[str, ErrorCode] = {}
-        if self._services.config.auto_create_topics and getattr(
+        if (wait_for_topics := self._services.wait_for_topics) is not None:
+            missing = await self._missing(call)
+            await wait_for_topics(list(filter(allows, missing[: AUTO_CREATED_TOPICS.most])))
+        elif self._services.config.auto_create_topics and getattr(
             call.body, "allow_auto_topic_creation", True
         ):
             errors = await self._create_missing(call, allows)
@@ -130,10 +133,8 @@ class MetadataHandler:
             await call.pace.pause()
         return entries
 
-    async def _create_missing(
-        self, call: Call, allows: Callable[[str], bool]
-    ) -> dict[str, ErrorCode]:
-        """Creates the unknown topics, and returns their errors. Topics past the limit get the error that makes a client ask again."""
+    async def _missing(self, call: Call) -> list[str]:
+        """Returns the valid names of the requested topics that the view lacks."""
         missing: list[str] = []
 
         def note(requested: Any) -> None:
@@ -144,6 +145,13 @@ class MetadataHandler:
                 missing.append(name)
 
         await call.pace.map(note, call.body.topics)
+        return missing
+
+    async def _create_missing(
+        self, call: Call, allows: Callable[[str], bool]
+    ) -> dict[str, ErrorCode]:
+        """Creates the unknown topics, and returns their errors. Topics past the limit get the error that makes a client ask again."""
+        missing = await self._missing(call)
         errors = dict.fromkeys(missing[AUTO_CREATED_TOPICS.most :], ErrorCode.leader_not_available)
         if first := [name for name in missing[: AUTO_CREATED_TOPICS.most] if allows(name)]:
             errors |= await self._creation.create_automatically(first, call)

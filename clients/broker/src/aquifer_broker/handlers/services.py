@@ -1,6 +1,6 @@
 """Dependencies of the request handlers."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -51,7 +51,7 @@ def name_or_id(requested: object) -> TopicKey:
 class BrokerServices:
     """What handlers use, built once all of it runs; without tiering it has no `remote` or `wal_writers`.
 
-    Only a read replica has a `source_cluster_id`.
+    Only a read replica has a `source_cluster_id`, and `wait_for_topics`, which waits for those that its source has just created.
     """
 
     current_config: Callable[[], BrokerConfig]
@@ -75,6 +75,7 @@ class BrokerServices:
     windows: ProducerWindows | None = None
     hot: HotTraffic
     source_cluster_id: str | None = None
+    wait_for_topics: Callable[[Collection[str]], Awaitable[None]] | None = None
 
     @property
     def config(self) -> BrokerConfig:
