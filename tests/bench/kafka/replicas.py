@@ -17,6 +17,8 @@ from typing import Final
 import psutil
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafkaClusters
+from aquifer_rpc.kafka_reports import SILENT_MS
 from aquifer_standalone.kafka.installation import install
 from aquifer_standalone.kafka.plugin import plugin_jar
 from aquifer_standalone.stack import Stack, StackSettings
@@ -32,7 +34,7 @@ _SEGMENTS: Final = 3
 _TOPICS_PER_STATEMENT: Final = 200
 _FEW: Final = 1_000
 _SETTLE_S: Final = 12.0
-"""Each broker reports its loaded partitions, and the gauges read these reports."""
+"""Idle time begins when no report has changed for this long, so that the gauges have read the last ones."""
 _IDLE_S: Final = 20.0
 _AFTERWARDS_S: Final = 12.0
 _DEADLINE_S: Final = 600.0
@@ -55,6 +57,7 @@ async def measure() -> AsyncIterator[Mapping[str, float]]:
                 "idle_over_1000": idle["metadata"] / few["metadata"],
                 "idle_database_cores_at_1000": few["postgres"],
                 "idle_database_cores": idle["postgres"],
+                "idle_reports_changed": idle["reports_changed"],
                 "service_rss_mb": psutil.Process(_pid(stack, "metadata")).memory_info().rss / 1e6,
             }
             yield await _restart(stack, brokers)
@@ -119,11 +122,21 @@ async def _simulated(stack: Stack, folder: Path) -> AsyncIterator[_Brokers]:
 
 
 async def _idle(stack: Stack) -> dict[str, float]:
-    """The cores that the metadata service and PostgreSQL use."""
-    await asyncio.sleep(_SETTLE_S)
-    before = {name: cpu_s_of(_pid(stack, name)) for name in ("metadata", "postgres")}
-    await asyncio.sleep(_IDLE_S)
-    return {name: (cpu_s_of(_pid(stack, name)) - cpu_s) / _IDLE_S for name, cpu_s in before.items()}
+    """The cores that the metadata service and PostgreSQL use, and how many brokers changed their reports or fell silent meanwhile."""
+    async with Database(DatabaseOptions(dsn=stack.postgres.dsn)) as database:
+        clusters = SqlKafkaClusters(database)
+        earlier, settled = None, await clusters.revisions(SILENT_MS)
+        async with asyncio.timeout(_DEADLINE_S):
+            while settled != earlier:
+                await asyncio.sleep(_SETTLE_S)
+                earlier, settled = settled, await clusters.revisions(SILENT_MS)
+        before = {name: cpu_s_of(_pid(stack, name)) for name in ("metadata", "postgres")}
+        await asyncio.sleep(_IDLE_S)
+        cores = {
+            name: (cpu_s_of(_pid(stack, name)) - cpu_s) / _IDLE_S for name, cpu_s in before.items()
+        }
+        changed = [row for row in await clusters.revisions(SILENT_MS) if row not in settled]
+    return cores | {"reports_changed": len(changed)}
 
 
 async def _restart(stack: Stack, brokers: _Brokers) -> dict[str, float]:
