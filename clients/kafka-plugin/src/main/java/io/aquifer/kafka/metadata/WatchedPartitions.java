@@ -117,7 +117,12 @@ final class WatchedPartitions {
             sent.put(watched.id, watched);
             unanswered.add(watched);
             WatchedPartition.Builder added = WatchedPartition.newBuilder().setId(watched.id).setPartition(watched.partition.partition());
-            Optional.ofNullable(watched.cursor).ifPresent(added::setCursor);
+            if (watched.cursor == null) {
+                // A load that broke off before its first cursor may have left segments that are deleted by now.
+                watched.view.beginAgain();
+            } else {
+                added.setCursor(watched.cursor);
+            }
             topics.computeIfAbsent(watched.partition.topicId(),
                     id -> WatchedTopic.newBuilder().setTopicId(id.toString()).setName(watched.partition.topic())).addPartitions(added);
         }

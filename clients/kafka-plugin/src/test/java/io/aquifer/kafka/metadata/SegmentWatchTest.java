@@ -5,11 +5,13 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.google.common.collect.Streams;
 import io.aquifer.kafka.GrpcRemoteLogMetadataManager;
 import io.aquifer.kafka.support.BuiltSegment;
 import io.aquifer.kafka.support.Eventually;
 import io.aquifer.kafka.support.ScriptedMetadata;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
@@ -72,11 +74,26 @@ class SegmentWatchTest {
         Eventually.eventually("the other one is loaded", () -> manager.isReady(other));
         assertFalse(manager.isReady(partition));
         assertEquals(1, service.streams());
-        var copy = manager.addRemoteLogSegmentMetadata(new RemoteLogSegmentMetadata(
-                new RemoteLogSegmentId(partition, Uuid.randomUuid()), 0, 99, NOW_MS, 1, NOW_MS, 10, Map.of(0, 0L)));
+        var copy = manager.addRemoteLogSegmentMetadata(copy(0));
         var error = assertThrows(ExecutionException.class, () -> copy.get(60, TimeUnit.SECONDS));
         assertTrue(error.getMessage().contains("cannot be watched: scripted"), error.getMessage());
         assertEquals(0, service.writes());
+    }
+
+    @Test
+    void loadThatBeginsAgainKeepsNoSegmentOfTheFailedOne() throws Exception {
+        RemoteLogSegmentMetadata kept = copy(200);
+        service.put(1, copy(0));
+        service.putNonsense(2, copy(100));
+        service.put(3, kept);
+        configure(Map.of());
+        manager.onPartitionLeadershipChanges(Set.of(partition), Set.of());
+        Eventually.eventually("the load is retried", () -> service.watchedFrom().size() > 1);
+        service.forget(1, 0);
+        service.forget(2, 0);
+        Eventually.eventually("the partition is ready", () -> manager.isReady(partition));
+        assertEquals(List.of(kept.remoteLogSegmentId()),
+                Streams.stream(manager.listRemoteLogSegments(partition)).map(RemoteLogSegmentMetadata::remoteLogSegmentId).toList());
     }
 
     @Test
@@ -87,6 +104,11 @@ class SegmentWatchTest {
         Eventually.eventually("a stream is open", () -> service.streams() > 0);
         service.ignoreStreams(false);
         Eventually.eventually("the partition is ready", () -> manager.isReady(partition));
+    }
+
+    private RemoteLogSegmentMetadata copy(long start) {
+        return new RemoteLogSegmentMetadata(
+                new RemoteLogSegmentId(partition, Uuid.randomUuid()), start, start + 99, NOW_MS, 1, NOW_MS, 10, Map.of(0, start));
     }
 
     private void configure(Map<String, String> more) {
