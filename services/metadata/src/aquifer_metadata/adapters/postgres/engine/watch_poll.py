@@ -59,6 +59,7 @@ class WatchPoll:
         self._signal = signal
         self._tail = HistoryTail(database)
         self._watched: dict[str, _Watched] = {}
+        self._is_failing = False
         self._loop = SupervisedLoop(
             "poll of watched partitions", self._poll_once, interval_s=poll_s, backoff_max_s=poll_s
         )
@@ -87,6 +88,11 @@ class WatchPoll:
         """Ensures that the poll is running; idempotent."""
         await self._signal.poll_with(self._loop)
 
+    async def check(self) -> None:
+        """Raises the database's error if changes go unnoticed, because it cannot be reached. Runs no query while polls succeed."""
+        if self._is_failing:
+            await self._database.ping()
+
     def _notified(self, key: str) -> None:
         if watched := self._watched.get(key):
             watched.wake()
@@ -94,6 +100,7 @@ class WatchPoll:
     async def _poll_once(self) -> None:
         if not self._watched:
             self._tail.forget()
+            self._is_failing = False
             return
         try:
             entries = await self._tail.read()
@@ -101,7 +108,9 @@ class WatchPoll:
                 await self._compare_all()
         except BaseException:
             self._tail.forget()
+            self._is_failing = True
             raise
+        self._is_failing = False
         for entry in entries or ():
             tip = TopicIdPartition(KafkaUuid(entry.topic_id.bytes), "-", entry.partition)
             watched = self._watched.get(partition_signal(tip))

@@ -105,6 +105,9 @@ class _Watch:
         self._woken.clear()
 
     async def read(self) -> list[PartitionUpdate]:
+        if not (self._changed or self._loading):
+            # An empty response says that nothing has changed, and would keep the caller from a replica that knows better.
+            await self._shared.poll.check()
         pages = self._shared.pages
         changes = await self._turn(self._changed, pages.changes)
         return changes + await self._turn(self._loading, pages.segments)
