@@ -1,12 +1,16 @@
 """`RollbackDetector` on a database in memory that can lose its newest commits."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
+from aquifer.metadata.v1.segment_watch_service_pb2 import WatchSegmentsResponse
 from aquifer_core.cluster_metadata.database_position import DatabasePosition
 from aquifer_core.cluster_metadata.identity import USED_STORE
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError, UnavailableError
 from aquifer_metadata.domain.rollback import OUTDATED, History, RollbackDetector
+from aquifer_metadata.servicer.database_guard import DatabaseGuard
+from aquifer_rpc.server.guard import GuardedCall
 from fixtures.broker.logs import ManualClock
 
 REBUILD, LOST = "rebuild", "lost"
@@ -205,6 +209,17 @@ async def test_a_rebuild_changes_the_identity(store, detector, clock):
     for identity in ("", replica.identity):
         await detector.require_identity(identity)
     await refusal(detector.require_identity(former), ErrorReason.CLUSTER_MISMATCH)
+
+
+async def test_a_watch_names_the_database_that_it_has_just_read(store, detector):
+    async def responses():
+        yield WatchSegmentsResponse()
+        store.cluster, store.connections = "other", 2
+        yield WatchSegmentsResponse()
+
+    call = GuardedCall(name="WatchSegments", context=SimpleNamespace(invocation_metadata=tuple))
+    guarded = DatabaseGuard(detector).stream(call, responses())
+    assert [response.history async for response in guarded] == ["own-0", "other-0"]
 
 
 async def test_a_change_without_a_request_gets_one_position(store, detector):

@@ -194,7 +194,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             ),
             SupervisedLoop("older processes", older.flush, interval_s=2.0),
             *_serve_cluster(settings, server, database, signal),
-            *_serve_remote_logs(settings, server, database, signal, detector),
+            *_serve_remote_logs(settings, server, database, signal),
             *_serve_other_clusters(server, database, signal),
             _serve_trash(settings, server, database, signal),
             _serve_conversions(server, database, signal),
@@ -365,11 +365,7 @@ def _serve_cluster(
 
 
 def _serve_remote_logs(
-    settings: MetadataSettings,
-    server: GrpcServer,
-    database: Database,
-    signal: ChangeSignal,
-    detector: RollbackDetector,
+    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> list[SupervisedLoop]:
     """Adds the services for segment metadata, and returns their loops."""
     store = RemoteStoreServicer(
@@ -381,7 +377,7 @@ def _serve_remote_logs(
     manager = _remote_log_manager(settings, database, signal)
     segments = RemoteLogHistoryServicer(manager, manager.past, topic.ownership)
     server.add(add_RemoteLogMetadataServiceServicer_to_server, segments)
-    watch = SegmentWatchServicer(manager.watches, topic.ownership, lambda: detector.identity)
+    watch = SegmentWatchServicer(manager.watches, topic.ownership)
     server.add(add_SegmentWatchServiceServicer_to_server, watch)
     server.add(add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager))
     return [

@@ -5,6 +5,7 @@ from contextlib import aclosing
 from typing import Final, TypeVar
 
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import WatchClusterMetadataResponse
+from aquifer.metadata.v1.segment_watch_service_pb2 import WatchSegmentsResponse
 from aquifer_core.cluster_metadata.database_position import (
     POSITION_HEADER,
     RECOVERY_HEADER,
@@ -94,6 +95,8 @@ class DatabaseGuard:
                             response.cluster_identity = self._detector.identity
                     else:
                         await _is_trusted(call, self._detector.cover_read())
+                        if isinstance(response, WatchSegmentsResponse):
+                            response.history = self._detector.identity
                     yield response
             except AquiferError as error:
                 await self._cover_error(call, error)

@@ -1,7 +1,7 @@
 """gRPC adapter of SegmentWatchService."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Final
 
 from aquifer.metadata.v1 import segment_watch_service_pb2 as pb
@@ -26,19 +26,11 @@ _MAX_ERROR_LENGTH: Final = 500
 
 
 class SegmentWatchServicer(SegmentWatchServiceServicer):
-    """Serves `SegmentWatches`."""
+    """Serves `SegmentWatches`. `DatabaseGuard` adds the history to each response, once it has checked the database."""
 
-    def __init__(
-        self, watches: SegmentWatches, ownership: SegmentOwnership, history: Callable[[], str]
-    ) -> None:
-        """Does no I/O.
-
-        Args:
-            history: returns the identity of the database, which changes with every rebuild.
-        """
+    def __init__(self, watches: SegmentWatches, ownership: SegmentOwnership) -> None:
         self._watches = watches
         self._ownership = ownership
-        self._history = history
 
     async def WatchSegments(
         self, requests: AsyncIterator[pb.WatchSegmentsRequest], context: object
@@ -60,7 +52,6 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
                     updates += await watch.read()
                     if updates or is_asked:
                         for response in _responses(updates, watch):
-                            response.history = self._history()
                             yield response
             finally:
                 if not incoming.cancel() and not incoming.cancelled():
