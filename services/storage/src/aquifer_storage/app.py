@@ -104,9 +104,15 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         ring = key_ring(settings)
         probes = {"object store": objects.check, **await _key_ring_probe(ring)}
         limits = await work_limits(settings, stack)
+        connections, hedge_ratio = _request_settings(settings)
+        max_deletions = max(1, connections * 3 // 4)
+        deleter = BulkDeleter(objects, limits, max_requests=max_deletions)
+        deleting = DeletingStore(
+            objects, limits, deleter, SystemClock(), max_requests=max_deletions
+        )
         cluster = ClusterIdentity()
         source = await metadata_channel(settings, stack, cluster)
-        metadata = None if source is None else GrpcMetadataView(source)
+        metadata = None if source is None else GrpcMetadataView(source, deleting.gather_s)
         clusters = StoredClusters(objects, settings.key_prefix)
         records = OwnerRecords(objects, settings.key_prefix)
         keys = ObjectKeys(settings.key_prefix)
@@ -130,10 +136,6 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 read_only=settings.read_only,
             )
             probes["store identity"] = identity.probe
-        connections, hedge_ratio = _request_settings(settings)
-        max_deletions = max(1, connections * 3 // 4)
-        deleter = BulkDeleter(objects, limits, max_requests=max_deletions)
-        deleting = DeletingStore(objects, limits, deleter, max_requests=max_deletions)
         purge = TrashPurge(deleting, backend, keys, SystemClock())
         storage = RemoteStorage(
             objects,

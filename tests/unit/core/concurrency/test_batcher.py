@@ -54,3 +54,10 @@ async def test_a_failure_reaches_every_caller_of_its_batch_and_no_other():
     doubler.lock.release()
     *failures, last = await asyncio.gather(*calls, return_exceptions=True)
     assert ([type(failure) for failure in failures], last) == ([ValueError] * 3, 6)
+
+
+async def test_a_batch_that_gathers_takes_later_items_although_a_slot_is_free():
+    doubler = Doubler()
+    batcher = Batcher(doubler.send, lambda: doubler.lock, max_items=3, gather_s=lambda: 0.001)
+    assert await asyncio.gather(*map(batcher.submit, range(4))) == [0, 2, 4, 6]
+    assert sorted(doubler.sent) == [[0, 1, 2], [3]]

@@ -19,7 +19,7 @@ class _Batch(Generic[_K, _V]):
 
 
 class Batcher(Generic[_K, _V]):
-    """Sends the items that arrive during the wait for a slot in one request, so batching adds no delay.
+    """Sends the items that arrive during the wait for a slot in one request.
 
     It has no task of its own. The first caller of a batch sends it, and another takes over if that one is cancelled.
     """
@@ -30,11 +30,16 @@ class Batcher(Generic[_K, _V]):
         slot: Callable[[], AbstractAsyncContextManager[object]],
         *,
         max_items: int,
+        gather_s: Callable[[], float] = lambda: 0,
     ) -> None:
-        """`send` runs inside `slot`, gets each item once, and must be idempotent."""
+        """`send` runs inside `slot`, gets each item once, and must be idempotent.
+
+        `gather_s` returns how long a new batch stays open before it asks for a slot.
+        """
         self._send = send
         self._slot = slot
         self._max_items = max_items
+        self._gather_s = gather_s
         self._open: _Batch[_K, _V] | None = None
 
     async def submit(self, item: _K) -> _V:
@@ -54,6 +59,8 @@ class Batcher(Generic[_K, _V]):
     async def _lead(self, batch: _Batch[_K, _V]) -> Mapping[_K, _V]:
         self._open = batch
         try:
+            if self._max_items > 1 and (gather_s := self._gather_s()):
+                await asyncio.sleep(gather_s)
             async with self._slot():
                 self._seal(batch)
                 batch.results = await self._send(list(dict.fromkeys(batch.items)))

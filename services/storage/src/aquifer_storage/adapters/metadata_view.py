@@ -1,7 +1,7 @@
 """The metadata service over gRPC."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import asdict
 from typing import Final
@@ -42,12 +42,15 @@ _LIVE: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 class GrpcMetadataView:
     """Implements `domain.maintenance.metadata_view.MetadataView`."""
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: Channel, gather_s: Callable[[], float] = lambda: 0) -> None:
+        """`gather_s` returns how long a call of `disposal` waits for others to share its request."""
         self._store = RemoteStoreServiceStub(channel)
         self._trash = TrashServiceStub(channel)
         self._log = RemoteLogMetadataServiceStub(channel)
         asking = asyncio.Lock()
-        self._disposals = Batcher(self._ask_disposals, lambda: asking, max_items=_MAX_DISPOSALS)
+        self._disposals = Batcher(
+            self._ask_disposals, lambda: asking, max_items=_MAX_DISPOSALS, gather_s=gather_s
+        )
 
     async def binding(self) -> StoreBinding | None:
         try:

@@ -80,9 +80,12 @@ class RemoteLogPurging:
             "now_ms": self._clock.now_ms(),
         }
 
-        async def batch(connection: AsyncConnection) -> int:
-            return len((await connection.execute(_FORGET_BATCH, values)).all())
+        async def batch(connection: AsyncConnection) -> bool:
+            """Returns whether it was the last."""
+            if len((await connection.execute(_FORGET_BATCH, values)).all()) == self._batch_size:
+                return False
+            await connection.execute(_FORGET_OFFSETS, values)
+            return True
 
-        while await self._database.write(batch) == self._batch_size:
+        while not await self._database.write(batch):
             continue
-        await self._database.execute(_FORGET_OFFSETS, values)
