@@ -390,9 +390,6 @@ def _serve_remote_logs(
             interval_s=settings.remote_log.forget_interval_s,
         ),
         SupervisedLoop(
-            "deletion of leaderless partitions", manager.leaderless.start, interval_s=120.0
-        ),
-        SupervisedLoop(
             "pruning of the history",
             manager.pruning.prune,
             interval_s=settings.remote_log.prune_interval_s,

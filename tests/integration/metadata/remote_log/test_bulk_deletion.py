@@ -1,7 +1,6 @@
-"""Deletions that are recorded in bulk, and those of partitions whose leader was down when Apache Kafka deleted their topic."""
+"""Deletions that are recorded in bulk."""
 
 import random
-from dataclasses import replace
 
 import builders
 import pytest
@@ -10,7 +9,6 @@ from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
-from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafkaClusters
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import _STALLED
 from contract.remote_log_metadata.steps import (
@@ -27,8 +25,6 @@ from contract.remote_log_metadata.steps import (
 )
 from fixtures.faults.wrong_clocks import ShiftedClock
 from sqlalchemy.ext.asyncio import AsyncConnection
-
-HOUR_MS = 3_600_000
 
 
 @pytest.fixture
@@ -151,28 +147,3 @@ async def test_storage_leaves_deletions_to_a_broker_that_makes_progress(
     assert await record(sql, segments[5:105], step(DELETED))
     assert await stalled(marked_ms) == 0
     assert await stalled(clock.now_ms()) == 5
-
-
-@pytest.mark.parametrize(
-    "doubt", [None, "too early", "tiering disabled", "reported", "silent", "copied since"]
-)
-async def test_a_partition_without_a_leader_follows_its_deleted_topic(
-    sql, metadata_database, clock, doubt
-):
-    led, clusters = tip(), SqlKafkaClusters(metadata_database)
-    leaderless, same_name = replace(led, partition=1), tip()
-    await clusters.claim("c", [led.topic_id, same_name.topic_id])
-    segments = await filled(sql, led, 2)
-    for partition in (leaderless, same_name):
-        await filled(sql, partition, 2)
-    reason = "TIERING_DISABLED" if doubt == "tiering disabled" else "TOPIC_DELETED"
-    assert await record(sql, segments, step(reason=reason))
-    assert await record(sql, segments, step(DELETED, "stalled deletion"))
-    if doubt != "silent":
-        await clusters.report("c", 1, [led.topic_id] if doubt == "reported" else [], b"")
-    clock.shift_ms = 0 if doubt == "too early" else HOUR_MS
-    if doubt == "copied since":
-        await filled(sql, leaderless, 1)
-    assert await sql.leaderless.start() == (0 if doubt else 2)
-    assert await states(sql, leaderless) == {FINISHED if doubt else DELETING}
-    assert await states(sql, same_name) == {FINISHED}

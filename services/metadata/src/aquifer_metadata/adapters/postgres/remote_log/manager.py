@@ -30,7 +30,6 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.watch_poll import WatchPoll
 from aquifer_metadata.adapters.postgres.remote_log.deletions import RemoteLogDeletions
 from aquifer_metadata.adapters.postgres.remote_log.history import RemoteLogHistoryReader
-from aquifer_metadata.adapters.postgres.remote_log.leaderless import LeaderlessDeletions
 from aquifer_metadata.adapters.postgres.remote_log.lookups import RemoteLogLookups
 from aquifer_metadata.adapters.postgres.remote_log.pruning import RemoteLogPruning
 from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogPurging
@@ -96,7 +95,6 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self.watches = SqlSegmentWatches(WatchPages(database, page_size=page_size), poll)
         self.forgetting = RemoteLogPurging(database, clock, batch_size=forget_batch)
         self.pruning = RemoteLogPruning(database, clock, kept_ms=history_ms, batch_size=prune_batch)
-        self.leaderless = LeaderlessDeletions(database, self._writes, clock)
         self.past = RemoteLogHistoryReader(database)
         self._pauses = SqlTaskPauses(database, clock, page_size=page_size)
 
