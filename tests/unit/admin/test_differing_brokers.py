@@ -1,10 +1,10 @@
 """What `aquifer status` says about brokers of Apache Kafka that differ from the rest."""
 
 import pytest
-from aquifer.metadata.v1.kafka_cluster_service_pb2 import ListKafkaBrokersResponse
+from aquifer.metadata.v1.kafka_cluster_service_pb2 import KafkaTopic, ListKafkaBrokersResponse
 from aquifer_admin.apache.managers import ENABLE, METADATA_MANAGER, STORAGE_MANAGER
 from aquifer_admin.apache.model import Apache, Asked
-from aquifer_admin.apache.reader import _cluster
+from aquifer_admin.apache.reader import _add_stored, _cluster
 from aquifer_admin.health import forgetting
 from aquifer_admin.health.apache_kafka import apache_findings
 from aquifer_admin.services.metadata import Snapshot
@@ -123,3 +123,17 @@ def test_an_unsafe_broker_is_not_forgotten():
     assert forgetting.check_forgetting(kafka, 1) is None
     unasked = _cluster("a", kafka.reports, None, None)
     assert forgetting.check_forgetting(unasked, 2).startswith("Broker 2 had tiered replicas")
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_left"), [({}, False), ({"orders": {"remote.storage.enable": "false"}}, True)]
+)
+def test_segments_are_called_left_only_if_kafka_shows_that_tiering_is_off(settings, is_left):
+    """No broker reports the topic, as after a move to Kafka's own metadata manager."""
+    partition = PartitionInfo(partition=0, replicas=(1,), isr=(1,), leader=1)
+    info = TopicInfo(topic_id=TOPIC_ID, name="orders", partitions=(partition,))
+    asked = Asked(cluster_id="a", snapshot=Snapshot(version=0, topics=(info,)), settings=settings)
+    clusters = {"a": _cluster("a", [], asked, None)}
+    _add_stored(clusters, [KafkaTopic(topic_id=str(TOPIC_ID), name="orders", cluster_id="a")], {})
+    found = apache_findings(Apache(clusters=[clusters["a"]]), Snapshot(version=0))
+    assert ("segments_left" in {finding.code for finding in found}) is is_left
