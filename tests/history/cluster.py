@@ -31,26 +31,14 @@ RECOVERY_S = 120
 _NOTICE_S = 30
 
 
-class Cluster(Stack):
-    """Clients bypass the proxies, so an isolated leader keeps receiving their requests."""
+class ObservedStack(Stack):
+    """A stack that collects the violations of a run."""
 
-    def __init__(self, settings, open_link):
-        self._open_link = open_link
-        self.replication_links = {}
-        self.metadata_links = {}
-        self.storage_links = {}
-        self.coordinator_links = {}
-        self.journal_links = {}
-        self.store_proxy = None
-        self.metadata = None
-        self.segments = None
-        self.traffic = None
+    def __init__(self, settings):
         self.violations = {}
         self.logs = settings.data_dir / "logs"
         self._known_restarts = {}
-        self._replication_ports = hold_ports(settings.brokers)
         super().__init__(settings)
-        self.standby_link = open_link(self._ports["postgres"][0].number)
 
     def report(self, kind, examples):
         """Records a violation that no client's history shows. The run goes on."""
@@ -71,6 +59,25 @@ class Cluster(Stack):
     async def aquifer(self, *arguments):
         services = {name: self.address(name) for name in ("metadata", "manager", "storage")}
         return await AdminCommand(**services).run(*arguments, "--json")
+
+
+class Cluster(ObservedStack):
+    """Clients bypass the proxies, so an isolated leader keeps receiving their requests."""
+
+    def __init__(self, settings, open_link):
+        self._open_link = open_link
+        self.replication_links = {}
+        self.metadata_links = {}
+        self.storage_links = {}
+        self.coordinator_links = {}
+        self.journal_links = {}
+        self.store_proxy = None
+        self.metadata = None
+        self.segments = None
+        self.traffic = None
+        self._replication_ports = hold_ports(settings.brokers)
+        super().__init__(settings)
+        self.standby_link = open_link(self._ports["postgres"][0].number)
 
     async def expect_status(self, code, violation, mention=""):
         """Reports the violation unless `aquifer status` soon has this exit code and text."""

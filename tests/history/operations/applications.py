@@ -31,6 +31,8 @@ _FAILURES = (KafkaException, SystemError, BufferError, TimeoutError)
 class Applications:
     """`partitions` has the current count for each topic."""
 
+    age_ms = AGE_MS
+
     def __init__(self, cluster, ledger, partitions):
         self.errors = []
         self.last_failure = None
@@ -102,16 +104,19 @@ class Applications:
         # After a timeout, librdkafka would send the rest of a batch again in a new epoch.
         producer = self._producer({"message.timeout.ms": 0})
         while not stopping.wait(1):
-            for place in self.places():
-                try:
-                    self._send(producer, place)
-                except KafkaException as error:  # a deleted topic must not stop the others
-                    if error.args[0].code() not in (
-                        KafkaError._UNKNOWN_TOPIC,
-                        KafkaError._UNKNOWN_PARTITION,
-                    ):
-                        raise
+            self._send_to_all(producer)
             producer.poll(0)
+
+    def _send_to_all(self, producer):
+        for place in self.places():
+            try:
+                self._send(producer, place)
+            except KafkaException as error:  # a deleted topic must not stop the others
+                if error.args[0].code() not in (
+                    KafkaError._UNKNOWN_TOPIC,
+                    KafkaError._UNKNOWN_PARTITION,
+                ):
+                    raise
 
     def _process(self, stopping):
         producer = self._producer(
@@ -155,7 +160,7 @@ class Applications:
             attempt.committed = True
         return attempt.committed
 
-    def _send(self, producer, place, attempt=None):
+    def _send(self, producer, place, attempt=None, padding=0):
         token = self._ledger.send(*place, attempt)
         sent = self._ledger.sent[token]
 
@@ -166,10 +171,10 @@ class Applications:
 
         producer.produce(
             place[0],
-            value_of(token),
+            value_of(token) + bytes(padding),
             sent.key,
             partition=place[1],
-            timestamp=int(sent.time_s * 1000) - AGE_MS,
+            timestamp=int(sent.time_s * 1000) - self.age_ms,
             on_delivery=delivered,
         )
 

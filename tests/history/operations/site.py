@@ -87,24 +87,14 @@ class BaseSite:
         await eventually(lambda: asyncio.to_thread(is_stored), timeout_s=RECOVERY_S, interval_s=0.5)
 
 
-class Site(BaseSite):
-    """Attributes:
-    added: The settings of the brokers that operations have added, by number.
-    convertible: The topics that were created to be converted, the newest last.
-    to_scrub: The topics that have lost an object.
-    """
+class LoadedSite(BaseSite):
+    """A cluster on which applications run. `partitions` has the current count for each topic."""
 
-    def __init__(self, cluster, shape):
+    def __init__(self, cluster, partitions, applications=Applications):
         super().__init__(cluster)
-        self.shape = shape
-        self.topics = topics_of(shape)
-        self.partitions = dict.fromkeys(self.topics, 1)
+        self.partitions = partitions
         self.ledger = Ledger()
-        self.applications = Applications(cluster, self.ledger, self.partitions)
-        self.added = {}
-        self.convertible = []
-        self.to_scrub = set()
-        self.replica, self.replicas_started = None, 0
+        self.applications = applications(cluster, self.ledger, partitions)
 
     async def kafka(self, request, done_if="\0"):
         """As `succeeds`, for `request(admin_client)`."""
@@ -119,17 +109,6 @@ class Site(BaseSite):
             return True
 
         await eventually(lambda: asyncio.to_thread(attempt), timeout_s=RECOVERY_S, interval_s=1)
-
-    async def create(self, topic, *options):
-        await self.succeeds(
-            "topics",
-            "create",
-            topic,
-            f"--partitions={self.partitions[topic]}",
-            *self.topics[topic],
-            *options,
-            done_if="ALREADY_EXISTS",
-        )
 
     async def grow(self, topic, count):
         await self.kafka(
@@ -158,3 +137,31 @@ class Site(BaseSite):
             return True
 
         await eventually(progressed, timeout_s=RECOVERY_S, interval_s=0.2)
+
+
+class Site(LoadedSite):
+    """Attributes:
+    added: The settings of the brokers that operations have added, by number.
+    convertible: The topics that were created to be converted, the newest last.
+    to_scrub: The topics that have lost an object.
+    """
+
+    def __init__(self, cluster, shape):
+        super().__init__(cluster, dict.fromkeys(topics_of(shape), 1))
+        self.shape = shape
+        self.topics = topics_of(shape)
+        self.added = {}
+        self.convertible = []
+        self.to_scrub = set()
+        self.replica, self.replicas_started = None, 0
+
+    async def create(self, topic, *options):
+        await self.succeeds(
+            "topics",
+            "create",
+            topic,
+            f"--partitions={self.partitions[topic]}",
+            *self.topics[topic],
+            *options,
+            done_if="ALREADY_EXISTS",
+        )
