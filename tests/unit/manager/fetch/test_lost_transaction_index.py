@@ -28,15 +28,20 @@ async def test_transactions_that_end_before_the_loss_are_read():
     assert (await reads.service.plan(committed(0), 30)).aborted == ()
 
 
-async def test_reads_reach_the_first_undecided_transaction_and_fail_there():
+@pytest.mark.parametrize("offset", [0, 3, 6])
+async def test_a_segment_with_an_undecided_transaction_is_not_read(offset):
     reads = await log_with_lost_third_segment(snapshot(3, 6), snapshot(6))
-    found = []
-    while len(found) < 6:
-        found += await offsets_from(reads, len(found))
-    assert found == list(range(6))
-    assert (await reads.service.plan(committed(0), 30)).max_bytes <= 6 * len(batch(0))
     with pytest.raises(RemoteResourceNotFoundError):
-        await offsets_from(reads, 6)
+        await offsets_from(reads, offset)
+
+
+async def test_a_compaction_gap_does_not_make_an_undecided_transaction_look_aborted():
+    reads = Reads()
+    await reads.put(*map(batch, (0, 6, 7, 8, 9)), snapshot=snapshot(6))
+    lost = await reads.put(*map(batch, range(10, 20)), aborted=[aborted(12, 15, 16, producer=12)])
+    await reads.storage.delete_log_segment_data(lost)
+    with pytest.raises(RemoteResourceNotFoundError):
+        await offsets_from(reads, 1)
 
 
 async def test_without_the_snapshot_before_the_loss_open_transactions_stay_undecided():

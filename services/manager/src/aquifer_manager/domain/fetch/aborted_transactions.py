@@ -3,7 +3,6 @@
 from bisect import bisect_left
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.indexes.offset_index import OffsetIndex
@@ -19,13 +18,6 @@ from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.fetch.segment_finder import SegmentFinder
 from aquifer_manager.domain.ports import IndexSource
-
-
-class Collected(NamedTuple):
-    """The aborted transactions of a read, which must return no more than `max_bytes`."""
-
-    aborted: tuple[AbortedTransaction, ...]
-    max_bytes: int
 
 
 @dataclass(slots=True, kw_only=True)
@@ -61,17 +53,15 @@ class AbortedTransactions:
         *,
         local_log_start_offset: int | None = None,
         last_offset: int | None = None,
-    ) -> Collected:
+    ) -> tuple[AbortedTransaction, ...]:
         """Distinct aborted transactions in up to `max_bytes` of a segment, from an offset.
 
         The result may include transactions after the range, which consumers ignore. No index is
         read when no segment from this one on has a transaction index. Markers after the lineage left a
         segment decide nothing; `last_offset` is that point in the first segment, if the caller knows it.
 
-        If a later index is lost, the read is shortened to end before the first transaction that it may have decided.
-
         Raises:
-            RemoteResourceNotFoundError, CorruptDataError: An index is lost, and the first record depends on it.
+            RemoteResourceNotFoundError, CorruptDataError: An index is lost, and may have decided a transaction of this segment.
         """
         if last_offset is None:
             last_offset = readable_until(segment, lineage.entries, fetch_offset)
@@ -89,18 +79,11 @@ class AbortedTransactions:
                 try:
                     data = await self._indexes.index(current, IndexType.TRANSACTION)
                 except (RemoteResourceNotFoundError, CorruptDataError):
-                    if (
-                        current is segment
-                        or (known := await self._open_before(search, current)) is None
-                    ):
+                    known = None if current is segment else await self._open_before(search, current)
+                    # No size keeps a read below an undecided transaction: after a compaction gap, the first batch may be part of it.
+                    if known is None or known.undecided:
                         raise
-                    # The undecided ones are listed too, so that no mistake in the size can reveal them.
-                    chosen.update(dict.fromkeys((*known.aborted, *known.undecided)))
-                    if known.undecided:
-                        stable_offset = min(entry.first_offset for entry in known.undecided)
-                        if stable_offset <= fetch_offset:
-                            raise
-                        max_bytes = await self._bytes_below(search, stable_offset)
+                    chosen.update(dict.fromkeys(known.aborted))
                     break
                 entries = [
                     entry for entry in decode_entries(data) if entry.last_offset <= last_offset
@@ -117,7 +100,7 @@ class AbortedTransactions:
                 last_offset = readable_until(
                     current, lineage.entries, max(offset, current.start_offset)
                 )
-        return Collected(tuple(distinct_transactions(chosen)), max_bytes)
+        return tuple(distinct_transactions(chosen))
 
     async def _open_before(
         self, search: _Search, lost: RemoteLogSegmentMetadata
@@ -149,23 +132,13 @@ class AbortedTransactions:
         snapshot = await self._indexes.index(segment, IndexType.PRODUCER_SNAPSHOT)
         return open_at_end(bytes(snapshot), segment.end_offset) if snapshot else None
 
-    async def _bytes_below(self, search: _Search, offset: int) -> int:
-        """Returns a size with which the read ends before an offset. It is 1, for a single batch, where the index is too coarse."""
-        index = await self._offset_index(search.segment)
-        first = bisect_left(index, search.fetch_offset, key=lambda entry: entry.offset)
-        last = bisect_left(index, offset, key=lambda entry: entry.offset) - 1
-        size_bytes = index[last].position - index[first].position if first < last else 1
-        return min(search.max_bytes, size_bytes)
-
-    async def _offset_index(self, segment: RemoteLogSegmentMetadata) -> OffsetIndex:
-        data = await self._indexes.index(segment, IndexType.OFFSET)
-        return OffsetIndex(data, segment.start_offset)
-
     async def _upper_bound(self, search: _Search) -> int:
         """Exclusive upper bound of the offsets that the read may return."""
         if search.upper_bound is None:
             segment = search.segment
-            index = await self._offset_index(segment)
+            index = OffsetIndex(
+                await self._indexes.index(segment, IndexType.OFFSET), segment.start_offset
+            )
             bound = upper_bound_offset(index, search.fetch_offset, search.max_bytes)
             search.upper_bound = segment.end_offset + 1 if bound is None else bound
         return search.upper_bound

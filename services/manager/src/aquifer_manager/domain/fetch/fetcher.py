@@ -192,9 +192,6 @@ class FetchService:
                     hinted, first = await together(
                         self._with_aborted(request, hinted), anext(pieces, None)
                     )
-                    if hinted.max_bytes < plan.max_bytes:
-                        plan = hinted
-                        continue
                 else:
                     first = await anext(pieces, None)
                 async with closing(reading.rest(hinted, first, pieces)) as rest:
@@ -276,7 +273,7 @@ class FetchService:
     async def _with_aborted(self, request: FetchRequest, plan: FetchPlan) -> FetchPlan:
         if plan.segment is None or request.isolation_level is not IsolationLevel.READ_COMMITTED:
             return plan
-        aborted, max_bytes = await self._transactions.collect(
+        aborted = await self._transactions.collect(
             plan.segment,
             request.epochs(),
             plan.fetch_offset,
@@ -284,7 +281,7 @@ class FetchService:
             local_log_start_offset=request.local_log_start_offset,
             last_offset=readable_until(plan.segment, request.lineage, plan.fetch_offset),
         )
-        return replace(plan, aborted=aborted, max_bytes=min(plan.max_bytes, max_bytes))
+        return replace(plan, aborted=aborted)
 
     async def _following(self, request: FetchRequest, offset: int, *, fresh: bool) -> FetchPlan:
         """Returns the plan that continues at an offset, after a gap at the end of a segment."""
