@@ -152,9 +152,17 @@ class SourcePartitions:
         self._changed = {tip for tip in self._changed if tip in self._open or tip in self._loads}
 
     async def _follow_changed(self) -> None:
-        settled = [(tip, self._open[tip]) for tip in self._changed if tip not in self._loads]
-        ranges = await self._source.ranges([tip for tip, _ in settled], retry=False)
-        for (tip, opened), tiered in zip(settled, ranges, strict=True):
+        polled = [(tip, self._open[tip]) for tip in self._changed if tip in self._open]
+        loading = set(self._loads)
+        ranges = await self._source.ranges([tip for tip, _ in polled], retry=False)
+        for (tip, opened), tiered in zip(polled, ranges, strict=True):
+            if _may_give_up(tiered, opened.source_range):
+                # Given-up records must not wait for the store, which a load needs.
+                _suspend(opened)
+                if load := self._loads.get(tip):
+                    load.cancel()
+            if tip in loading or tip in self._loads:
+                continue
             self._changed.discard(tip)
             opened.checked_s = time.monotonic()
             if tiered == opened.source_range or self._hosted(tip) is not opened:
@@ -246,6 +254,16 @@ class SourcePartitions:
 def _suspend(opened: _OpenPartition) -> None:
     opened.source_range = opened.source_range._replace(is_known=False)
     opened.hosted.suspend()
+
+
+def _may_give_up(tiered: SourceRange, before: SourceRange) -> bool:
+    """Whether served records may be gone: the end has fallen, or lies in an epoch that is not known to begin after them."""
+    if not (before.is_known and tiered.is_known):
+        return False
+    if max(before.start_offset, tiered.start_offset) >= before.end_offset:
+        return False
+    starts = {before.last_epoch: before.end_offset, **dict(before.later_epochs)}
+    return min(tiered.end_offset, starts.get(tiered.last_epoch, -1)) < before.end_offset
 
 
 def _has_same_end(tiered: SourceRange, before: SourceRange) -> bool:
