@@ -6,9 +6,10 @@ from typing import Final
 
 import structlog
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
-from aquifer_core.cluster_metadata.read_replica import SourceTopic
+from aquifer_core.cluster_metadata.read_replica import SourceTopic, SourceTopics
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
@@ -82,7 +83,9 @@ class SourceTopicsFollower:
         wanted = {
             topic.topic_id: topic for topic in listed.topics if self._pattern.fullmatch(topic.name)
         }
-        removed = [topic.topic_id for topic in view.topics.values() if topic.topic_id not in wanted]
+        absent = [topic for topic in view.topics.values() if topic.topic_id not in wanted]
+        unreported = await self._unreported(absent, listed)
+        removed = [topic.topic_id for topic in absent if topic.topic_id not in unreported]
         grown = [
             topic
             for topic in wanted.values()
@@ -97,6 +100,26 @@ class SourceTopicsFollower:
         logger.info("source_topics_followed", removed=len(removed), added_or_grown=len(grown))
         await view.wait_until(lambda: view.version >= version, _VIEW_WAIT_S)
         return True
+
+    async def _unreported(
+        self, absent: Sequence[TopicInfo], listed: SourceTopics
+    ) -> set[KafkaUuid]:
+        """Returns the unlisted topics that have tiered records, but that no leader has reported to the source's database.
+
+        That is so after a rebuild, until Kafka's brokers report again. The database keeps the last report of a deleted topic.
+        """
+        if not (absent and listed.is_apache_kafka):
+            return set()
+        taken = {topic.name for topic in listed.topics}
+        tips = [
+            topic.id_of(info.partition)
+            for topic in absent
+            if topic.name not in taken and self._pattern.fullmatch(topic.name)
+            for info in topic.partitions
+        ]
+        ranges = list(zip(tips, await self._source.ranges(tips), strict=True))
+        stored = {tip.topic_id for tip, tiered in ranges if tiered.start_offset < tiered.end_offset}
+        return stored - {tip.topic_id for tip, tiered in ranges if tiered.is_known}
 
     async def _measure(self) -> None:
         if not self._is_in_charge or (self._is_kafka is None and self._failure is None):

@@ -36,7 +36,7 @@ class SourceRange(NamedTuple):
     `next_epoch` is an epoch that is known to begin at `end_offset`, so that tiered records from there on were given up, or else -1.
 
     Attributes:
-        is_known: False if the source's database cannot describe the partition. The other fields then mean nothing.
+        is_known: False if the source's database cannot describe the partition. The offsets then show only whether it has segments.
         leader_epoch: The epoch of the latest known leader; -1 if there is none.
         later_epochs: The leader's epochs after `last_epoch`, ascending, as pairs of epoch and start offset.
     """
