@@ -75,13 +75,17 @@ def findings_page() -> str:
 def kafka_faults_page() -> str:
     """The known faults of Apache Kafka's tiered storage."""
     head = (
-        "# Faults of Apache Kafka\n\n`aquifer status` and `aquifer kafka check` report these as `kafka_fault`. Aquifer's metadata manager "
-        "prevents the shielded ones; jars before 0.5.0 and Kafka's own manager do not.\n\n"
+        "# Faults of Apache Kafka\n\n`aquifer status` and `aquifer kafka check` report these as `kafka_fault`. Since 0.5.0 the plugin prevents "
+        "the shielded ones. That needs Aquifer's metadata manager, unless the table names the storage manager.\n\n"
     )
     rows = (
         (
             *(fault.key, fault.releases_text, fault.condition, fault.danger, fault.remedy),
-            "yes" if fault.is_shielded else "no",
+            "by the storage manager"
+            if fault.is_shielded_by_storage
+            else "yes"
+            if fault.is_shielded
+            else "no",
         )
         for fault in FAULTS
     )

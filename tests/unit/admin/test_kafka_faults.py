@@ -13,6 +13,7 @@ from aquifer_standalone.kafka.installation import VERSIONS
 TIERED = {"remote.storage.enable": "true"}
 SIZED = TIERED | {"retention.bytes": "1000000"}
 DISABLED = {"remote.log.delete.on.disable": "true"}
+SNAPSHOT = "discarded-producer-snapshot"
 LEVELS = {"3.9": 21, "4.0": 25, "4.3": 30, "4.4": 33, "later": 40, "unknown": None}
 
 
@@ -51,13 +52,15 @@ def test_a_tested_release_behind_the_shield_has_no_finding(version, configs):
 
 
 @pytest.mark.parametrize("series", LEVELS)
-@pytest.mark.parametrize("manager", [OUR_METADATA_MANAGER, "other"])
-def test_status_is_quiet_about_default_settings_without_the_shield(series, manager):
-    assert findings(TIERED, series=series, manager=manager) == []
+def test_default_settings_warn_only_of_a_released_jar(series):
+    assert findings(TIERED, series=series, manager="other") == []
+    [finding] = findings(TIERED, series=series)
+    assert named([finding]) == {SNAPSHOT: False}
+    assert finding.remedy.startswith("upgrade the plugin's jar")
 
 
 def test_a_released_jar_with_a_size_limit_fails_with_release_danger_and_remedy():
-    [finding] = findings(SIZED, series="4.0")
+    finding, _ = findings(SIZED, series="4.0")
     assert finding.is_error
     assert finding.cause.startswith("brokers 1, 2 run Kafka 4.0 (patch release unknown), which has")
     assert "delete records within retention.bytes; this concerns topic orders" in finding.cause
@@ -71,7 +74,7 @@ def test_kafkas_metadata_manager_has_no_shield_whatever_was_reported_earlier():
 
 
 def test_an_unknown_release_is_called_so():
-    [finding] = findings(SIZED)
+    finding, _ = findings(SIZED)
     assert "run an unknown release of Kafka, which may have the fault KAFKA-20732" in finding.cause
     assert not finding.is_error
 
@@ -79,9 +82,9 @@ def test_an_unknown_release_is_called_so():
 @pytest.mark.parametrize(
     ("configs", "version", "series", "expected"),
     [
-        (SIZED, "", "4.3", ["KAFKA-20732"]),
-        (SIZED, "", "4.4", ["outdated-copied-offset"]),
-        (SIZED, "", "later", ["outdated-copied-offset"]),
+        (SIZED, "", "4.3", ["KAFKA-20732", SNAPSHOT]),
+        (SIZED, "", "4.4", ["outdated-copied-offset", SNAPSHOT]),
+        (SIZED, "", "later", ["outdated-copied-offset", SNAPSHOT]),
         ({"retention.bytes": "1"}, "", "4.0", []),
         (DISABLED, "", "4.4", ["tiering-enabled-again"]),
         (TIERED | {"unclean.leader.election.enable": "true"}, "4.4.0", "4.4", ["unclean-election"]),
@@ -107,5 +110,5 @@ def test_the_check_also_names_what_an_unknown_patch_release_may_have():
 
 
 def test_only_brokers_with_a_replica_are_named():
-    [finding] = findings(SIZED, series="4.0", replicas=(2,))
+    finding, _ = findings(SIZED, series="4.0", replicas=(2,))
     assert finding.cause.startswith("broker 2 runs ")

@@ -13,6 +13,7 @@ from aquifer_admin.apache.releases import NEWEST, Release, Version, release_of, 
 from aquifer_admin.output.values import counted
 
 _OLDEST: Final[Version] = ()
+_UPGRADE_JAR: Final = "upgrade the plugin's jar, which prevents it"
 _AGE_OF_UNIX_TIME_MS: Final = 1_700_000_000_000
 
 
@@ -26,6 +27,7 @@ class Fault:
         condition: the topics for which `applies` is true, in words.
         remedy: what helps other than the shield.
         is_shielded: Aquifer's metadata manager prevents it, since release 0.5.0.
+        is_shielded_by_storage: the storage manager does so instead, beside any metadata manager.
         is_urgent: ordinary operation loses records through it.
     """
 
@@ -36,6 +38,7 @@ class Fault:
     danger: str
     remedy: str
     is_shielded: bool = False
+    is_shielded_by_storage: bool = False
     is_urgent: bool = False
 
     @property
@@ -95,6 +98,15 @@ FAULTS: Final = (
         is_shielded=True,
     ),
     Fault(
+        key="discarded-producer-snapshot",
+        condition="tiered",
+        applies=lambda topic: topic.is_tiered,
+        danger="a replica that starts after the tiered segments forgets open transactions, and as a leader can show aborted records",
+        remedy="add or rebuild replicas only while no transaction is open",
+        is_shielded=True,
+        is_shielded_by_storage=True,
+    ),
+    Fault(
         key="unclean-election",
         condition="tiered, with `unclean.leader.election.enable`",
         applies=_tiered_with("unclean.leader.election.enable", bool),
@@ -135,6 +147,12 @@ class _Setup:
     release: Release
     to_shield: str | None
 
+    def is_exposed_to(self, fault: Fault) -> bool:
+        """Whether the broker is known to lack the fault's shield. Beside another metadata manager, nothing reports the jar's release."""
+        if fault.is_shielded_by_storage:
+            return self.to_shield == _UPGRADE_JAR
+        return bool(self.to_shield) or not fault.is_shielded
+
 
 def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> Iterator[Finding]:
     """Yields a finding for each fault and each kind of broker that has a replica of a topic to which the fault applies.
@@ -146,7 +164,7 @@ def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> It
         exposed = {
             broker_id: setup
             for broker_id, setup in setups.items()
-            if (setup.to_shield or not fault.is_shielded)
+            if setup.is_exposed_to(fault)
             and fault.may_affect(setup.release)
             and (with_doubtful or fault.is_urgent or fault.affects(setup.release))
         }
@@ -178,7 +196,7 @@ def _setups(cluster: ApacheCluster) -> dict[int, _Setup]:
             # A report is from before the change of managers, and Kafka may have been replaced since.
             version, to_shield = "", "use Aquifer's metadata manager, which prevents it"
         elif report and not version:
-            to_shield = "upgrade the plugin's jar, which prevents it"
+            to_shield = _UPGRADE_JAR
         release = release_of(version, cluster.metadata_levels.get(broker_id))
         setups[broker_id] = _Setup(release=release, to_shield=to_shield)
     return setups
