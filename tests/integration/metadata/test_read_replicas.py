@@ -136,6 +136,24 @@ async def test_a_log_end_is_as_old_as_it_can_be(metadata_channel, metadata_dsn):
 
 
 @pytest.mark.parametrize(
+    ("cluster_id", "silent_for", "hours"), [("one", "0", 1), ("one", "1 h", 0), ("copy", "0", 0)]
+)
+async def test_a_log_end_is_no_newer_than_the_report_of_a_possible_successor(
+    metadata_channel, metadata_dsn, cluster_id, silent_for, hours
+):
+    for _ in range(2):
+        await report(metadata_channel, "one", 1, OLD, end=35)
+    await report(metadata_channel, cluster_id, 2, OLD)
+    async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
+        await connection.execute(
+            "UPDATE kafka_broker SET measured_at = now() - interval '1 h', reported_at = now() - %s::interval WHERE broker_id = 2",
+            [silent_for],
+        )
+    [end] = [end for end in await ends_of(metadata_channel) if end.log_end_offset == 35]
+    assert end.age_ms // 3_600_000 == hours
+
+
+@pytest.mark.parametrize(
     ("cluster_id", "fields"),
     [("one", {"end": 40, "stopped": True}), ("one", {"active_offset": 9}), ("copy", {"end": 40})],
     ids=["a repeated report", "an unreadable gauge", "another cluster"],

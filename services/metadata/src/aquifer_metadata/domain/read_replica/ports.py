@@ -24,6 +24,7 @@ class ReadReplicaState(NamedTuple):
 class RecentReport(NamedTuple):
     """The encoded report of a broker of Apache Kafka, and the most time that can have passed since it was measured.
 
+    `age_ms` also covers the reports of the other running brokers that have those topics.
     `topic_ids` are the requested topics that belong to the broker's cluster.
     """
 

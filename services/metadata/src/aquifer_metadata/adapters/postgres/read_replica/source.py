@@ -74,8 +74,12 @@ LEFT JOIN remote_log_partition r USING (topic_id, partition) LEFT JOIN coordinat
 LEFT JOIN kafka_partition k USING (topic_id, partition) LEFT JOIN topic_partition p USING (topic_id, partition)
 ORDER BY position
 """)
+# A replaced leader may not know that it is, so its report counts as no newer than that of any possible successor.
+# A broker that has been silent for 20 s is taken for dead, because it would otherwise hold back every reset.
 _RECENT_REPORTS: Final = text("""
-SELECT report, ceil(1000 * extract(epoch FROM now() - measured_at))::bigint AS age_ms, owned.topic_ids
+SELECT report, owned.topic_ids, ceil(1000 * extract(epoch FROM now() - least(measured_at, (
+  SELECT min(peer.measured_at) FROM kafka_broker peer
+  WHERE peer.cluster_id = b.cluster_id AND peer.reported_at > now() - interval '20 s' AND peer.topic_ids && owned.topic_ids))))::bigint AS age_ms
 FROM kafka_broker b, (
   SELECT cluster_id, array_agg(topic_id) AS topic_ids FROM kafka_topic WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) GROUP BY 1) owned
 WHERE b.cluster_id = owned.cluster_id AND reported_at > now() - CAST(:within_ms AS bigint) * interval '1 ms'
