@@ -6,11 +6,13 @@ import builders
 import pytest
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.capabilities._bulk_deletion import DeletionStep
-from aquifer_core.errors import InvalidRequestError
+from aquifer_core.errors import InvalidRequestError, StaleLeaderEpochError
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafkaClusters
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import _STALLED
+from aquifer_metadata.domain.kafka_clusters import LedPartition
 from contract.remote_log_metadata.steps import (
     DELETED,
     DELETING,
@@ -147,3 +149,28 @@ async def test_storage_leaves_deletions_to_a_broker_that_makes_progress(
     assert await record(sql, segments[5:105], step(DELETED))
     assert await stalled(marked_ms) == 0
     assert await stalled(clock.now_ms()) == 5
+
+
+async def test_a_later_leader_that_tiers_again_fences_the_deletion(sql, metadata_database):
+    partition, clusters = tip(), SqlKafkaClusters(metadata_database)
+    segments = await filled(sql, partition, 3)
+    disabled = step(reason="TIERING_DISABLED", kafka_leader_epoch=4)
+
+    async def report(broker_id, epoch):
+        led = LedPartition(partition.topic_id, partition.partition, partition.topic, epoch, 0, ())
+        await clusters.report("c", broker_id, [partition.topic_id], b"", [led])
+
+    await clusters.claim("c", [partition.topic_id])
+    await report(1, 4)
+    assert await record(sql, segments[2:], disabled)
+    await report(2, 5)
+    await report(1, 4)
+    with pytest.raises(StaleLeaderEpochError):
+        await record(sql, segments[:2], disabled)
+    assert [segment.state for segment in await listed(sql, partition)] == [
+        FINISHED,
+        FINISHED,
+        DELETING,
+    ]
+    assert await record(sql, segments[2:], step(DELETED, "TIERING_DISABLED"))
+    assert await record(sql, segments[:2], step(reason="TIERING_DISABLED", kafka_leader_epoch=5))

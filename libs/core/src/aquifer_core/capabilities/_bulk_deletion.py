@@ -17,12 +17,14 @@ class DeletionStep:
     Attributes:
         reason: It is recorded in each segment's history.
         broker_id: None if each segment keeps its own.
+        kafka_leader_epoch: The leader epoch in which Apache Kafka disabled the partition's tiering; None if the step is not fenced.
     """
 
     state: RemoteLogSegmentState
     reason: str
     event_timestamp_ms: int
     broker_id: int | None = None
+    kafka_leader_epoch: int | None = None
 
     def __post_init__(self) -> None:
         if self.state not in (
@@ -52,9 +54,12 @@ class BulkDeletion(Protocol):
     async def record_deletions(
         self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
-        """Takes a step for up to 500 segments, all or none. Idempotent, and not fenced by a leader epoch.
+        """Takes a step for up to 500 segments, all or none. Idempotent.
 
         Returns:
             False if nothing was changed, so that the caller must update the segments one by one.
+
+        Raises:
+            StaleLeaderEpochError: A later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
         """
         ...

@@ -34,6 +34,7 @@ async def record_deletions(
         reason=step.reason,
         event_timestamp_ms=step.event_timestamp_ms,
         broker_id=step.broker_id,
+        kafka_leader_epoch=step.kafka_leader_epoch,
     )
     try:
         return (await call_unary(stub.RecordSegmentDeletions, request)).is_recorded

@@ -101,11 +101,13 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         bounds.DELETED_SEGMENTS.check(len(request.segment_ids))
         bounds.UPDATE_REASON.check(len(request.reason))
         ids = [convert.uuid_from_pb(text, "segment_ids") for text in request.segment_ids]
+        is_fenced = request.HasField("kafka_leader_epoch")
         step = DeletionStep(
             state=convert.segment_state_from_pb(request.state),
             reason=request.reason,
             event_timestamp_ms=request.event_timestamp_ms,
             broker_id=request.broker_id if request.HasField("broker_id") else None,
+            kafka_leader_epoch=request.kafka_leader_epoch if is_fenced else None,
         )
         tip = await self._owned(request.topic_id_partition, write=True)
         await self._check_name_unless_stored(tip)

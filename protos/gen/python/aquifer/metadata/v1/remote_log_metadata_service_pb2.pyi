@@ -167,6 +167,7 @@ class RecordSegmentDeletionsRequest(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     EVENT_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     BROKER_ID_FIELD_NUMBER: _builtins.int
+    KAFKA_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     state: _segment_pb2.RemoteLogSegmentState.ValueType
     """DELETE_SEGMENT_STARTED or DELETE_SEGMENT_FINISHED."""
     reason: _builtins.str
@@ -175,6 +176,8 @@ class RecordSegmentDeletionsRequest(_message.Message):
     """Time of the event."""
     broker_id: _builtins.int
     """Broker that makes the change; absent: each segment keeps its own."""
+    kafka_leader_epoch: _builtins.int
+    """The leader epoch in which Apache Kafka disabled the partition's tiering; absent: the step is not fenced."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -192,14 +195,20 @@ class RecordSegmentDeletionsRequest(_message.Message):
         reason: _builtins.str = ...,
         event_timestamp_ms: _builtins.int = ...,
         broker_id: _builtins.int | None = ...,
+        kafka_leader_epoch: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "broker_id", b"broker_id", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "_kafka_leader_epoch", b"_kafka_leader_epoch", "broker_id", b"broker_id", "kafka_leader_epoch", b"kafka_leader_epoch", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "broker_id", b"broker_id", "event_timestamp_ms", b"event_timestamp_ms", "reason", b"reason", "segment_ids", b"segment_ids", "state", b"state", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "_kafka_leader_epoch", b"_kafka_leader_epoch", "broker_id", b"broker_id", "event_timestamp_ms", b"event_timestamp_ms", "kafka_leader_epoch", b"kafka_leader_epoch", "reason", b"reason", "segment_ids", b"segment_ids", "state", b"state", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__broker_id: _TypeAlias = _typing.Literal["broker_id"]  # noqa: Y015
     _WhichOneofArgType__broker_id: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id"]  # noqa: Y015
+    _WhichOneofReturnType__kafka_leader_epoch: _TypeAlias = _typing.Literal["kafka_leader_epoch"]  # noqa: Y015
+    _WhichOneofArgType__kafka_leader_epoch: _TypeAlias = _typing.Literal["_kafka_leader_epoch", b"_kafka_leader_epoch"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__broker_id) -> _WhichOneofReturnType__broker_id | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__kafka_leader_epoch) -> _WhichOneofReturnType__kafka_leader_epoch | None: ...
 
 Global___RecordSegmentDeletionsRequest: _TypeAlias = RecordSegmentDeletionsRequest  # noqa: Y015
 

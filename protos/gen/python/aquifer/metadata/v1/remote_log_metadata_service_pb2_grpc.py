@@ -202,11 +202,12 @@ class RemoteLogMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RecordSegmentDeletions(self, request, context):
-        """Records the start or the end of the deletion of many segments of one partition, all or none. It is not fenced by a leader epoch.
+        """Records the start or the end of the deletion of many segments of one partition, all or none.
         Segments that have already taken the step are left as they are, and custom metadata is kept.
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

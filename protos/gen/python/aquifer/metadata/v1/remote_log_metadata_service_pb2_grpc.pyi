@@ -60,11 +60,12 @@ class RemoteLogMetadataServiceStub:
       leadership.
     """
     RecordSegmentDeletions: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.RecordSegmentDeletionsRequest, _remote_log_metadata_service_pb2.RecordSegmentDeletionsResponse]
-    """Records the start or the end of the deletion of many segments of one partition, all or none. It is not fenced by a leader epoch.
+    """Records the start or the end of the deletion of many segments of one partition, all or none.
     Segments that have already taken the step are left as they are, and custom metadata is kept.
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
     """
     GetRemoteLogSegmentMetadata: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]
     """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
@@ -218,11 +219,12 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
       leadership.
     """
     RecordSegmentDeletions: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.RecordSegmentDeletionsRequest, _remote_log_metadata_service_pb2.RecordSegmentDeletionsResponse]  # type: ignore[assignment]
-    """Records the start or the end of the deletion of many segments of one partition, all or none. It is not fenced by a leader epoch.
+    """Records the start or the end of the deletion of many segments of one partition, all or none.
     Segments that have already taken the step are left as they are, and custom metadata is kept.
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
     """
     GetRemoteLogSegmentMetadata: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]  # type: ignore[assignment]
     """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
@@ -391,11 +393,12 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _remote_log_metadata_service_pb2.RecordSegmentDeletionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_remote_log_metadata_service_pb2.RecordSegmentDeletionsResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.RecordSegmentDeletionsResponse]]:
-        """Records the start or the end of the deletion of many segments of one partition, all or none. It is not fenced by a leader epoch.
+        """Records the start or the end of the deletion of many segments of one partition, all or none.
         Segments that have already taken the step are left as they are, and custom metadata is kept.
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
         """
 
     @_abc_1.abstractmethod

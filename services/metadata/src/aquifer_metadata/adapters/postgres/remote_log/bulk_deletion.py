@@ -43,6 +43,7 @@ def _logged(gone_segment: str) -> str:
 UPDATE remote_log_partition SET version = :last_version WHERE {_OWN}"""
 
 
+_REPORTED_EPOCH: Final = text(f"SELECT leader_epoch FROM kafka_partition WHERE {_OWN}")
 _FIND: Final = text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE {_CHOSEN}")
 _START: Final = text(f"""
 WITH started AS (
@@ -68,6 +69,10 @@ async def record_step(
 ) -> bool:
     """Leaves the rows that an update of each segment would. Returns False, and changes no segment, if one would be refused."""
     partition = await take_partition(connection, tip, None)
+    if step.kafka_leader_epoch is not None:
+        # Brokers report only tiered partitions, so a later leader has tiering enabled again, and relies on the segments.
+        reported = await connection.scalar(_REPORTED_EPOCH, partition_key(tip).values)
+        lifecycle.check_leader_epoch(tip, step.kafka_leader_epoch, reported)
     if partition["delete_state"] == RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
         return False
     wanted = [uuid.UUID(bytes=segment_id.raw) for segment_id in dict.fromkeys(ids)]

@@ -3,18 +3,25 @@ package io.aquifer.kafka.metadata;
 import aquifer.metadata.v1.RemoteLogMetadataServiceGrpc;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.ListRemoteLogSegmentsRequest;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.RecordSegmentDeletionsRequest;
+import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.RecordSegmentDeletionsResponse;
 import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.UpdateRemoteLogSegmentMetadataRequest;
 import io.aquifer.kafka.broker.KafkaCaller.Deletion;
+import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
+import io.grpc.MethodDescriptor;
 import io.grpc.Status.Code;
+import io.grpc.stub.ClientCalls;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
+import java.util.OptionalInt;
 import java.util.concurrent.Semaphore;
+import java.util.function.BooleanSupplier;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadataUpdate;
@@ -22,7 +29,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 
 /** The calls to the metadata service with which {@link PartitionDeletions} deletes. Thread-safe. */
 final class DeletionCalls {
-    /** The service's limit for one call of {@link #record}. */
+    /** The service's limit for one call of {@link #start} or {@link #finish}. */
     static final int MAX_SEGMENTS = 500;
     /** All brokers delete a topic's partitions at the same moment, and their copies need the service too. */
     private static final int CALLS_AT_ONCE = 4;
@@ -60,36 +67,68 @@ final class DeletionCalls {
     }
 
     /**
-     * Moves one or more segments of a partition to a state, all or none.
+     * Records the start of the deletion of one or more segments of a partition, all or none.
+     *
+     * @param leaderEpoch the service refuses if a later leader tiers the partition.
+     * @param maySend is asked before every attempt, since a call can wait long for its turn and for the service.
+     * @return false if {@code maySend} was, or as for {@link #finish}.
+     */
+    boolean start(List<RemoteLogSegmentMetadata> segments, Deletion cause, OptionalInt leaderEpoch, BooleanSupplier maySend) throws RpcException {
+        return record(segments, RemoteLogSegmentState.DELETE_SEGMENT_STARTED, cause, leaderEpoch, maySend);
+    }
+
+    /**
+     * Records the end of the deletion of one or more segments of a partition, all or none.
      *
      * @return false if they must be sent one by one, because one is refused or the service is of release 0.4.0 or earlier.
      */
-    boolean record(List<RemoteLogSegmentMetadata> segments, RemoteLogSegmentState state, Deletion cause) throws RpcException {
+    boolean finish(List<RemoteLogSegmentMetadata> segments, Deletion cause) throws RpcException {
+        return record(segments, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED, cause, OptionalInt.empty(), () -> true);
+    }
+
+    private boolean record(
+            List<RemoteLogSegmentMetadata> segments, RemoteLogSegmentState state, Deletion cause, OptionalInt leaderEpoch, BooleanSupplier maySend)
+            throws RpcException {
         RemoteLogSegmentMetadata first = segments.get(0);
         var update = Segments.toProto(new RemoteLogSegmentMetadataUpdate(first.remoteLogSegmentId(), System.currentTimeMillis(),
                 first.customMetadata(), state, settings.brokerNumber().orElse(first.brokerId()))).toBuilder().setReason(cause.name());
+        var bulk = RecordSegmentDeletionsRequest.newBuilder().setTopicIdPartition(Segments.toProto(first.topicIdPartition()))
+                .setState(update.getState()).setReason(cause.name()).setEventTimestampMs(update.getEventTimestampMs());
+        settings.brokerNumber().ifPresent(bulk::setBrokerId);
+        leaderEpoch.ifPresent(bulk::setKafkaLeaderEpoch);
+        segments.forEach(segment -> bulk.addSegmentIds(segment.remoteLogSegmentId().id().toString()));
+        boolean isSingle = segments.size() == 1;
         turns.acquireUninterruptibly();
         try (Operation operation = telemetry.begin("updateMetadata", first.remoteLogSegmentId().toString())) {
             try {
-                if (segments.size() == 1) {
-                    caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getUpdateRemoteLogSegmentMetadataMethod(),
-                            UpdateRemoteLogSegmentMetadataRequest.newBuilder().setUpdate(update).build());
+                // Only the bulk call is fenced.
+                if ((!isSingle || leaderEpoch.isPresent()) && sendBulk(operation, bulk.build(), maySend)) {
                     return true;
                 }
-                var request = RecordSegmentDeletionsRequest.newBuilder().setTopicIdPartition(Segments.toProto(first.topicIdPartition()))
-                        .setState(update.getState()).setReason(cause.name()).setEventTimestampMs(update.getEventTimestampMs());
-                settings.brokerNumber().ifPresent(request::setBrokerId);
-                segments.forEach(segment -> request.addSegmentIds(segment.remoteLogSegmentId().id().toString()));
-                return caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getRecordSegmentDeletionsMethod(), request.build())
-                        .getIsRecorded();
+                return isSingle && send(operation, RemoteLogMetadataServiceGrpc.getUpdateRemoteLogSegmentMetadataMethod(),
+                        UpdateRemoteLogSegmentMetadataRequest.newBuilder().setUpdate(update).build(), maySend).isPresent();
             } catch (RpcException error) {
-                if (error.code() == Code.UNIMPLEMENTED && segments.size() > 1) {
-                    return false;
-                }
                 throw operation.failed(error);
             }
         } finally {
             turns.release();
         }
+    }
+
+    private boolean sendBulk(Operation operation, RecordSegmentDeletionsRequest request, BooleanSupplier maySend) throws RpcException {
+        try {
+            return send(operation, RemoteLogMetadataServiceGrpc.getRecordSegmentDeletionsMethod(), request, maySend)
+                    .filter(RecordSegmentDeletionsResponse::getIsRecorded).isPresent();
+        } catch (RpcException error) {
+            if (error.code() == Code.UNIMPLEMENTED) {
+                return false;
+            }
+            throw error;
+        }
+    }
+
+    private <Q, A> Optional<A> send(Operation operation, MethodDescriptor<Q, A> method, Q request, BooleanSupplier maySend) throws RpcException {
+        return caller.call(operation, null, settings.duration(Property.DEADLINE_MS), (channel, options) ->
+                maySend.getAsBoolean() ? Optional.of(ClientCalls.blockingUnaryCall(channel, method, options, request)) : Optional.empty());
     }
 }

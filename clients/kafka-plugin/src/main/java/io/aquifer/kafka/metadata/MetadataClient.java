@@ -95,7 +95,7 @@ public final class MetadataClient implements AutoCloseable {
     /** Begins to watch partitions; returns at once. */
     public void assign(Set<TopicIdPartition> partitions, boolean isLeader) {
         for (TopicIdPartition partition : partitions) {
-            PartitionView view = views.assign(partition, deletions.cancel(partition));
+            PartitionView view = views.assign(partition, deletions.cancel(partition, isLeader));
             // A new guard, because a replica's log may have been replaced while it was a follower.
             replicas.put(partition, new ReplicaReport(partition, isLeader, view, newGuard(partition, view)));
         }

@@ -1,6 +1,5 @@
 package io.aquifer.kafka.metadata;
 
-import static org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState.DELETE_SEGMENT_FINISHED;
 import static org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState.DELETE_SEGMENT_STARTED;
 
 import com.google.common.collect.Lists;
@@ -9,6 +8,7 @@ import io.aquifer.kafka.background.Spool;
 import io.aquifer.kafka.background.Worker;
 import io.aquifer.kafka.broker.KafkaCaller.Deletion;
 import io.aquifer.kafka.broker.KafkaMetrics;
+import io.aquifer.kafka.broker.LocalReplica;
 import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.rpc.Caller;
@@ -19,6 +19,7 @@ import io.aquifer.kafka.telemetry.Failures;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.Status.Code;
 import java.io.IOException;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
@@ -27,9 +28,12 @@ import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
+import java.util.OptionalInt;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Predicate;
 import org.apache.kafka.common.TopicIdPartition;
 import org.apache.kafka.common.Uuid;
@@ -43,7 +47,8 @@ import org.slf4j.LoggerFactory;
  *
  * <p>Tiering may be enabled again before that is done, and Kafka then relies on the segments that are left. So a deletion goes on only
  * while the broker is caught up with the cluster and has not been assigned the partition again, and it takes the newest segments first.
- * Kafka copies those again, and expires the old ones itself. Thread-safe.
+ * Kafka copies those again, and expires the old ones itself. A broker that is cut off from the cluster does not learn of the assignment, so
+ * the service also refuses its marks once a later leader reports the partition. Thread-safe.
  */
 final class PartitionDeletions implements AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(PartitionDeletions.class);
@@ -54,22 +59,28 @@ final class PartitionDeletions implements AutoCloseable {
     private static final long DISABLING_WAIT_MS = 200;
     private static final int PARTITIONS_AT_ONCE = 48;
 
-    /** One entry of the spool. */
-    private record Wish(TopicIdPartition partition, Deletion cause, long timestampMs) {
+    /** One entry of the spool. Only disabled tiering has a leader epoch, and not in an entry of release 0.4.0. */
+    private record Wish(TopicIdPartition partition, Deletion cause, long timestampMs, OptionalInt leaderEpoch) {
         static Wish parse(String entry) {
             String[] words = entry.split(" ");
             return new Wish(
                     new TopicIdPartition(Uuid.fromString(words[0]), Integer.parseInt(words[2]), words[1]),
-                    Deletion.valueOf(words[3]), Long.parseLong(words[4]));
+                    Deletion.valueOf(words[3]), Long.parseLong(words[4]),
+                    words.length > 5 ? OptionalInt.of(Integer.parseInt(words[5])) : OptionalInt.empty());
         }
 
         String entry() {
-            return partition.topicId() + " " + partition.topic() + " " + partition.partition() + " " + cause + " " + timestampMs;
+            return partition.topicId() + " " + partition.topic() + " " + partition.partition() + " " + cause + " " + timestampMs
+                    + (leaderEpoch.isPresent() ? " " + leaderEpoch.getAsInt() : "");
         }
     }
 
-    /** The start of the deletion of some segments, which was sent, and which the service has neither confirmed nor refused. */
-    private record Mark(Wish wish, List<RemoteLogSegmentMetadata> segments, CompletableFuture<Void> settled) {
+    /**
+     * The start of the deletion of some segments, which was sent, and which the service has neither confirmed nor refused.
+     *
+     * @param isLedAgain the partition is tiered again, and its latest assignment has this broker as the leader.
+     */
+    private record Mark(Wish wish, List<RemoteLogSegmentMetadata> segments, CompletableFuture<Void> settled, AtomicBoolean isLedAgain) {
     }
 
     private final DeletionCalls calls;
@@ -100,15 +111,16 @@ final class PartitionDeletions implements AutoCloseable {
 
     /** Records a deletion, without a remote call. */
     synchronized void defer(TopicIdPartition partition, Deletion cause) {
-        Wish wish = new Wish(partition, cause, System.currentTimeMillis());
+        OptionalInt leaderEpoch = cause == Deletion.TIERING_DISABLED ? leaderEpoch(replica(partition)) : OptionalInt.empty();
+        Wish wish = new Wish(partition, cause, System.currentTimeMillis(), leaderEpoch);
         spool.add(wish.entry());
         keep(wish);
         hasNewWish = true;
         worker.wake();
     }
 
-    /** Ends the deletion of a partition that is tiered again. The future completes when it can no longer change a readable segment. */
-    synchronized CompletableFuture<Void> cancel(TopicIdPartition partition) {
+    /** Ends the deletion of a partition that is tiered again. The future completes when no mark is on its way any more. */
+    synchronized CompletableFuture<Void> cancel(TopicIdPartition partition, boolean isLeader) {
         Wish wish = wishes.get(partition);
         if (wish != null) {
             LOG.info("{} is tiered again, so Kafka takes over the segments that are not deleted yet", partition);
@@ -116,7 +128,11 @@ final class PartitionDeletions implements AutoCloseable {
             worker.wake();
         }
         Mark mark = unsettled.get(partition);
-        return mark != null ? mark.settled : CompletableFuture.completedFuture(null);
+        if (mark == null) {
+            return CompletableFuture.completedFuture(null);
+        }
+        mark.isLedAgain.set(isLeader);
+        return mark.settled;
     }
 
     /** Partitions that are not deleted yet. */
@@ -145,7 +161,7 @@ final class PartitionDeletions implements AutoCloseable {
         }
         try {
             // Marks first: once the metadata service has them, storage finishes the work even if this broker is lost.
-            Exception ofEarlier = forEach(unsettledMarks(), this::settle);
+            Exception ofEarlier = forEach(unsettledMarks(), this::repeat);
             Exception ofMarks = forEach(wishes(wish -> !marked.contains(wish)), this::mark);
             Exception ofObjects = forEach(wishes(marked::contains), this::delete);
             for (Exception failure : new Exception[] {ofEarlier, ofMarks, ofObjects}) {
@@ -197,12 +213,7 @@ final class PartitionDeletions implements AutoCloseable {
             return;
         }
         List<RemoteLogSegmentMetadata> segments = Lists.reverse(list(wish)).stream().filter(segment -> !isMarked(segment)).toList();
-        for (RemoteLogSegmentMetadata segment : segments) {
-            if (isDisabled && isLaterCopy(wish, segment)) {
-                abandon(wish, "broker " + segment.brokerId() + " has copied a segment since");
-                return;
-            }
-        }
+        abandonIfCopiedSince(wish, segments);
         for (List<RemoteLogSegmentMetadata> batch : Lists.partition(segments, DeletionCalls.MAX_SEGMENTS)) {
             if (!mark(wish, batch)) {
                 return;
@@ -213,8 +224,12 @@ final class PartitionDeletions implements AutoCloseable {
 
     /** Returns false if the deletion may not go on. */
     private boolean mark(Wish wish, List<RemoteLogSegmentMetadata> segments) throws RpcException, IOException {
-        Mark mark = new Mark(wish, segments, new CompletableFuture<>());
-        if (!KafkaMetrics.isRunning() || !maySend(mark)) {
+        Mark mark = new Mark(wish, segments, new CompletableFuture<>(), new AtomicBoolean());
+        if (!KafkaMetrics.isRunning()) {
+            return false;
+        }
+        abandonIfNotServed(wish);
+        if (!begin(mark)) {
             return false;
         }
         if (!settle(mark)) {
@@ -227,23 +242,69 @@ final class PartitionDeletions implements AutoCloseable {
         return true;
     }
 
+    /** Settles a mark that got no response. Much may have happened since, so its deletion is checked like a new one. */
+    private void repeat(Mark mark) throws RpcException, IOException {
+        if (mark.wish.cause == Deletion.TIERING_DISABLED && isWanted(mark.wish)) {
+            abandonIfCopiedSince(mark.wish, list(mark.wish));
+            abandonIfNotServed(mark.wish);
+        }
+        settle(mark);
+    }
+
     private static boolean isMarked(RemoteLogSegmentMetadata segment) {
         return segment.state() == DELETE_SEGMENT_STARTED;
     }
 
+    private void abandonIfCopiedSince(Wish wish, List<RemoteLogSegmentMetadata> segments) {
+        if (wish.cause == Deletion.TIERING_DISABLED) {
+            segments.stream().filter(segment -> isLaterCopy(wish, segment)).findFirst()
+                    .ifPresent(segment -> abandon(wish, "broker " + segment.brokerId() + " has copied a segment since"));
+        }
+    }
+
     private boolean isLaterCopy(Wish wish, RemoteLogSegmentMetadata segment) {
-        return segment.eventTimestampMs() > wish.timestampMs && segment.brokerId() != settings.brokerNumber().orElse(-1);
+        return !isMarked(segment) && segment.eventTimestampMs() > wish.timestampMs && segment.brokerId() != settings.brokerNumber().orElse(-1);
+    }
+
+    /** Only a broker with the replica would learn that tiering is enabled again. */
+    private void abandonIfNotServed(Wish wish) throws IOException {
+        if (wish.cause == Deletion.TIERING_DISABLED && !logDirs.serves(wish.partition)) {
+            abandon(wish, "this broker no longer serves it");
+        }
     }
 
     /** Notes the mark as unsettled, if its deletion is still wanted. */
-    private boolean maySend(Mark mark) throws IOException {
-        // Only a broker with the replica would learn that tiering is enabled again.
-        if (mark.wish.cause == Deletion.TIERING_DISABLED && !logDirs.serves(mark.wish.partition)) {
-            abandon(mark.wish, "this broker no longer serves it");
+    private synchronized boolean begin(Mark mark) {
+        return isWanted(mark.wish) && unsettled.putIfAbsent(mark.wish.partition, mark) == null;
+    }
+
+    /**
+     * Whether a mark may be sent now. That of a cancelled deletion is repeated so that it cannot take effect later, but only while this broker
+     * can copy its records again: it has led the partition all along, its view waits for the mark, and its local log is whole.
+     */
+    private boolean maySend(Mark mark) {
+        Wish wish = mark.wish;
+        if (isWanted(wish)) {
+            return true;
         }
-        synchronized (this) {
-            return isWanted(mark.wish) && unsettled.putIfAbsent(mark.wish.partition, mark) == null;
+        Optional<LocalReplica> replica = mark.isLedAgain.get() ? replica(wish.partition) : Optional.empty();
+        return wish.leaderEpoch.isPresent() && wish.leaderEpoch.equals(leaderEpoch(replica)) && replica.filter(files ->
+                KafkaMetrics.ofLog("LogStartOffset", wish.partition.topicPartition()).orElse(files.logStart()) >= files.localStart()).isPresent();
+    }
+
+    /** The files of the partition's replica; empty if they cannot be read. */
+    private Optional<LocalReplica> replica(TopicIdPartition partition) {
+        try {
+            Optional<Path> folder = logDirs.folder(partition.topicPartition());
+            return folder.isEmpty() ? Optional.empty() : Optional.of(LocalReplica.read(folder.get()));
+        } catch (IOException error) {
+            LOG.warn("The replica of {} cannot be read: {}", partition, error.toString());
+            return Optional.empty();
         }
+    }
+
+    private static OptionalInt leaderEpoch(Optional<LocalReplica> replica) {
+        return replica.stream().flatMap(files -> files.epochsByStart().values().stream()).mapToInt(Integer::intValue).max();
     }
 
     /** Sends an unsettled mark, and returns whether it was recorded. Without a response it may still take effect, so it stays unsettled. */
@@ -251,12 +312,16 @@ final class PartitionDeletions implements AutoCloseable {
         RpcException refusal = null;
         boolean isRecorded = false;
         try {
-            isRecorded = calls.record(mark.segments, DELETE_SEGMENT_STARTED, mark.wish.cause);
+            isRecorded = calls.start(mark.segments, mark.wish.cause, mark.wish.leaderEpoch, () -> maySend(mark));
         } catch (RpcException error) {
             if (error.code() != Code.FAILED_PRECONDITION && error.code() != Code.INVALID_ARGUMENT && !error.isNotFound()) {
                 throw error;
             }
-            refusal = error;
+            if (error.reason().equals("STALE_LEADER_EPOCH")) {
+                abandon(mark.wish, "a later leader tiers it again");
+            } else {
+                refusal = error;
+            }
         }
         synchronized (this) {
             unsettled.remove(mark.wish.partition);
@@ -304,7 +369,7 @@ final class PartitionDeletions implements AutoCloseable {
     }
 
     private void finish(Wish wish, List<RemoteLogSegmentMetadata> segments) throws RpcException {
-        if (!segments.isEmpty() && !calls.record(segments, DELETE_SEGMENT_FINISHED, wish.cause)) {
+        if (!segments.isEmpty() && !calls.finish(segments, wish.cause)) {
             for (RemoteLogSegmentMetadata segment : segments) {
                 finish(wish, List.of(segment));
             }
