@@ -32,7 +32,15 @@ def epoch(number, first, end):
         ),
         pytest.param([epoch(0, 0, 10)], 0, {1: 0}, (0, 0, -1, 1), id="an empty leader"),
         pytest.param([epoch(0, 0, 10)], 15, {0: 0}, (15, 15, 0, -1), id="deleted beyond the end"),
-        pytest.param([epoch(0, None, 10)], 0, {0: 0}, (10, 10, 0, -1), id="all has expired"),
+        pytest.param([epoch(0, None, 10)], 10, {0: 0}, (10, 10, 0, -1), id="all has expired"),
+        pytest.param([epoch(0, None, 10)], 6, {0: 0}, (6, 6, -1, 0), id="tiering was turned off"),
+        pytest.param(
+            [epoch(1, None, 20), epoch(0, 0, 10)],
+            0,
+            {0: 0, 1: 10},
+            (0, 10, 0, -1),
+            id="the newest copies are deleted first",
+        ),
     ],
 )
 def test_start_end_last_epoch_and_next_epoch(tiered, start, leader_epochs, expected):

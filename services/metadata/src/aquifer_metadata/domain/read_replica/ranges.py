@@ -49,6 +49,10 @@ def served_range(
             end, next_epoch = min(later)
         if entry.first_offset is None:
             if not any(end - 1 in gap.offsets for gap in gaps):
+                if is_lineage and start_offset < end:
+                    # Kafka deletes the copies of local records when tiering is turned off, and may copy them again.
+                    # If they have expired instead, its next report raises the start.
+                    continue
                 start_offset = max(start_offset, end)
         elif entry.first_offset >= end:
             continue
