@@ -11,6 +11,7 @@ pytestmark = pytest.mark.alone
 KINDS = {
     "add_partition",
     "delete_records",
+    "disable_tiering",
     "empty_disk",
     "expire_by_age",
     "limit_size",
@@ -22,7 +23,7 @@ KINDS = {
 
 @pytest.mark.timeout(900)
 async def test_no_record_is_lost_or_skipped(tmp_path, kafka_installation, kafka_plugin):
-    rounds = random_steps(4664, 12)
+    rounds = random_steps(4664, 13)
     assert {step.operation.__name__ for steps in rounds for step in steps} >= KINDS
 
     assert await run_on_kafka(tmp_path, [Release(kafka_installation, kafka_plugin)], rounds) == {}
