@@ -43,6 +43,14 @@ class KafkaApplications(Applications):
         assert not unread, f"unreadable after {unread}"
         return logs
 
+    def _producer(self, settings):
+        """Returns a producer with one request in flight.
+
+        Kafka accepts any first sequence number from a producer that a partition does not know, tiered or not. If a broker refuses
+        the first batches and then becomes leader, it appends a later one, and librdkafka reports the earlier ones as delivered.
+        """
+        return super()._producer({"max.in.flight.requests.per.connection": 1} | settings)
+
     def _write(self, stopping):
         """Ends after a burst and is started again, because a topic that is created again knows no producer."""
         producer = self._producer({"message.timeout.ms": 0})
