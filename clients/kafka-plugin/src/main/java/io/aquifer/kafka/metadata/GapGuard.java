@@ -132,7 +132,7 @@ final class GapGuard {
     }
 
     private ReplicaNotAvailableException unreadable(IOException error) {
-        String text = "Cannot compare the remote segments of " + partition + " with its local log (" + error.getMessage()
+        String text = "Cannot compare the remote segments of " + partition + " with its local log (" + error
                 + "); check the log directory, unless the replica is being moved or deleted";
         if (errors.tryAcquire()) {
             LOG.warn(text);
