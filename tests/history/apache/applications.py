@@ -1,6 +1,7 @@
 """The applications of `history.operations` with current timestamps and bursts, and consumers that run throughout."""
 
 import queue
+import threading
 from collections import defaultdict
 from concurrent.futures import Future
 from contextlib import closing
@@ -80,14 +81,25 @@ class RunningConsumer:
         self.received = defaultdict(list)
         self._bootstrap = bootstrap
         self._places = places
-        self._thread = ClientThreads(self.errors, self._consume)
+        self._positions = {}
+        self._restarting = threading.Lock()
+        self._thread = None
 
     def __enter__(self):
+        self._thread = ClientThreads(self.errors, self._consume)
         self._thread.start(self._bootstrap)
         return self
 
     def __exit__(self, *_):
         self._thread.stop()
+
+    def restart(self, rewound):
+        """Starts a new client, which reads these partitions from their beginning and continues in the others."""
+        with self._restarting:
+            self.__exit__()
+            for place in rewound:
+                self._positions.pop(place, None)
+            self.__enter__()
 
     def last_token(self, place):
         return max((token for _, token in self.received[place][-10:]), default=-1)
@@ -104,12 +116,16 @@ class RunningConsumer:
         with closing(Consumer(CLIENT | settings)) as consumer:
             while not stopping.is_set():
                 if added := set(self._places()) - assigned:
-                    starts = [TopicPartition(*place, OFFSET_BEGINNING) for place in added]
+                    starts = [
+                        TopicPartition(*place, self._positions.get(place, OFFSET_BEGINNING))
+                        for place in added
+                    ]
                     consumer.incremental_assign(starts)
                     assigned |= added
                 for message in consumer.consume(1000, 0.2):
                     if message.error():
                         self.last_failure = message.error()
                     else:
-                        record = (message.offset(), *tokens_in(message.value()))
-                        self.received[message.topic(), message.partition()].append(record)
+                        place = message.topic(), message.partition()
+                        self.received[place].append((message.offset(), *tokens_in(message.value())))
+                        self._positions[place] = message.offset() + 1

@@ -125,7 +125,10 @@ async def disable_tiering(site, topic, _):
 
 
 async def recreate_topic(site, topic, _):
-    """The running consumers are far ahead of the new topic, so they must be reset to its start."""
+    """Deletes a topic and creates it again. The replica's consumer is far ahead of the new topic, and must be reset to its start.
+
+    The source's consumer is restarted, because librdkafka can stall at Kafka when a partition's leader epoch falls.
+    """
     applications, places = site.applications, site.places(topic)
     await asyncio.wrap_future(applications.burst(places, _HEAD_START))
     await site.until_consumed(places, len(site.ledger.sent))
@@ -138,6 +141,7 @@ async def recreate_topic(site, topic, _):
     await site.cluster.until_known(lambda topics: topic not in topics)
     site.forget(topic)
     await site.create(topic)
+    await asyncio.to_thread(site.consumers["the source's consumer"].restart, places)
     applications.suspended.remove(topic)
 
 
