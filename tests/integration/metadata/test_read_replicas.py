@@ -257,3 +257,24 @@ async def test_a_topic_that_is_created_again_returns_to_its_home(metadata_channe
     assert await homes_after(orders=OLD) == {"orders": 1}
     assert await homes_after([OLD], other=str(KafkaUuid.random())) == {"other": 1}
     assert await homes_after(orders=NEW) == {"other": 1, "orders": 1}
+
+
+async def test_a_topic_that_is_created_again_has_a_higher_leader_epoch(metadata_channel, cluster):
+    """librdkafka ignores a leader whose epoch is below one that it has seen, also in another topic of that name."""
+    await bind(metadata_channel, "source")
+    await register(cluster, 1, features=FEATURES)
+    [broker] = (await snapshot(cluster)).snapshot.brokers
+
+    async def epoch_after(topic_id, source_epoch, removed=()):
+        topic = pb.SourceTopic(
+            topic_id=topic_id, name="orders", partitions=1, leader_epoch=source_epoch
+        )
+        request = pb.AlterReplicaTopicsRequest(
+            broker_epoch=broker.broker_epoch, removed_topic_ids=removed, topics=[topic]
+        )
+        await call_unary(ReadReplicaServiceStub(metadata_channel).AlterReplicaTopics, request)
+        [listed] = (await snapshot(cluster)).snapshot.topics
+        return listed.partitions[0].leader_epoch
+
+    former = await epoch_after(OLD, 50)
+    assert await epoch_after(NEW, 0, [OLD]) > former > 50

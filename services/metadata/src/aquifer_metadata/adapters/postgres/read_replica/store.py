@@ -151,7 +151,8 @@ async def _add(
         before = present.get(source_topic.topic_id, ())
         numbers = range(len(before), source_topic.partitions)
         # Clients ignore a leader epoch below one that they have seen: in a batch, or before the topic was last removed.
-        epoch = source_topic.leader_epoch + _EPOCH_LEAD + changes.version
+        # An epoch rises by at most one in each version, so the version is ahead of the removed topic's epochs.
+        epoch = max(source_topic.leader_epoch, _EPOCH_LEAD) + changes.version
         made = homes.created(numbers, brokers, present=before, load=load)
         former = enumerate(former_homes.get(source_topic.name, ()))
         kept = {number: home for number, home in former if home in able}
