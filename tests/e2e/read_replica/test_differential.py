@@ -226,7 +226,7 @@ async def test_the_backfill_procedure_of_the_manual_skips_and_repeats_nothing(so
     await topic.write(1, partition=1)
     written = await topic.values(range(await topic.offset(LATEST)))
     written += await Served(topic.bootstrap, "orders", 1).values(range(1))
-    [procedure] = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    [procedure] = re.findall(r"\n```sh\n(.*?)```", PAGE.read_text(), re.DOTALL)
     addresses = {"REPLICA": source.replica.bootstrap, "SOURCE": topic.bootstrap}
 
     runs = []
