@@ -3,6 +3,7 @@
 import pytest
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.segment import IsolationLevel
 from fixtures.manager.fetches import Reads, aborted, committed
 from fixtures.manager.segments import batch, snapshot
@@ -48,3 +49,17 @@ async def test_without_the_snapshot_before_the_loss_open_transactions_stay_undec
     reads = await log_with_lost_third_segment(snapshot(3), None)
     with pytest.raises(RemoteResourceNotFoundError):
         await offsets_from(reads, 3)
+
+
+async def test_a_snapshot_after_given_up_markers_decides_nothing():
+    reads = Reads()
+    await reads.put(*map(batch, range(10)), snapshot=snapshot())
+    lost = await reads.put(
+        *(batch(offset, epoch=1) for offset in range(7, 13)),
+        epochs={1: 7},
+        aborted=[aborted(5, 12, 13, producer=5)],
+    )
+    await reads.storage.delete_log_segment_data(lost)
+    lineage = (LeaderEpochEntry(0, 0), LeaderEpochEntry(1, 7))
+    with pytest.raises(RemoteResourceNotFoundError):
+        await reads.fetch(0, isolation_level=IsolationLevel.READ_COMMITTED, lineage=lineage)

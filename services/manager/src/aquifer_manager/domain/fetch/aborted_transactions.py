@@ -105,11 +105,14 @@ class AbortedTransactions:
     async def _open_before(
         self, search: _Search, lost: RemoteLogSegmentMetadata
     ) -> OpenAtEnd | None:
-        """Returns the transactions of the searched segment that may end in a lost one or later; None without a snapshot.
+        """Returns the transactions of the searched segment that may end in a lost one or later; None without a valid snapshot.
 
         They keep the segment readable when a later segment's transaction index is lost.
         """
         segment = search.segment
+        last_offset = readable_until(segment, search.lineage.entries, search.fetch_offset)
+        if last_offset < segment.end_offset:
+            return None  # The snapshot counts markers that an unclean election gave up.
         own = await self._open_at_end(segment)
         before = lost.start_offset - 1
         epoch = search.lineage.epoch_for_offset(before)
