@@ -41,6 +41,13 @@ def epoch(number, first, end):
             (0, 10, 0, -1),
             id="the newest copies are deleted first",
         ),
+        pytest.param(
+            [epoch(2, None, 30), epoch(1, 10, 20)],
+            10,
+            {2: 15},
+            (10, 10, -1, -1),
+            id="a given-up epoch outlasts the newest copies",
+        ),
     ],
 )
 def test_start_end_last_epoch_and_next_epoch(tiered, start, leader_epochs, expected):

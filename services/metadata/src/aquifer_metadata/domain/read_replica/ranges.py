@@ -39,10 +39,13 @@ def served_range(
         is_lineage: `leader_epochs` are consecutive in the leader's log, so an epoch missing between them was truncated.
         gaps: The recorded losses. An epoch whose segments were lost has not expired, so the records before it stay.
     """
+    is_after_deleted = False
     for entry in tiered:
         epoch = entry.leader_epoch
         later = [(offset, number) for number, offset in leader_epochs.items() if number > epoch]
-        if later and is_lineage and epoch not in leader_epochs and epoch > min(leader_epochs):
+        is_unlisted = later and is_lineage and epoch not in leader_epochs
+        # A leader reports no epochs before that of its newest copy, so an older one may have been given up.
+        if is_unlisted and (is_after_deleted or epoch > min(leader_epochs)):
             continue
         end, next_epoch = entry.highest_offset + 1, -1
         if later and min(later)[0] < end:
@@ -52,6 +55,7 @@ def served_range(
                 if is_lineage and start_offset < end:
                     # Kafka deletes the copies of local records when tiering is turned off, and may copy them again.
                     # If they have expired instead, its next report raises the start.
+                    is_after_deleted = True
                     continue
                 start_offset = max(start_offset, end)
         elif entry.first_offset >= end:
