@@ -33,6 +33,7 @@ final class ReportSender {
     private KafkaBrokerReport stored;
     private long revision;
     private long startOverNanos;
+    private long restedMs;
 
     ReportSender(Caller caller, TopicClaims claims) {
         this.caller = caller;
@@ -41,13 +42,14 @@ final class ReportSender {
 
     /** Returns once the service has the request's report. */
     void send(Operation operation, ReportKafkaBrokerRequest request) throws RpcException {
+        restedMs = request.getRestedMs();
         Set<Uuid> topicIds = request.getReport().getTopicsList().stream().map(topic -> Uuid.fromString(topic.getTopicId())).collect(Collectors.toSet());
         // The service has ignored the leaders of a topic while it was another cluster's.
         boolean startsOver = revision == 0 || System.nanoTime() - startOverNanos > 0 || claims.claimMissing(operation, caller, topicIds);
         revision = startsOver ? 0 : sendChanges(operation, request);
         if (revision == 0) {
             claims.renew(operation, caller, topicIds);
-            revision = caller.unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(), request).getRevision();
+            revision = sendReport(operation, request);
             startOverNanos = System.nanoTime() + ThreadLocalRandom.current().nextLong(START_OVER_NANOS / 2, START_OVER_NANOS);
         }
         stored = request.getReport();
@@ -57,12 +59,13 @@ final class ReportSender {
     private long sendChanges(Operation operation, ReportKafkaBrokerRequest request) throws RpcException {
         KafkaBrokerReport report = request.getReport();
         if (!report.equals(stored) || request.getFinalLogStartsCount() > 0) {
-            return caller.unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(), withChangedLeaders(request)).getRevision();
+            return sendReport(operation, withChangedLeaders(request));
         }
         var unchanged = ReportKafkaBrokerUnchangedRequest.newBuilder().setClusterId(report.getClusterId()).setBrokerId(report.getBrokerId())
-                .setRevision(revision).setRestedMs(request.getRestedMs()).build();
+                .setRevision(revision);
         try {
-            return caller.unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerUnchangedMethod(), unchanged).getIsKnown() ? revision : 0;
+            return caller.unaryWithFreshRequests(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerUnchangedMethod(),
+                    () -> unchanged.setRestedMs(takeRestedMs()).build()).getIsKnown() ? revision : 0;
         } catch (RpcException error) {
             // A replica of the service that is still release 0.4.0.
             if (error.code() == Code.UNIMPLEMENTED) {
@@ -70,6 +73,21 @@ final class ReportSender {
             }
             throw error;
         }
+    }
+
+    private long sendReport(Operation operation, ReportKafkaBrokerRequest request) throws RpcException {
+        return caller.unaryWithFreshRequests(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(),
+                () -> request.toBuilder().setRestedMs(takeRestedMs()).build()).getRevision();
+    }
+
+    /**
+     * Returns the rest before this report for its first attempt, and then 0. The service adds it to the time of the last report that it
+     * stored, which may be an attempt whose response was lost, and would then take the log ends for newer than they are.
+     */
+    private long takeRestedMs() {
+        long rested = restedMs;
+        restedMs = 0;
+        return rested;
     }
 
     private ReportKafkaBrokerRequest withChangedLeaders(ReportKafkaBrokerRequest request) {

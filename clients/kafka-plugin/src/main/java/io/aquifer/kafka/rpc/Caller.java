@@ -21,6 +21,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.function.Supplier;
 
 /** Makes calls with failover, deadlines and retries. Thread-safe. */
 public final class Caller {
@@ -63,7 +64,13 @@ public final class Caller {
      * @throws RpcException the final failure.
      */
     public <Q, A> A unary(Operation operation, String affinity, MethodDescriptor<Q, A> method, Q request) throws RpcException {
-        Attempt<A> attempt = (channel, options) -> ClientCalls.blockingUnaryCall(channel, method, options, request);
+        return unaryWithFreshRequests(operation, affinity, method, () -> request);
+    }
+
+    /** Like {@link #unary}, with a new request for each attempt. */
+    public <Q, A> A unaryWithFreshRequests(Operation operation, String affinity, MethodDescriptor<Q, A> method, Supplier<Q> requests)
+            throws RpcException {
+        Attempt<A> attempt = (channel, options) -> ClientCalls.blockingUnaryCall(channel, method, options, requests.get());
         return call(operation, affinity, deadline, attempt);
     }
 

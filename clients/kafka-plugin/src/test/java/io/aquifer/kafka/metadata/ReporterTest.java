@@ -84,6 +84,19 @@ class ReporterTest {
     }
 
     @Test
+    void repeatedReportClaimsNoRest() throws Exception {
+        Settings settings = Settings.parse(Role.METADATA, Map.of("aquifer.metadata.endpoints", service.address(), "cluster.id", "own"));
+        try (Endpoints endpoints = Endpoints.open(settings); Telemetry telemetry = new Telemetry(settings, "ReporterTest");
+                Operation operation = telemetry.routine("report")) {
+            Caller caller = new Caller(endpoints, settings);
+            ReportSender sender = new ReportSender(caller, new TopicClaims(caller, settings.clusterId()));
+            reports.losesResponse = true;
+            sender.send(operation, withLogStarts(0).toBuilder().setRestedMs(5000).build());
+            assertEquals(List.of(5000L, 0L), reports.rests);
+        }
+    }
+
+    @Test
     void serviceThatIsTooOldIsReportedUntilTheWatchWorks() throws Exception {
         service.refuseStreams(Status.UNIMPLEMENTED);
         try (GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {
@@ -131,11 +144,19 @@ class ReporterTest {
         private final List<String> calls = new CopyOnWriteArrayList<>();
         private volatile KafkaBrokerReport last = KafkaBrokerReport.getDefaultInstance();
         private volatile Map<String, String> otherOwners = Map.of();
+        private final List<Long> rests = new CopyOnWriteArrayList<>();
         private volatile long revision;
+        private volatile boolean losesResponse;
 
         @Override
         public void reportKafkaBroker(ReportKafkaBrokerRequest request, StreamObserver<ReportKafkaBrokerResponse> observer) {
             last = request.getReport();
+            rests.add((long) request.getRestedMs());
+            if (losesResponse) {
+                losesResponse = false;
+                observer.onError(Status.UNAVAILABLE.asException());
+                return;
+            }
             List<Integer> changed = request.getChangedLeadersList().stream().map(place -> place.getReplica()).toList();
             answer(request.getPreviousRevision() == 0 ? "full" : "changed " + changed, observer,
                     ReportKafkaBrokerResponse.newBuilder().setRevision(++revision).build());
