@@ -138,3 +138,18 @@ async def test_a_change_of_one_partition_is_announced_without_comparing_the_othe
         await announcer.run_once()
         epochs = {tip.partition: epoch for tip, (epoch, _) in _known(bench).items()}
         assert epochs == {0: 0, 2: 0}
+
+
+async def test_a_log_start_that_is_pending_at_a_shutdown_is_recorded(tmp_path):
+    hosting, tip = Hosting(), partition()
+    hosting.now = [
+        PartitionRole(topic_id_partition=tip, is_leader=True, leader_epoch=0, config=_CONFIG)
+    ]
+    async with _announcing(hosting, tmp_path) as (announcer, bench):
+        await announcer.run_once()
+        announcer.log_start_raised(tip, 0, 7)
+        await announcer.flush_log_starts()
+        hosting.now = []
+        announcer.changed()
+        await announcer.run_once()
+        assert await eventually(lambda: bench.metadata.earliest_log_offset(tip)) == 7

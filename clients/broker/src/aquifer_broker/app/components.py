@@ -25,6 +25,7 @@ from aquifer_broker.security.components import Security
 if TYPE_CHECKING:
     from aquifer_broker.app.read_replica import ReadReplica
     from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper
+    from aquifer_broker.tiering.tiering import TieringComponents
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +36,7 @@ class Components:
     peer_requests: PeerDispatcher
     departure: Departure
     withdrawal: Withdrawal | None
+    tiering: "TieringComponents | None"
     metadata_topic: "MetadataTopicKeeper | None"
     broker_log_address: str
     read_replica: "ReadReplica | None" = None
@@ -134,6 +136,7 @@ async def start_components(
         peer_requests=peer_requests,
         departure=departure,
         withdrawal=withdrawal,
+        tiering=remote.tiering if remote else None,
         metadata_topic=remote.metadata_topic if remote else None,
         broker_log_address=served.broker_log_address if served else "",
         read_replica=replica,

@@ -218,6 +218,9 @@ class BrokerNode:
                 metadata, broker, on_registered=self._registered, on_superseded=self._superseded
             )
         )
+        if components.tiering is not None:
+            # Before the end of the lease, which ends this broker's leadership.
+            starting.push_async_callback(components.tiering.flush_log_starts)
         await claim.release()
         election_loops = () if components.read_replica else parts.election_loops(base)
         for loop in (*election_loops, services.producer_ids.loop):

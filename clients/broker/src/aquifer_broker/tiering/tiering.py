@@ -214,6 +214,11 @@ class TieringComponents:
         if self._announcer is not None:
             self._announcer.rolled(topic_id_partition)
 
+    async def flush_log_starts(self) -> None:
+        """Sends the manager the log starts that it does not have yet."""
+        if self._announcer is not None:
+            await self._announcer.flush_log_starts()
+
     def _listen(self, announcer: Announcer) -> None:
         """Subscribes to the hosted partitions. After closing, the callbacks only set flags."""
         leaders: dict[TopicIdPartition, bool] = {}

@@ -1,12 +1,13 @@
 """Announces hosted partitions to the manager in the background, off the produce and fetch paths."""
 
+import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
 import structlog
-from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -25,6 +26,7 @@ _DELETIONS_PER_CALL: Final = 50
 # Changes are announced immediately; a periodic full comparison catches missed ones.
 _COMPARE_INTERVAL_S: Final = 30.0
 _TRIES: Final = 3
+_FLUSH_WAIT_S: Final = 5.0
 
 
 class Announcer:
@@ -110,6 +112,17 @@ class Announcer:
         """Reports a raised log start, so that the manager deletes the segments below it."""
         self._log_starts[topic_id_partition] = (leader_epoch, log_start_offset)
         self.loop.wake()
+
+    async def flush_log_starts(self) -> None:
+        """Sends the pending log starts before a shutdown, since the manager takes them only from a leader.
+
+        Read replicas would otherwise serve the deleted records until the partition has a leader again.
+        """
+        try:
+            async with asyncio.timeout(_FLUSH_WAIT_S):
+                await self._raise_log_starts()
+        except (AquiferError, TimeoutError) as error:
+            logger.warning("log_starts_not_announced", error=repr(error))
 
     async def run_once(self) -> None:
         """Registers if needed and sends all pending changes.

@@ -82,14 +82,16 @@ final class Reporter implements AutoCloseable {
         worker.wake();
     }
 
-    /** Reports the stop, if the service responds at once. */
+    /** Reports the stop, if the service responds at once. Risen log starts get longer, since read replicas have no other source of them. */
     @Override
     public void close() {
         worker.close();
         if (sent != null) {
             try (Operation operation = telemetry.routine("report")) {
-                caller.within(FAREWELL).unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(), ReportKafkaBrokerRequest.newBuilder()
-                        .setReport(sent.toBuilder().setStopped(true)).addAllFinalLogStarts(finalStarts.measure(Map.of())).build());
+                ReportKafkaBrokerRequest request = ReportKafkaBrokerRequest.newBuilder()
+                        .setReport(sent.toBuilder().setStopped(true)).addAllFinalLogStarts(finalStarts.measure(Map.of())).build();
+                caller.within(request.getFinalLogStartsCount() == 0 ? FAREWELL : INTERVAL)
+                        .unary(operation, null, KafkaClusterServiceGrpc.getReportKafkaBrokerMethod(), request);
             } catch (RpcException error) {
                 LoggerFactory.getLogger(Reporter.class).debug("The stop was not reported: {}", error.getMessage());
             }
