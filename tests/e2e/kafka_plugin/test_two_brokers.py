@@ -79,6 +79,8 @@ async def test_only_a_deletion_takes_remote_data_and_never_that_of_a_new_topic_w
         await first.delete()
         await second.create_on(tiered_configs(), [[1]])
     await eventually(has_new_id)
+    # A broker publishes the new metadata before it replaces the log.
+    await second.until_offsets(end=0)
     acked = await second.produce(records_of(3, seed=1))
     await second.until_offsets(local_start=2, tiered=1)
     objects = stored_objects(kafka_suite, second.tip())

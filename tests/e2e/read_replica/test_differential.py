@@ -204,7 +204,15 @@ async def test_topics_partitions_deletion_and_recreation_are_followed(source):
         return not await topic.copy.exists()
 
     async with topic.copy.connected() as fetch:
-        assert (await fetch(2)).records
+
+        async def is_read(offset):
+            """A remote read that outlasts `remote.fetch.max.wait.ms` gives an empty response."""
+            async with asyncio.timeout(SETTLE_S):
+                while not ((response := await fetch(offset)).records or response.error_code):
+                    continue
+            return bool(response.records)
+
+        assert await is_read(2)
         await topic.delete()
         await eventually(is_gone, SETTLE_S, 0.1)
         await topic.create((1,))
@@ -212,7 +220,7 @@ async def test_topics_partitions_deletion_and_recreation_are_followed(source):
         await topic.tier("new")
         # The new topic has this offset by now, but the source would have reset a running consumer.
         assert (await fetch(2)).error_code is ErrorCode.offset_out_of_range
-        assert (await fetch(0)).records
+        assert await is_read(0)
     served = await assert_same_as_source(topic, topic.copy, 8)
     assert all(each.startswith(b"new") for each in await topic.copy.values(served))
     assert len((await topic.copy.described())[0].partitions) == 1
