@@ -375,7 +375,9 @@ transaction_state = Table(
     Column("version", BigInteger, nullable=False),
 )
 
-# No index on the phase: every transaction changes it, and updates should stay heap-only.
+UNFINISHED_TRANSACTION = "phase IN ('Ongoing', 'PrepareCommit', 'PrepareAbort')"
+
+# One row for each id; see `engine.versioned_rows`.
 transaction_log = Table(
     "transaction_log",
     metadata,
@@ -393,8 +395,19 @@ transaction_log = Table(
     Column("started_ms", BigInteger, nullable=False),
     Column("updated_ms", BigInteger, nullable=False),
     Column("coordinator_epoch", Integer, nullable=False),
-    Column("version", BigInteger, nullable=False),
+    Column("version", BigInteger, primary_key=True, autoincrement=False),
     Column("last_ended", LargeBinary, nullable=False, server_default=""),
+    # A finished transaction has partitions only if a rebuild restored its decision.
+    Index(
+        "transaction_log_unsettled",
+        "transactional_id",
+        postgresql_where=text(f"{UNFINISHED_TRANSACTION} OR partitions <> '[]'"),
+    ),
+    Index(
+        "transaction_log_finished",
+        "updated_ms",
+        postgresql_where=text(f"NOT ({UNFINISHED_TRANSACTION})"),
+    ),
 )
 
 pending_group_offset = Table(
@@ -468,6 +481,17 @@ database_position = Table(
     Column("writer", Text, primary_key=True),
     Column("number", BigInteger, nullable=False),
     Column("cluster_version", BigInteger, nullable=False),
+    Index("database_position_by_number", "number"),
+)
+
+# Inherits from `database_position`, whose queries include it. One row for each writer; see `engine.versioned_rows`.
+service_position = Table(
+    "service_position",
+    metadata,
+    Column("writer", Text, primary_key=True),
+    Column("number", BigInteger, primary_key=True, autoincrement=False),
+    Column("cluster_version", BigInteger, nullable=False),
+    Index("service_position_by_number", "number"),
 )
 
 recovery_report = Table(
@@ -535,6 +559,7 @@ client_quota = Table(
 
 # --- the journal of the batch coordinators --------------------------------------------------------
 
+# One row for each shard; see `engine.versioned_rows`.
 journal_shard = Table(
     "journal_shard",
     metadata,
@@ -549,7 +574,7 @@ journal_shard = Table(
         nullable=False,
         server_default=text("to_timestamp(0)"),
     ),
-    Column("head_sequence", BigInteger, nullable=False, server_default="0"),
+    Column("head_sequence", BigInteger, primary_key=True, server_default="0"),
     Column("head_hash", LargeBinary, nullable=False),
     Column("checkpoint_sequence", BigInteger, nullable=False, server_default="0"),
     Column("floor", BigInteger, nullable=False, server_default="-1"),

@@ -8,14 +8,13 @@ from aquifer_core.bounds.coordination import TRANSACTION_OFFSETS
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.cluster_metadata.transactions import (
     PREPARED,
-    UNFINISHED,
     ProducerIdentity,
     Transaction,
     TransactionPhase,
 )
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from sqlalchemy import BigInteger, Row, bindparam, cast, delete, func, select, text, update
+from sqlalchemy import BigInteger, ColumnElement, Row, bindparam, cast, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -24,13 +23,23 @@ from aquifer_metadata.adapters.postgres.cluster.groups import check_coordination
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.tables import pending_group_offset, topic, transaction_log
+from aquifer_metadata.adapters.postgres.engine.versioned_rows import MAX_COUNTER
+from aquifer_metadata.adapters.postgres.tables import (
+    UNFINISHED_TRANSACTION,
+    pending_group_offset,
+    topic,
+    transaction_log,
+)
 
 _PAGE_SIZE: Final = 100
 _EXPIRY_BATCH: Final = 10_000
 _COLUMNS: Final = transaction_log.c
 _PRODUCERS: Final = ("producer", "previous_producer", "marker_producer")
-_IS_UNFINISHED: Final = _COLUMNS.phase.in_([phase.value for phase in UNFINISHED])
+_EXPIRE: Final = text(f"""
+DELETE FROM transaction_log WHERE ctid = ANY (ARRAY(
+  SELECT ctid FROM transaction_log WHERE NOT ({UNFINISHED_TRANSACTION}) AND updated_ms < :before_ms
+  ORDER BY updated_ms LIMIT {_EXPIRY_BATCH} FOR UPDATE SKIP LOCKED))
+""")
 
 # Versions start at the clock, so that an id that expires and returns never repeats one.
 _CREATE: Final = (
@@ -73,7 +82,7 @@ class SqlTransactionLog:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._updates = BatchedUpdate(
-            database, transaction_log, "stored.version + 1 = given.version"
+            database, transaction_log, "stored.version = given.version - 1", counter="version"
         )
 
     async def acquire(
@@ -81,7 +90,7 @@ class SqlTransactionLog:
     ) -> Transaction | None:
         statement = (
             update(transaction_log)
-            .where(_COLUMNS.transactional_id == transactional_id)
+            .where(_is_row_of(transactional_id))
             .values(coordinator_epoch=_COLUMNS.coordinator_epoch + 1, version=_COLUMNS.version + 1)
             .returning(transaction_log)
         )
@@ -95,7 +104,7 @@ class SqlTransactionLog:
 
     async def get(self, transactional_id: str) -> Transaction | None:
         rows = await self._database.rows(
-            select(transaction_log).where(_COLUMNS.transactional_id == transactional_id)
+            select(transaction_log).where(_is_row_of(transactional_id))
         )
         return transaction_from_row(rows[0]) if rows else None
 
@@ -130,22 +139,16 @@ class SqlTransactionLog:
     async def scan(self, *, unfinished_only: bool) -> AsyncIterator[Sequence[Transaction]]:
         query = select(transaction_log).order_by(_COLUMNS.transactional_id).limit(_PAGE_SIZE)
         if unfinished_only:
-            query = query.where(_IS_UNFINISHED)
+            query = query.where(text(UNFINISHED_TRANSACTION))
         after = ""
         while rows := await self._database.rows(query.where(_COLUMNS.transactional_id > after)):
             yield [transaction_from_row(row) for row in rows]
             after = rows[-1].transactional_id
 
     async def expire(self, updated_before_ms: int) -> None:
-        idle = (
-            select(_COLUMNS.transactional_id)
-            .where(~_IS_UNFINISHED, _COLUMNS.updated_ms < updated_before_ms)
-            .limit(_EXPIRY_BATCH)
-            .with_for_update(skip_locked=True)
-        )
-        statement = delete(transaction_log).where(_COLUMNS.transactional_id.in_(idle))
-
-        while await self._database.execute(statement) >= _EXPIRY_BATCH:
+        while (
+            await self._database.execute(_EXPIRE, {"before_ms": updated_before_ms}) >= _EXPIRY_BATCH
+        ):
             pass
 
     async def stage_offsets(
@@ -159,7 +162,7 @@ class SqlTransactionLog:
         ongoing = (
             select(_COLUMNS.producer)
             .where(
-                _COLUMNS.transactional_id == transactional_id,
+                _is_row_of(transactional_id),
                 _COLUMNS.phase == TransactionPhase.ONGOING.value,
                 _COLUMNS.has_offsets,
             )
@@ -190,6 +193,15 @@ class SqlTransactionLog:
             pending.group_id == group_id, pending.topic_id == topic.c.topic_id
         )
         return {(row.name, row.partition) for row in await self._database.rows(query)}
+
+
+def _is_row_of(transactional_id: str) -> ColumnElement[bool]:
+    """Selects an id's row without reading its old versions; see `engine.versioned_rows`."""
+    rows = transaction_log.alias().c
+    current = select(rows.version).where(rows.transactional_id == transactional_id)
+    version = current.order_by(rows.version.desc()).limit(1).scalar_subquery()
+    is_current = _COLUMNS.version.between(version, MAX_COUNTER)
+    return (_COLUMNS.transactional_id == transactional_id) & is_current
 
 
 def transaction_values(transaction: Transaction) -> dict[str, Any]:

@@ -24,21 +24,21 @@ WHERE {key} AND ({condition}) RETURNING batch.number
 
 
 def update_of_rows(
-    table: Table, *, condition: str = "true", keep: Collection[str] = ()
+    table: Table, *, condition: str = "true", keep: Collection[str] = (), counter: str = ""
 ) -> TextClause:
     """Replaces rows by primary key with those in the JSON array `:rows`, except for the columns to `keep`.
 
-    `condition` is SQL that compares the rows `stored` and `given`. Returns the positions of the replaced rows, from 1.
+    `condition` is SQL that compares the rows `stored` and `given`. `counter` is a column of the primary key that changes, and that
+    only `condition` compares. Returns the positions of the replaced rows, from 1.
     """
     equals = '"{0}" = given."{0}"'.format
-    changed = [
-        column.name for column in table.c if not column.primary_key and column.name not in keep
-    ]
+    key = [column.name for column in table.primary_key if column.name != counter]
+    changed = [column.name for column in table.c if column.name not in (*key, *keep)]
     return text(
         _UPDATE.format(
             table=table.name,
             assignments=", ".join(map(equals, changed)),
-            key=" AND ".join("stored." + equals(column.name) for column in table.primary_key),
+            key=" AND ".join("stored." + equals(name) for name in key),
             condition=condition,
         )
     )
@@ -47,13 +47,15 @@ def update_of_rows(
 class BatchedUpdate:
     """Replaces rows by primary key. Concurrent callers share one statement and one commit."""
 
-    def __init__(self, database: Database, table: Table, condition: str) -> None:
-        """`condition` is that of `update_of_rows`."""
+    def __init__(
+        self, database: Database, table: Table, condition: str, *, counter: str = ""
+    ) -> None:
+        """`condition` and `counter` are those of `update_of_rows`."""
         self._database = database
         self._client_texts = {
             column.name: column.type for column in table.c if isinstance(column.type, ClientText)
         }
-        self._statement = update_of_rows(table, condition=condition)
+        self._statement = update_of_rows(table, condition=condition, counter=counter)
         self._batcher: RequestBatcher[str, bool] = RequestBatcher(
             self._execute,
             most_at_once=1,

@@ -17,8 +17,11 @@ class DriverStatement:
     them uniformly.
     """
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, replan_runs: int = 0) -> None:
+        """With `replan_runs`, the statement is prepared anew whenever it has run that often."""
         self.text: Final = text
+        self._replan_runs = replan_runs
+        self._runs = 0
 
     async def rows(
         self, connection: AsyncConnection, values: Mapping[str, Any]
@@ -27,9 +30,12 @@ class DriverStatement:
         pooled = connection.sync_connection
         assert pooled is not None
         driver = cast("psycopg.AsyncConnection[Sequence[Any]]", pooled.connection.driver_connection)
+        self._runs += 1
+        # The driver keeps a bounded number of prepared statements, by their text.
+        plan = f" -- plan {self._runs // self._replan_runs}" if self._replan_runs else ""
         with statement_span(pooled, self.text):
             try:
-                cursor = await driver.execute(self.text, values, prepare=True)
+                cursor = await driver.execute(self.text + plan, values, prepare=True)
                 return await cursor.fetchall()
             except psycopg.Error as error:
                 if lost := driver.closed:

@@ -31,6 +31,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS, at_least
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, unconfirmed_epochs
 from aquifer_metadata.adapters.postgres.recovery.state import load_state
 from aquifer_metadata.adapters.postgres.tables import coordinated_chunk, journal_shard
@@ -42,9 +43,16 @@ _CHECKPOINTS: Final = 0x4A524E4C
 _STATEMENT_BYTES: Final = 8 << 20
 _SHARD: Final = journal_shard.c
 _IS_LEASED: Final = _SHARD.lease_expires_at > func.clock_timestamp()
+# The rows of `journal_shard`, each found by one descent of its index.
+_LAST: Final = "ORDER BY shard DESC, head_sequence DESC LIMIT 1"
+_CURRENT_SHARDS: Final = f"""RECURSIVE shards AS (
+  (SELECT * FROM journal_shard {_LAST}) UNION ALL
+  SELECT below.* FROM shards, LATERAL (SELECT * FROM journal_shard WHERE shard < shards.shard {_LAST}) below)"""
 # One statement, because rounds wait while the shard's row is locked. The table `coordinator` has the standbys too.
-_CLAIM: Final = DriverStatement(f"""
-WITH forgotten AS (
+_CLAIM: Final = DriverStatement(
+    f"""
+WITH {_CURRENT_SHARDS},
+forgotten AS (
   DELETE FROM coordinator WHERE address IN (
     SELECT address FROM coordinator WHERE address <> %(address)s AND seen_at < now() - interval '1 hour'
     FOR UPDATE SKIP LOCKED)),
@@ -55,10 +63,13 @@ UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = %(p
   term = CASE WHEN owner = %(owner)s AND lease_expires_at > clock_timestamp() THEN term
     ELSE greatest(term + 1, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint) END,
   lease_expires_at = clock_timestamp() + interval '{LEASE_S} seconds'
-WHERE (owner = %(owner)s OR lease_expires_at <= clock_timestamp()) AND (%(impediment)s = '' OR NOT EXISTS (
+WHERE shard = ANY (ARRAY(SELECT shard FROM shards)) AND {at_least("head_sequence", "(SELECT min(head_sequence) FROM shards)")}
+  AND (owner = %(owner)s OR lease_expires_at <= clock_timestamp()) AND (%(impediment)s = '' OR NOT EXISTS (
   SELECT FROM coordinator WHERE address <> %(address)s AND impediment = '' AND seen_at > now() - interval '3 seconds'))
 RETURNING shard
-""")
+""",
+    replan_runs=REPLAN_RUNS,
+)
 # Publishes a standby's address. A standby claims the shard as soon as a broker asks it, instead of at its next interval.
 _RELEASE: Final = text("""
 UPDATE journal_shard s SET owner = '', problem = '', lease_expires_at = to_timestamp(0), address = coalesce((
@@ -66,26 +77,31 @@ UPDATE journal_shard s SET owner = '', problem = '', lease_expires_at = to_times
   ORDER BY impediment <> '', seen_at DESC LIMIT 1), '')
 WHERE shard = :shard AND term = :term AND owner <> ''
 """)
-_SHARDS: Final = DriverStatement("""
+_SHARDS: Final = DriverStatement(f"""
+WITH {_CURRENT_SHARDS}
 SELECT cluster_id, wal_epoch, wal_floor, shard, term, lease_expires_at > clock_timestamp(), owner,
   owner = '' AND address IN (SELECT address FROM coordinator WHERE seen_at > now() - interval '3 seconds'), address,
   head_sequence, head_hash, checkpoint_sequence, floor, problem
-FROM cluster LEFT JOIN journal_shard ON true ORDER BY shard
+FROM cluster LEFT JOIN shards ON true ORDER BY shard
 """)
 # A rebuild holds the lease without an address, until it has set the head.
 _IS_BEHIND: Final = text("""
 SELECT head_sequence FROM journal_shard
 WHERE shard = :shard AND head_sequence < :sequence AND (address <> '' OR lease_expires_at <= clock_timestamp())
 """)
-_OWNED: Final = "shard = %(shard)s AND term = %(term)s AND lease_expires_at > clock_timestamp()"
-_APPEND: Final = DriverStatement(f"""
+_OWNED: Final = "shard = %(shard)s AND head_sequence = %(sequence)s AND term = %(term)s AND lease_expires_at > clock_timestamp()"
+_APPEND: Final = DriverStatement(
+    f"""
 WITH moved AS (
   UPDATE journal_shard SET head_sequence = head_sequence + 1, head_hash = %(hash)s
   WHERE {_OWNED} AND head_hash = %(previous)s RETURNING shard, head_sequence)
 INSERT INTO journal SELECT shard, head_sequence, %(wal_epoch)s, %(data)b FROM moved RETURNING sequence
-""")
+""",
+    replan_runs=REPLAN_RUNS,
+)
 _HAS_HEAD: Final = DriverStatement(
-    f"SELECT shard FROM journal_shard WHERE {_OWNED} AND head_hash = %(hash)s"
+    f"SELECT shard FROM journal_shard WHERE {_OWNED} AND head_hash = %(hash)s",
+    replan_runs=REPLAN_RUNS,
 )
 # Reads stop at the first row that reaches the size, without unpacking the rest.
 _ROUNDS: Final = text("""
@@ -158,6 +174,7 @@ class SqlJournalStore:
             if added.previous != previous:
                 raise InvalidRequestError("the round does not follow the given head")
             values = lease._asdict() | {
+                "sequence": previous.sequence,
                 "previous": previous.hash,
                 "hash": added.head.hash,
                 "wal_epoch": added.wal_epoch,
@@ -165,7 +182,7 @@ class SqlJournalStore:
             }
             if await self._database.write_once(lambda connection: _APPEND.rows(connection, values)):
                 return
-        head = lease._asdict() | {"hash": added.head.hash if added else previous.hash}
+        head = lease._asdict() | (added.head if added else previous)._asdict()
         if not await self._database.read(lambda connection: _HAS_HEAD.rows(connection, head)):
             raise _deposed(lease)
 
@@ -217,6 +234,7 @@ class SqlJournalStore:
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
         shard = {"shard": lease.shard}
         is_owned = (_SHARD.shard == lease.shard) & (_SHARD.term == lease.term) & _IS_LEASED
+        is_owned &= _SHARD.head_sequence >= checkpoint.sequence
         advance = update(journal_shard).where(is_owned)
         advance = advance.values(checkpoint_sequence=checkpoint.sequence, floor=checkpoint.floor)
 
@@ -224,7 +242,7 @@ class SqlJournalStore:
             # Checkpoints queue here. The shard's row is locked last, so that rounds do not wait.
             await connection.execute(select(func.pg_advisory_xact_lock(_CHECKPOINTS, lease.shard)))
             stored = (await connection.execute(select(journal_shard).where(is_owned))).one_or_none()
-            if stored is None or stored.head_sequence < checkpoint.sequence:
+            if stored is None:
                 raise _deposed(lease)
             if stored.checkpoint_sequence < checkpoint.sequence:
                 for chunks in _in_statements(checkpoint.chunks):

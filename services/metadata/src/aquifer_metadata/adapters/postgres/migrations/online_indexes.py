@@ -22,7 +22,9 @@ WHERE c.relname = :name AND pg_table_is_visible(i.indrelid)
 _SET_LOCK_TIMEOUT = text("SELECT set_config('lock_timeout', :wait, false)")
 
 
-def build_index(name: str, table: str, columns: Sequence[str], where: str | None = None) -> None:
+def build_index(
+    name: str, table: str, columns: Sequence[str], where: str | None = None, *, unique: bool = False
+) -> None:
     """Builds an index concurrently; idempotent, even after an interruption.
 
     Commits the migration's earlier steps. Waits up to `index_wait_s` of `migrate` for older transactions,
@@ -40,7 +42,7 @@ def build_index(name: str, table: str, columns: Sequence[str], where: str | None
             name,
             table,
             list(columns),
-            unique=False,
+            unique=unique,
             postgresql_where=None if where is None else text(where),
             postgresql_concurrently=True,
         )

@@ -32,7 +32,7 @@ _COLUMNS: Final = transaction_log.c
 _ID_PREFIX: Final = "aquifer-recovered-"
 _IS_PREPARED: Final = _COLUMNS.phase.in_([phase.value for phase in PREPARED])
 _IS_RECOVERED: Final = _COLUMNS.phase.in_([phase.value for phase in COMPLETED.values()]) & (
-    _COLUMNS.partitions != []
+    text("partitions <> '[]'")
 )
 _NAME: Final = func.concat(_COLUMNS.marker_producer, _COLUMNS.started_ms)
 _POLLS, _POLL_S = 10, 0.1

@@ -18,6 +18,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_shard
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import StoredDecision
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
@@ -97,11 +98,9 @@ async def hold_journal(connection: AsyncConnection, version: int, *, is_own: boo
         for table in (tables.journal, tables.coordinated_chunk, tables.coordinated_log):
             await connection.execute(delete(table))
     held = {"owner": _holder(version), "address": "", "lease_expires_at": func.now() + _FOR_EVER}
-    await connection.execute(
-        insert(tables.journal_shard)
-        .values(shard=ONLY_SHARD, head_hash=Head().hash, **held)
-        .on_conflict_do_update(index_elements=["shard"], set_=held | {"term": _SHARD.term + 1})
-    )
+    await start_shard(connection)
+    shard = update(tables.journal_shard).where(_SHARD.shard == ONLY_SHARD)
+    await connection.execute(shard.values(term=_SHARD.term + 1, **held))
 
 
 async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:

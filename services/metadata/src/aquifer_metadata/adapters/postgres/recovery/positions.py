@@ -1,4 +1,8 @@
-"""`PositionStore` on PostgreSQL. The table has one row for each run of the service that changed something."""
+"""`PositionStore` on PostgreSQL.
+
+`service_position` has one row for each run of the service that changed something. Its parent `database_position` has those of
+release 0.4.0 and earlier, and the reserved writers.
+"""
 
 from collections.abc import Collection, Sequence
 from typing import Final
@@ -15,6 +19,7 @@ from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransac
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.durability import durability_warnings
+from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
 from aquifer_metadata.adapters.postgres.tables import broker, kafka_broker, kafka_partition, topic
 from aquifer_metadata.domain.rollback import History
@@ -24,40 +29,54 @@ from aquifer_metadata.domain.rollback import History
 _REBUILD: Final = "0" * 16
 _LOST: Final = "f" * 16
 
-_NEXT: Final = """greatest(
-  (extract(epoch FROM clock_timestamp()) * 1000000)::bigint, (SELECT max(number) + 1 FROM database_position))"""
-_UPSERT: Final = """
-INSERT INTO database_position AS p (writer, number, cluster_version) SELECT {writer}, {number}, version FROM cluster WHERE {condition}
-ON CONFLICT (writer) DO UPDATE SET number = greatest(p.number, excluded.number), cluster_version = excluded.cluster_version
-RETURNING number, (SELECT cluster_id FROM cluster)
-"""
-_HAS: Final = f"""EXISTS (
-  SELECT FROM database_position WHERE writer IN (%(seen_writer)s, '{_REBUILD}') AND number >= %(seen_number)s)"""
+_NEWEST: Final = "(SELECT number FROM database_position ORDER BY number DESC LIMIT 1)"
+_NEXT: Final = f"greatest((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, {_NEWEST} + 1)"
+# With `<=`, only the primary key gives this order. With `=`, the planner might walk the index of numbers instead.
+_OF_SERVICE: Final = """(SELECT number FROM (
+  SELECT * FROM service_position WHERE writer <= {0} ORDER BY writer DESC, number DESC LIMIT 1) last WHERE writer = {0})"""
+_OF_OTHER: Final = "(SELECT number FROM ONLY database_position WHERE writer = {0})"
+_LAST_OF: Final = f"greatest({_OF_SERVICE}, {_OF_OTHER})"
+_HAS: Final = f"""%(seen_number)s <= greatest(0, {_LAST_OF.format("%(seen_writer)s")}, {_OF_OTHER.format(f"'{_REBUILD}'")})"""
+# A writer's advances never overlap, and it takes a new name after one that fails.
 _ADVANCE: Final = DriverStatement(
-    _UPSERT.format(
-        writer="%(writer)s",
-        number=_NEXT,
-        condition=f"(%(seen_number)s = 0 OR {_HAS}) AND admission <> 'refused' AND NOT EXISTS (SELECT FROM cluster_recovery WHERE outdated)",
-    )
+    f"""
+WITH added AS (
+  INSERT INTO service_position SELECT %(writer)s, {_NEXT}, version FROM cluster
+  WHERE {_HAS} AND admission <> 'refused' AND NOT EXISTS (SELECT FROM cluster_recovery WHERE outdated) RETURNING number),
+replaced AS (
+  DELETE FROM service_position WHERE writer = %(writer)s AND number = {_OF_SERVICE.format("%(writer)s")} AND EXISTS (SELECT FROM added))
+SELECT number, (SELECT cluster_id FROM cluster) FROM added
+""",
+    replan_runs=REPLAN_RUNS,
 )
-_RECORD_LOST: Final = _UPSERT.format(
-    writer=f"'{_LOST}'", number="%(seen_number)s", condition=f"NOT {_HAS}"
+_RECORD_RESERVED: Final = """
+INSERT INTO database_position AS p (writer, number, cluster_version) SELECT '{writer}', {number}, version FROM cluster WHERE {condition}
+ON CONFLICT (writer) DO UPDATE SET number = greatest(p.number, excluded.number), cluster_version = excluded.cluster_version
+RETURNING number
+"""
+_RECORD_LOST: Final = _RECORD_RESERVED.format(
+    writer=_LOST, number="%(seen_number)s", condition=f"NOT ({_HAS})"
 )
 _RECORD_REBUILD: Final = text(
-    _UPSERT.format(writer=f"'{_REBUILD}'", number=_NEXT, condition="true")
+    _RECORD_RESERVED.format(writer=_REBUILD, number=_NEXT, condition="true")
 )
-# A crash resets the statistics, but does not restart the postmaster.
-_HISTORY: Final = DriverStatement(f"""
+# The newest position comes first. A crash resets the statistics, but does not restart the postmaster.
+_HISTORY: Final = DriverStatement(
+    f"""
 SELECT c.cluster_id, EXISTS (SELECT FROM cluster_recovery WHERE outdated),
   concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time()), current_setting('synchronous_standby_names') <> '',
   p.writer, p.number, p.cluster_version >= c.version, c.admission = 'refused'
-FROM cluster c LEFT JOIN database_position p
-  ON p.writer = ANY(%(writers)s) OR p.writer = '{_REBUILD}' OR p.number = (SELECT max(number) FROM database_position)
-ORDER BY p.number DESC, p.writer DESC
-""")
+FROM cluster c LEFT JOIN (
+  SELECT * FROM database_position WHERE number = {_NEWEST} UNION ALL
+  SELECT asked, {_LAST_OF.format("asked")}, -1 FROM unnest(CAST(%(writers)s AS text[])) asked
+) p ON p.number IS NOT NULL
+ORDER BY p.number DESC, p.writer DESC, p.cluster_version DESC
+""",
+    replan_runs=REPLAN_RUNS // 8,
+)
 # Positions are times in microseconds, and WAL epochs times in milliseconds.
 _UNCONFIRMED_EPOCH: Final = text(f"""
-SELECT number / 1000 + 1 FROM database_position WHERE writer = '{_REBUILD}' AND EXISTS (
+SELECT number / 1000 + 1 FROM ONLY database_position WHERE writer = '{_REBUILD}' AND EXISTS (
   SELECT FROM topic WHERE trim(configs ->> '{DISKLESS_MODE}') = 'coordinator'
     AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true')
 """)
@@ -80,7 +99,7 @@ class SqlPositionStore:
 
         async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
             connections = self.connections
-            rows = await _HISTORY.rows(connection, {"writers": list(writers)})
+            rows = await _HISTORY.rows(connection, {"writers": [*writers, _REBUILD]})
             if not rows:
                 raise change_log.not_initialized()
             cluster_id, outdated, server_run, has_standby, writer, number, covers, is_refused = (

@@ -1,0 +1,124 @@
+"""A backup's snapshot keeps old row versions, which acknowledgements must not read. Release 0.4.0 shares those tables."""
+
+import asyncio
+from dataclasses import replace
+
+import psycopg
+import pytest
+from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction
+from aquifer_core.errors import ConcurrentUpdateError, NotLeaderError
+from aquifer_core.journal.rounds import Round
+from aquifer_core.journal.store import Lease
+from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
+from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_shard
+from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
+from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
+from fixtures.metadata.database_work import counted_database, work_of
+from sqlalchemy import text
+
+WRITER, OLD_WRITER = "a" * 16, "b" * 16
+STATE = Transaction(transactional_id="sink", producer=ProducerIdentity(7, 0), timeout_ms=1)
+MANY_UPDATES = """
+SET LOCAL enable_seqscan = off;
+DO $$ DECLARE h bigint; p bigint; v bigint; BEGIN
+  SELECT head_sequence, number, version INTO h, p, v FROM journal_shard, service_position, transaction_log;
+  FOR n IN 0..19999 LOOP
+    UPDATE journal_shard SET head_sequence = h + n + 1 WHERE shard = 0 AND head_sequence = h + n;
+    UPDATE service_position SET number = p + n + 1 WHERE number = p + n;
+    UPDATE transaction_log SET version = v + n + 1 WHERE transactional_id = 'sink' AND version = v + n;
+  END LOOP; END $$
+"""
+# The statements of release 0.4.0.
+OLD_HAS = text(
+    "SELECT EXISTS (SELECT FROM database_position WHERE writer = :writer AND number >= :number)"
+)
+OLD_ADVANCE = text(f"""
+INSERT INTO database_position AS p SELECT '{OLD_WRITER}', (SELECT max(number) + 1 FROM database_position), version FROM cluster
+ON CONFLICT (writer) DO UPDATE SET number = greatest(p.number, excluded.number)
+""")
+OLD_APPEND = text("""
+UPDATE journal_shard SET head_sequence = head_sequence + 1, head_hash = :hash WHERE shard = 0 AND head_hash = :previous
+""")
+
+
+async def next_round(journal):
+    [shard] = (await journal.claim("owner", "owner:1")).shards
+    return Lease(0, shard.term), Round.after(shard.head, shard.term, 1, b"")
+
+
+@pytest.mark.parametrize("statistics", ["SELECT 1", "ANALYZE"])
+async def test_an_open_snapshot_adds_no_pages_to_an_acknowledgement(metadata_dsn, statistics):
+    async def pages():
+        async with counted_database(metadata_dsn) as database:
+            journal, positions = SqlJournalStore(database), SqlPositionStore(database)
+            log = SqlTransactionLog(database)
+
+            async def acknowledge():
+                position = None
+                for _ in range(12):  # the later runs use generic plans
+                    lease, added = await next_round(journal)
+                    await journal.append(lease, added.previous, added)
+                    await journal.append(lease, added.head, None)
+                    position = await positions.advance(WRITER, position)
+                    assert (await positions.history({WRITER, OLD_WRITER})).newest == position
+                    await log.put(await log.get("sink") or STATE)
+
+            await database.write(start_shard)
+            return (await work_of(database, acknowledge)).pages / 12
+
+    plain = await pages()
+    with psycopg.connect(metadata_dsn) as backup, psycopg.connect(metadata_dsn) as busy:
+        busy.execute(statistics)
+        backup.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        backup.execute("SELECT count(*) FROM topic")
+        busy.execute(MANY_UPDATES)
+        busy.execute("SELECT pg_stat_force_next_flush()")
+        busy.commit()
+        busy.execute("SELECT 1")
+        assert await pages() < plain + 60  # one scan of the smallest table would add 140
+
+
+async def test_an_older_service_shares_the_positions(metadata_database):
+    await initialize_cluster(metadata_database)
+    positions = SqlPositionStore(metadata_database)
+    own = await positions.advance(WRITER, await positions.advance(WRITER, None))
+    for number, is_known in ((own.number, True), (own.number + 1, False)):
+        assert (
+            await metadata_database.scalar(OLD_HAS, {"writer": WRITER, "number": number})
+            is is_known
+        )
+
+    for _ in range(2):
+        await metadata_database.execute(OLD_ADVANCE)
+    history = await positions.history({WRITER})
+    assert history.numbers == {WRITER: own.number, OLD_WRITER: own.number + 2}
+    assert history.covers_cluster
+    assert await positions.advance(WRITER, replace(history.newest, number=own.number + 3)) is None
+    assert await positions.advance(WRITER, replace(own, writer="c" * 16)) is None
+    assert await positions.advance(WRITER, history.newest) > history.newest
+    assert await metadata_database.scalar(text("SELECT count(*) FROM database_position")) == 2
+
+
+async def test_an_older_service_shares_the_head(metadata_database):
+    """DL-57: rule J1."""
+    await initialize_cluster(metadata_database)
+    journal = SqlJournalStore(metadata_database)
+    await metadata_database.write(start_shard)
+    lease, added = await next_round(journal)
+    rival = Round.after(added.previous, lease.term, 2, b"")
+
+    values = {"previous": rival.previous.hash, "hash": rival.head.hash}
+    assert await metadata_database.execute(OLD_APPEND, values) == 1
+    await metadata_database.write(start_shard)
+
+    with pytest.raises(NotLeaderError):
+        await journal.append(lease, added.previous, added)
+    assert [shard.head for shard in (await journal.describe()).shards] == [rival.head]
+
+
+async def test_one_of_many_creations_of_a_transactional_id_succeeds(metadata_database):
+    log = SqlTransactionLog(metadata_database)
+    outcomes = await asyncio.gather(*(log.put(STATE) for _ in range(6)), return_exceptions=True)
+    assert sum(isinstance(outcome, ConcurrentUpdateError) for outcome in outcomes) == 5
+    assert (await log.get("sink")).version in outcomes
