@@ -105,11 +105,11 @@ groups:
         annotations:
           summary: "diskless records cannot be read ({{ $labels.aquifer_outcome }})"
       - alert: AquiferWalFilesOld
-        expr: max(aquifer_wal_oldest_age_seconds) > 3600
+        expr: max(aquifer_wal_oldest_age_seconds) > 14400
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "a WAL file is more than an hour old"
+          summary: "a WAL file is more than four hours old"
       - alert: AquiferWalFilesUnreadable
         expr: max(aquifer_wal_unreadable_files) > 0
         for: 5m

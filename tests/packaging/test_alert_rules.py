@@ -24,7 +24,7 @@ HEALTHY = {
     ERRORS: "3x40",
     TLS: "1x40",
     'aquifer_diskless_puts_total{aquifer_outcome="ok"}': "0+240x40",
-    "aquifer_wal_oldest_age_seconds": "700x40",
+    "aquifer_wal_oldest_age_seconds": "12000x40",
     "aquifer_cluster_shards_unserved": "0x39 1",
     "aquifer_coordinator_unmirrored_age_seconds": "0.9x40",
     "aquifer_coordinator_backlog_bytes": "17000000x40",
@@ -53,7 +53,7 @@ CASES = [
         {'aquifer_diskless_puts_total{aquifer_outcome="failed"}': "0+1x40"},
     ),
     ("AquiferWalReadsFailing", {"aquifer_diskless_read_errors_total": "0+1x40"}),
-    ("AquiferWalFilesOld", {"aquifer_wal_oldest_age_seconds": "4000x40"}),
+    ("AquiferWalFilesOld", {"aquifer_wal_oldest_age_seconds": "15000x40"}),
     ("AquiferWalFilesUnreadable", {"aquifer_wal_unreadable_files": "1x40"}),
     (
         "AquiferFinding",

@@ -28,7 +28,7 @@ class Load(NamedTuple):
     records_per_s: int
     """Of all producers together; 0 is unpaced."""
     segment_s: int = 600
-    """`diskless.segment.ms`. A shorter one is measured from the first roll until after the last."""
+    """`diskless.segment.ms`. A shorter one is measured before the first roll, and then while segments roll."""
 
 
 LOADS = {
@@ -75,12 +75,18 @@ async def measure_trial(installation, side, load, rounds):
         client_id = zone_client(0)["client.id"] if side in _DISKLESS else "client"
         async with _clients(installation, cluster.bootstrap, client_id, load) as report:
             warm_up_s, round_s = _KAFKA_WARM_UP_S if side == "kafka" else _WARM_UP_S, _MEASURED_S
-            if load.segment_s < Load._field_defaults["segment_s"]:
-                warm_up_s, round_s = load.segment_s / 2, (load.segment_s / 2 + _MEASURED_S) / rounds
             await asyncio.sleep(scaled(warm_up_s))
             await report()
+            quiet = {}
+            if load.segment_s < Load._field_defaults["segment_s"]:
+                # First segments are due from half their age on, and then roll at a steady rate.
+                before = await _measure_round(report, totals, load.segment_s / 2 - warm_up_s - 5)
+                quiet = {"between_rolls_ack_ms_p99": before["ack_ms_p99"]}
+                await asyncio.sleep(scaled(_MEASURED_S))
+                await report()
+                round_s = (load.segment_s / 2 + _MEASURED_S) / rounds
             return [
-                await _measure_round(report, totals, round_s) | _broker_memory(supervisor)
+                await _measure_round(report, totals, round_s) | _broker_memory(supervisor) | quiet
                 for _ in range(rounds)
             ]
 

@@ -149,6 +149,18 @@ async def test_a_file_is_deleted_once_every_partition_has_released_it(world):
     assert ((await world.catalog.summary()).files, world.manager.deleted_files) == (0, 2)
 
 
+async def test_a_repeated_report_is_applied_only_if_it_can_release_a_file(world, monkeypatch):
+    applied, apply = [], world.catalog.apply
+    monkeypatch.setattr(world.catalog, "apply", lambda report: apply(applied.append(1) or report))
+    kept = await world.upload(world.a)
+    world.report(world.a, kept)
+    for _ in range(3):
+        assert await world.swept() == {kept}
+    assert len(applied) == 1
+    await world.upload(world.a)
+    assert await world.swept() == {kept}
+
+
 async def test_w5_a_report_releases_nothing_above_its_floor_or_the_clusters(world):
     old, new = await world.upload(world.a), await world.upload(world.a, epoch=FUTURE)
     world.report(world.a, floor=OLD - 1)

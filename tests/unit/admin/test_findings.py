@@ -64,8 +64,8 @@ def test_wal_files_need_attention_only_when_overdue_or_stuck():
         )
         return len(list(wal_findings([pin])))
 
-    assert count("not_released", 60_000) == 0
-    assert count("not_released", 7_200_000) == count("no_leader", 0) == 1
+    assert count("not_released", 60_000) == count("not_released", 12_000_000) == 0
+    assert count("not_released", 15_000_000) == count("no_leader", 0) == 1
 
 
 def test_the_remedy_of_a_pause_resumes_what_was_paused():

@@ -69,7 +69,11 @@ async def test_only_rolled_and_stable_segments_are_copied(world: TaskWorld) -> N
     ("roll_after_ms", "idle_ms", "by_time"),
     [
         (7_200_000, None, "with the first record after 2h0m from now (segment.ms)"),
-        (-1, 90_000, "with the next record (segment.ms), or in 1m30s even if no record arrives"),
+        (
+            -1,
+            90_000,
+            "with the next record (segment.ms), or within 1m30s even if no record arrives",
+        ),
         (7_200_000, -1, "at the broker's next check even if no record arrives"),
     ],
 )

@@ -7,7 +7,7 @@ from typing import Final
 
 from aquifer.manager.v1.remote_log_manager_service_pb2 import TASK_TYPE_REWRITE
 from aquifer_client.journal.store import GrpcJournalStore
-from aquifer_core.cluster_metadata.wal import PinReason
+from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS, PinReason
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.amounts import as_duration
@@ -22,7 +22,9 @@ from aquifer_admin.services.peer import Role, is_unsupported
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 
 _OVERDUE_MS: Final = 3_600_000
-"""As in the alerts AquiferCopyLagOld and AquiferWalFilesOld."""
+"""As in the alert AquiferCopyLagOld."""
+_WAL_OVERDUE_MS: Final = MAX_ROLL_DELAY_MS + _OVERDUE_MS
+"""As in the alert AquiferWalFilesOld."""
 _USUAL_PINS: Final = (PinReason.GRACE_PERIOD, PinReason.NOT_RELEASED, PinReason.TOPIC_DELETING)
 
 
@@ -96,7 +98,9 @@ async def read_wal_findings(session: Session) -> list[Finding]:
         pins = await leader_pins(session)
         use = await GrpcJournalStore(session.metadata.connection).epoch_use()
         # A range from epoch 0 stands for an unconfirmed recovery, which has its own finding.
-        if use is not None and any(0 < first < use.floor - _OVERDUE_MS for first, _ in use.used):
+        if use is not None and any(
+            0 < first < use.floor - _WAL_OVERDUE_MS for first, _ in use.used
+        ):
             pins += await coordinated_pins(session)
     except AquiferError as error:
         is_older = is_unsupported(error) or is_unimplemented(error)
@@ -108,7 +112,7 @@ def wal_findings(pins: Sequence[Pin]) -> Iterator[Finding]:
     """Yields a finding for each cause of pins that are overdue, or will not end by themselves."""
     by_cause = defaultdict(list)
     for pin in pins:
-        if pin.reason not in _USUAL_PINS or pin.oldest_age_ms > _OVERDUE_MS:
+        if pin.reason not in _USUAL_PINS or pin.oldest_age_ms > _WAL_OVERDUE_MS:
             by_cause[pin.waiting_for].append(pin)
     for awaited, rows in by_cause.items():
         age = as_duration(max(row.oldest_age_ms for row in rows))

@@ -3,6 +3,7 @@
 from collections.abc import Container
 from typing import Any, Final
 
+from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
 from aquifer_core.config.definitions import ConfigType, at_least, between, define
 
 PUTS_PER_SECOND: Final = "diskless.wal.puts.per.second"
@@ -60,8 +61,16 @@ DISKLESS_DEFINITIONS: Final = (
         "diskless.segment.ms",
         ConfigType.LONG,
         600_000,
-        "Maximum age at which a diskless segment rolls, even when idle. This bounds the lifetime of WAL files.",
+        "Age at which a diskless segment is due to roll, even when idle.",
         validator=at_least(1),
+    ),
+    define(
+        "diskless.segment.max.delay.ms",
+        ConfigType.LONG,
+        MAX_ROLL_DELAY_MS,
+        "How long a due segment may wait for its turn on a broker with many slow partitions."
+        " With `diskless.segment.ms`, this bounds the lifetime of WAL files. Lower values cost more requests and CPU.",
+        validator=between(0, MAX_ROLL_DELAY_MS),
     ),
     define(
         "diskless.storage.endpoints",

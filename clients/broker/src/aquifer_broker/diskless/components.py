@@ -29,6 +29,7 @@ from aquifer_broker.diskless.leader_based.leader import Append
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.reads.materialiser import Materialiser
+from aquifer_broker.diskless.rolling import RollBudget
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.sweeps import Sweeps
 from aquifer_broker.diskless.upkeep import SegmentUpkeep
@@ -130,7 +131,8 @@ class DisklessComponents:
             self.writers[Sequencer.BATCH_COORDINATOR] = new_writer(
                 store=coordinated.store, committer=self._committer, on_stored=self._remember
             )
-        self._upkeep = SegmentUpkeep(settings.segment_ms, view, self.cache, clock)
+        budget = RollBudget(settings.segment_ms, settings.max_roll_delay_ms, clock)
+        self._upkeep = SegmentUpkeep(budget, view, self.cache, clock)
         self._retained_epoch = -1
         self._upkeeps, self._releases = Sweeps(), Sweeps()
         self._writers = list(self.writers.values())
@@ -145,7 +147,9 @@ class DisklessComponents:
         self._logs.on_log_dir_offline(self._move_cache)
         self._logs.on_grown(self.cache.on_log_grown)
         self._partitions.add_listener(
-            LeadershipListener(on_hosted=self._attach, on_stopped=lambda *_: None)
+            LeadershipListener(
+                on_hosted=self._attach, on_stopped=lambda tip, _: self._upkeep.logs.remove(tip)
+            )
         )
         for name, run in (("diskless segments", self._maintain), ("WAL release", self._release)):
             await self._running.enter_async_context(
@@ -183,6 +187,7 @@ class DisklessComponents:
         return made
 
     def _attach(self, partition: Partition) -> None:
+        self._upkeep.logs.add(partition)
         if (log := partition.log).diskless.source is None:
             downloads = self._downloads[kind_of_log(log).sequencer]
             log.diskless.source = Materialiser(
@@ -199,7 +204,7 @@ class DisklessComponents:
         self._leader_based.register(file, self._remember(file, sections), sections)
 
     async def _release(self) -> None:
-        if self._releases.is_due(len(self._partitions.hosted())):
+        if self._releases.is_due(len(self._upkeep.logs)):
             await self._refresh(filter(release.is_release_due, self._diskless_logs()))
 
     async def _refresh(self, logs: Iterable[Log]) -> None:
@@ -217,7 +222,7 @@ class DisklessComponents:
                 group.create_task(refresh(log))
 
     async def _maintain(self) -> None:
-        if self._upkeeps.is_due(len(self._partitions.hosted())):
+        if self._upkeeps.is_due(len(self._upkeep.logs)):
             await self._maintain_segments()
         self.cache.give_way()
         telemetry.CACHE_BYTES.set(self.cache.size_bytes)
@@ -225,7 +230,7 @@ class DisklessComponents:
         self.windows.check()
 
     async def _maintain_segments(self) -> None:
-        oldest_epoch, floor = await self._upkeep.run(self._diskless_logs()), self._view.wal_floor
+        oldest_epoch, floor = await self._upkeep.run(), self._view.wal_floor
         self.cache.retain(oldest_epoch, floor)
         if (needed_epoch := min(oldest_epoch, floor + 1)) != self._retained_epoch:
             self._retained_epoch = needed_epoch
@@ -233,7 +238,7 @@ class DisklessComponents:
                 downloads.retain(needed_epoch)
 
     def _diskless_logs(self) -> list[Log]:
-        logs = (partition.log for partition in self._partitions.hosted())
+        logs = (partition.log for partition in self._upkeep.logs.changing())
         return [log for log in logs if log.diskless.segments and log.is_online]
 
     def _cache_directories(self) -> list[Path]:

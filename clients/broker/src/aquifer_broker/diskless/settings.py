@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Annotated
 
+from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
+
 from aquifer_broker.config.diskless_keys import MAX_PUTS_PER_SECOND, PUTS_PER_SECOND
 
 
@@ -17,6 +19,7 @@ class DisklessSettings:
     buffer_bytes: Annotated[int, "diskless.wal.buffer.bytes"]
     cache_bytes: Annotated[int, "diskless.cache.bytes"]
     segment_ms: Annotated[int, "diskless.segment.ms"]
+    max_roll_delay_ms: Annotated[int, "diskless.segment.max.delay.ms"] = MAX_ROLL_DELAY_MS
     storage_endpoints: Annotated[tuple[str, ...], "diskless.storage.endpoints"]
 
     @property

@@ -1,7 +1,6 @@
-"""Periodic work on diskless segments: rolls by time, and frees the memory of those that are not needed."""
+"""Periodic work on diskless segments: rolls by age, and frees the memory of those that are not needed."""
 
 import asyncio
-from collections.abc import Sequence
 from typing import Final
 
 import structlog
@@ -10,7 +9,9 @@ from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
 
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.diskless.changing_logs import ChangingLogs
 from aquifer_broker.diskless.reads.cache import WalCache
+from aquifer_broker.diskless.rolling import OpenSegment, RollBudget
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.diskless.batches import WalBatches
 
@@ -21,55 +22,68 @@ _LOGS_PER_TURN: Final = 256
 # 200 MB.
 _MAX_ROLLED_BATCHES: Final = 4_000_000
 _IN_USE_MS: Final = 60_000
-# Its multiples spread evenly, for any number of partitions.
-_GOLDEN_RATIO: Final = 0.618034
 
 
 class SegmentUpkeep:
-    """Maintains the diskless segments of all logs of a broker."""
+    """Maintains the diskless segments of all logs of a broker.
 
-    def __init__(self, segment_ms: int, view: ClusterView, cache: WalCache, clock: Clock) -> None:
-        self._segment_ms = segment_ms
+    Attributes:
+        logs: The owner adds and removes the hosted partitions.
+    """
+
+    def __init__(
+        self, budget: RollBudget, view: ClusterView, cache: WalCache, clock: Clock
+    ) -> None:
+        self.logs = ChangingLogs()
+        self._budget = budget
         self._view = view
         self._cache = cache
         self._clock = clock
 
-    async def run(self, logs: Sequence[Log]) -> int:
-        """Maintains the logs, and returns the oldest WAL epoch that they refer to."""
-        oldest_epoch, rolled_batches = LONG_MAX, 0
-        for start in range(0, len(logs), _LOGS_PER_TURN):
-            now_ms = self._clock.now_ms()
-            for log in logs[start : start + _LOGS_PER_TURN]:
+    async def run(self) -> int:
+        """Maintains the logs that need it, and returns the oldest WAL epoch that any log refers to."""
+        self.logs.revisit()
+        oldest_epoch, rolled_batches = self.logs.resting_epoch, self.logs.resting_batches
+        active: list[OpenSegment] = []
+        for number, partition in enumerate(self.logs.changing(), 1):
+            if not number % _LOGS_PER_TURN:
+                await asyncio.sleep(0)
+            if not (log := partition.log).is_online:
+                continue
+            kept = await self._trim(log, _MAX_ROLLED_BATCHES - rolled_batches)
+            own_epoch, is_settled = LONG_MAX, True
+            for segment in log.diskless.segments:
+                own_epoch = min(own_epoch, segment.oldest_epoch)
+                if segment.base_offset == log.active_base_offset:
+                    active.append(OpenSegment(log, segment, partition.is_assigned_leader))
+                is_settled = is_settled and _is_obsolete(log, segment)
+            if is_settled:
+                self.logs.rest(partition, own_epoch, kept)
+            oldest_epoch, rolled_batches = min(oldest_epoch, own_epoch), rolled_batches + kept
+        for log, segment, _ in self._budget.choose(active):
+            if log.is_online and log.active_base_offset == segment.base_offset:
                 try:
-                    await self._maintain(log, now_ms)
+                    await log.roll_active()
                 except AquiferError as error:
-                    partition = str(log.topic_id_partition)
-                    logger.warning("log_maintenance_failed", partition=partition, error=str(error))
-                for segment in log.diskless.segments:
-                    oldest_epoch = min(oldest_epoch, segment.oldest_epoch)
-                rolled_batches += await log.limit_rolled_batches(
-                    _MAX_ROLLED_BATCHES - rolled_batches, now_ms - _IN_USE_MS
-                )
-            await asyncio.sleep(0)
+                    _log_failure(log, error)
+                await asyncio.sleep(0)
         return oldest_epoch
 
-    async def _maintain(self, log: Log, now_ms: int) -> None:
-        """Rolls an old active segment, and drops released segments unless their records are cached."""
-        diskless, active_offset = log.diskless, log.active_base_offset
-        diskless.raise_floor(self._view.wal_floor)
-        limit_ms = self._segment_ms if active_offset else _first_limit_ms(log, self._segment_ms)
-        age_ms, floor = min(limit_ms, log.config.max_segment_ms), diskless.floor
-        has_obsolete = False
-        for segment in tuple(diskless.segments):
-            if segment.offsets[0] == active_offset:
-                if log.is_older_than(segment, floor - age_ms, now_ms - age_ms):
-                    await log.roll_active()
-            elif segment.end_offset <= diskless.released_offset and segment.newest_epoch <= floor:
-                if log.config.compact or not self._is_cached(segment):
-                    log.serve_remotely_below(segment.end_offset)
-                has_obsolete = True
-        if has_obsolete:
-            await log.apply_local_retention()
+    async def _trim(self, log: Log, max_batches: int) -> int:
+        """Drops released segments unless their records are cached. Returns how many rolled batches stay in memory."""
+        if not (segments := log.diskless.segments):
+            return 0
+        log.diskless.raise_floor(self._view.wal_floor)
+        obsolete = [segment for segment in segments if _is_obsolete(log, segment)]
+        for segment in obsolete:
+            if log.config.compact or not self._is_cached(segment):
+                log.serve_remotely_below(segment.end_offset)
+        if obsolete:
+            try:
+                await log.apply_local_retention()
+            except AquiferError as error:
+                _log_failure(log, error)
+        return await log.limit_rolled_batches(max_batches, self._clock.now_ms() - _IN_USE_MS)
 
     def _is_cached(self, segment: WalBatches) -> bool:
         """Whether the segment's first batch, which is evicted first, is cached. A read that misses later ones turns to remote storage."""
@@ -77,6 +91,15 @@ class SegmentUpkeep:
         return first is not None and self._cache.has(*first[1][:3])
 
 
-def _first_limit_ms(log: Log, limit_ms: int) -> int:
-    """Shortens the age limit of a partition's first segment by up to half. A topic's partitions would otherwise always roll, and be tiered, in the same second."""
-    return limit_ms - int(log.topic_id_partition.partition * _GOLDEN_RATIO % 1 * limit_ms / 2)
+def _is_obsolete(log: Log, segment: WalBatches) -> bool:
+    """Whether a segment is rolled and released, and no commit of its batches can be sent again."""
+    return (
+        segment.base_offset != log.active_base_offset
+        and segment.end_offset <= log.diskless.released_offset
+        and segment.newest_epoch <= log.diskless.floor
+    )
+
+
+def _log_failure(log: Log, error: AquiferError) -> None:
+    partition = str(log.topic_id_partition)
+    logger.warning("log_maintenance_failed", partition=partition, error=str(error))

@@ -88,7 +88,7 @@ class LogUsage:
             size_bytes=segments.logical_bytes_of(active),
             max_timestamp_ms=active.max_timestamp_ms,
             roll_after_ms=active.roll_after_ms(config),
-            diskless_since_ms=None if summary is None else summary.started_ms,
+            diskless=summary,
             diskless_segment_ms=diskless_segment_ms,
         )
 
@@ -111,7 +111,7 @@ def active_segment(
     size_bytes: int,
     max_timestamp_ms: int,
     roll_after_ms: int,
-    diskless_since_ms: int | None,
+    diskless: WalBatches | None,
     diskless_segment_ms: int | None,
 ) -> ActiveSegment:
     """Describes an active segment. Local retention and the age limit of diskless segments roll it even without appends."""
@@ -119,8 +119,9 @@ def active_segment(
     retention_ms = config.effective_local_retention_ms
     if config.delete and retention_ms >= 0 and max_timestamp_ms >= 0:
         idle_ms.append(max_timestamp_ms + retention_ms)
-    if diskless_segment_ms is not None and diskless_since_ms is not None:
-        idle_ms.append(diskless_since_ms + min(diskless_segment_ms, config.max_segment_ms))
+    if diskless_segment_ms is not None and diskless is not None:
+        age_ms = diskless.deferred_age_ms or diskless_segment_ms
+        idle_ms.append(diskless.started_ms + min(age_ms, config.max_segment_ms))
     return ActiveSegment(
         size_bytes=size_bytes,
         max_bytes=config.segment_bytes,

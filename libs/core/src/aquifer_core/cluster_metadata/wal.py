@@ -11,6 +11,8 @@ from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ids import TopicIdPartition
 
 MAX_WAL_FILE_BYTES: Final = 256 * 1024 * 1024
+MAX_ROLL_DELAY_MS: Final = 3 * 3_600_000
+"""The longest that a due diskless segment waits for its roll, and so keeps its WAL files."""
 
 _FILE_NAME: Final = re.compile(r"(\d{1,19})/(\d{1,10})-(-1|\d{1,19})-(\d{1,19})", re.ASCII)
 

@@ -72,6 +72,8 @@ class WalFileManager:
         self._store_of = store_of
         self._brokers = brokers
         self._reports = reports
+        self._applied: dict[TopicIdPartition, int] = {}
+        """The hash of the files in each pinning partition's last applied report."""
         self.summary: WalSummary | None = None
         self.deletions: Deletions[WalFileId] = Deletions("WAL files of leader-based topics")
         self.deleted_files = 0
@@ -112,22 +114,36 @@ class WalFileManager:
             self.deletions.forget()  # another manager has deleted them
         if not summary.files or summary.suspended:
             return
-        led: defaultdict[int, list[TopicIdPartition]] = defaultdict(list)
+        led: defaultdict[int, dict[TopicIdPartition, int]] = defaultdict(dict)
         for pins in await self._catalog.pins():
             if pins.reason is PinReason.NOT_RELEASED:
-                led[pins.leader].append(pins.topic_id_partition)
+                led[pins.leader][pins.topic_id_partition] = pins.files
+        self._applied = {
+            tip: self._applied[tip]
+            for pinning in led.values()
+            for tip in pinning
+            if tip in self._applied
+        }
         async with asyncio.TaskGroup() as group:
             for broker in self._brokers():
                 group.create_task(self._ask(broker, led[broker.broker_id]))
         await self._delete(self._store_of(summary.cluster_id))
 
-    async def _ask(self, broker: Broker, partitions: Sequence[TopicIdPartition]) -> None:
+    async def _ask(self, broker: Broker, pinned: Mapping[TopicIdPartition, int]) -> None:
+        """Applies a broker's reports for partitions that pin these numbers of files.
+
+        A slow partition repeats its report for hours. That releases nothing unless it has more pins than references.
+        """
+        partitions = list(pinned)
         try:
             for start in range(0, len(partitions), _BATCH_SIZE):
                 reports = self._reports(broker.address, partitions[start : start + _BATCH_SIZE])
                 async with aclosing(reports):
                     async for report in reports:
-                        await self._catalog.apply(report)
+                        tip, digest = report.topic_id_partition, hash(report.files)
+                        if self._applied.get(tip) != digest or pinned[tip] != len(report.files):
+                            await self._catalog.apply(report)
+                            self._applied[tip] = digest
         except AquiferError as error:
             logger.warning("wal_reports_failed", broker_id=broker.broker_id, error=error.message)
 

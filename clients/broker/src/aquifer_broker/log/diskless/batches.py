@@ -40,10 +40,12 @@ class WalBatches:
         files: WAL file of each batch; None for a control batch, and for a filler that replaces a lost batch.
         oldest_epoch, newest_epoch: The range of the files' WAL epochs; the newest is -1 if there are none.
         started_ms: When the first batch was added, or a later time after a restart.
+        deferred_age_ms: The age by which it rolls if it must wait for its turn; None if it rolls when it is due.
     """
 
     def __init__(self, base_offset: int, started_ms: int) -> None:
         self.started_ms = started_ms
+        self.deferred_age_ms: int | None = None
         self.offsets = array("q", [base_offset])
         self.logical_positions = array("q", [0])
         self.max_timestamps = array("q")

@@ -41,6 +41,6 @@ class TailUsage:
             size_bytes=active.logical_bytes,
             max_timestamp_ms=active.max_timestamp_ms,
             roll_after_ms=active.roll_after_ms(config),
-            diskless_since_ms=active.started_ms,
+            diskless=active,
             diskless_segment_ms=diskless_segment_ms,
         )

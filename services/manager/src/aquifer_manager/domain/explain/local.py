@@ -165,7 +165,7 @@ def _when_it_rolls(active: ActiveSegment, now_ms: int) -> str:
         ways.append(f"with the {record} (segment.ms)")
     if idle_ms is not None:
         wait_ms = idle_ms - now_ms
-        when = f"in {as_duration(wait_ms)}" if wait_ms > 0 else "at the broker's next check"
+        when = f"within {as_duration(wait_ms)}" if wait_ms > 0 else "at the broker's next check"
         ways.append(f"{when} even if no record arrives")
     return f"It rolls {', or '.join(ways)}"
 

@@ -1,0 +1,152 @@
+"""Chooses the diskless segments that roll by age, within a budget for the broker.
+
+A roll costs the same whatever the segment holds: a copy, a share of a merge, a deletion and their history. Putting it off
+costs the storage of WAL files, which grows with the delay. So a segment that is due waits for its turn, and the less it
+holds, the fewer turns there are. docs/internals/wal.md has the resulting bounds.
+"""
+
+import heapq
+from collections.abc import Iterable
+from enum import Enum
+from math import inf
+from typing import Final, NamedTuple
+
+from aquifer_core.config.definitions import LONG_MAX
+from aquifer_core.ports import Clock
+
+from aquifer_broker.log.base import Log
+from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.diskless.batches import WalBatches
+
+_FEW_SEGMENTS: Final = 32
+"""A queue of this many segments has no budget. They cost a broker less than three dollars a month."""
+_SMALL_BYTES: Final = 1 << 20
+_SMALL_BATCHES: Final = 128
+"""Reading this many batches from their WAL files costs more than the rest of a roll."""
+_FULL_BYTES: Final = 32 << 20
+_FULL_BATCHES: Final = 2048
+"""It bounds the memory of a waiting segment, and its entries in PostgreSQL."""
+_SHARE_OF_RETENTION: Final = 10
+_MAX_SAVED_S: Final = 15.0
+"""The longest pause between two choices that earns turns. A broker that was stopped must not catch up at once."""
+# Its multiples spread evenly, for any number of partitions.
+_GOLDEN_RATIO: Final = 0.618034
+
+
+class _Queue(Enum):
+    """The queues of active segments. A value is the seconds between two rolls."""
+
+    URGENT = 1 / 32
+    ORDINARY = 1.0
+    SMALL = 20.0
+    FOLLOWED = inf
+    """Their rolls tier nothing, so they wait for the leader's."""
+
+
+class OpenSegment(NamedTuple):
+    """A log's active diskless segment, and whether this broker tiers the log."""
+
+    log: Log
+    batches: WalBatches
+    is_led: bool
+
+
+class RollBudget:
+    """Decides which active segments roll now."""
+
+    def __init__(self, segment_ms: int, max_delay_ms: int, clock: Clock) -> None:
+        """A segment is due at the age of `segment_ms`, and waits for at most `max_delay_ms` more."""
+        self._segment_ms = segment_ms
+        self._max_delay_ms = max_delay_ms
+        self._clock = clock
+        self._chosen_s = clock.monotonic_s()
+        self._turns = dict.fromkeys(_Queue, 0.0)
+
+    def choose(self, segments: Iterable[OpenSegment]) -> list[OpenSegment]:
+        """Takes all active segments of the broker, and returns those to roll, oldest first within each queue."""
+        now_ms, now_s = self._clock.now_ms(), self._clock.monotonic_s()
+        passed_s, self._chosen_s = min(now_s - self._chosen_s, _MAX_SAVED_S), now_s
+        queues: dict[_Queue, list[OpenSegment]] = {queue: [] for queue in _Queue}
+        for segment in segments:
+            queues[_queue_of(segment)].append(segment)
+        due: dict[_Queue, list[OpenSegment]] = {queue: [] for queue in _Queue}
+        for queue, members in queues.items():
+            is_crowded = queue is not _Queue.URGENT and len(members) > _FEW_SEGMENTS
+            for segment in members:
+                log, batches, _ = segment
+                due_ms = self._due_age_ms(log)
+                latest_ms = self._latest_age_ms(log, due_ms) if is_crowded else due_ms
+                batches.deferred_age_ms = latest_ms if latest_ms > due_ms else None
+                floor = log.diskless.floor
+                if log.is_older_than(batches, floor - due_ms, now_ms - due_ms):
+                    # A restart must not begin the wait again, so the WAL epoch counts for every kind of log.
+                    is_late = batches.started_ms <= now_ms - latest_ms or batches.predates(
+                        floor - latest_ms, now_ms - latest_ms
+                    )
+                    due[_Queue.URGENT if is_late else queue].append(segment)
+        return [
+            segment for queue in _Queue for segment in self._take_turns(queue, due[queue], passed_s)
+        ]
+
+    def _take_turns(
+        self, queue: _Queue, due: list[OpenSegment], passed_s: float
+    ) -> list[OpenSegment]:
+        turns = min(self._turns[queue], 1) + passed_s / queue.value
+        if queue is _Queue.URGENT:
+            turns = max(turns, _FEW_SEGMENTS)
+        chosen = heapq.nsmallest(int(turns), due, key=_first_batch_ms)
+        self._turns[queue] = turns - len(chosen)
+        return chosen
+
+    def _due_age_ms(self, log: Log) -> int:
+        """The age at which a segment is due. It is up to half less for a partition's first one, so that a topic's partitions differ from then on."""
+        age_ms = self._segment_ms
+        if not log.active_base_offset:
+            age_ms -= int(log.topic_id_partition.partition * _GOLDEN_RATIO % 1 * age_ms / 2)
+        return min(age_ms, log.config.max_segment_ms)
+
+    def _latest_age_ms(self, log: Log, due_ms: int) -> int:
+        """The age at which a segment stops waiting. Partitions that were written together reach it over the last third of the delay."""
+        config, tip = log.config, log.topic_id_partition
+        delay_ms = min(self._max_delay_ms, _tolerated_delay_ms(config), config.segment_ms - due_ms)
+        phase = (int.from_bytes(tip.topic_id.raw[-2:]) + tip.partition) * _GOLDEN_RATIO % 1
+        return due_ms + delay_ms - int(phase * delay_ms / 3)
+
+
+def _queue_of(segment: OpenSegment) -> _Queue:
+    log, batches, is_led = segment
+    size_bytes, count = batches.logical_bytes, len(batches.files)
+    # Only a rolled segment can be dropped, so records that are deleted, or tiered by another broker, call for a roll.
+    needless_below = log.log_start_offset if is_led else log.diskless.released_offset
+    if (
+        size_bytes >= _FULL_BYTES
+        or count >= _FULL_BATCHES
+        or needless_below > batches.base_offset
+        or 0 <= _retention_bytes(log.config) <= size_bytes * _SHARE_OF_RETENTION
+    ):
+        return _Queue.URGENT
+    if not is_led:
+        return _Queue.FOLLOWED
+    is_small = size_bytes < _SMALL_BYTES and count < _SMALL_BATCHES
+    return _Queue.SMALL if is_small else _Queue.ORDINARY
+
+
+def _tolerated_delay_ms(config: LogConfig) -> int:
+    """The delay that a topic's promises allow. A segment expires by its newest record, so a delay keeps the older ones longer."""
+    if config.compact and config.max_compaction_lag_ms < LONG_MAX:
+        return 0
+    minutes = config.remote_log_retention_minutes
+    retention_ms = config.retention_ms if minutes is None else minutes * 60_000
+    return retention_ms // _SHARE_OF_RETENTION if config.delete and retention_ms >= 0 else LONG_MAX
+
+
+def _retention_bytes(config: LogConfig) -> int:
+    if not config.delete:
+        return -1
+    remote_bytes = config.remote_log_retention_bytes
+    return config.retention_bytes if remote_bytes is None else remote_bytes
+
+
+def _first_batch_ms(segment: OpenSegment) -> int:
+    """When a segment's first batch was written. A WAL epoch is numbered by its start, and is earlier if the log was loaded since."""
+    return min(segment.batches.started_ms, segment.batches.oldest_epoch)
