@@ -34,7 +34,7 @@ from matrix.fleet import running_fleet
 from matrix.libraries import current_libraries
 from matrix.report import errors, stalls
 
-RELEASE_0_1, RELEASE_0_3 = "c2cb63b", "6c16e058"
+RELEASE_0_1, RELEASE_0_3, RELEASE_0_4 = "c2cb63b", "6c16e058", "aaded036"
 BROKERS = (1, 2, 3)
 SERVICES = ("metadata", "metadata-2", "storage", "storage-2", "manager")
 BROKER_NAMES = tuple(f"broker-{n}" for n in BROKERS)
@@ -142,17 +142,17 @@ def upgrading(release, data_dir, **more):
     suite.stop()
 
 
-@pytest.fixture
-def cluster(tmp_path):
-    yield from upgrading(RELEASE_0_1, tmp_path)
+@pytest.fixture(params=[RELEASE_0_1, RELEASE_0_4])
+def cluster(request, tmp_path):
+    yield from upgrading(request.param, tmp_path)
 
 
-@pytest.fixture
-def coordinated(tmp_path):
+@pytest.fixture(params=[RELEASE_0_3, RELEASE_0_4])
+def coordinated(request, tmp_path):
     """A broker with a disk, and two stateless ones in the clients' zone."""
     stateless = {**STATELESS, "broker.rack": ZONE}
     brokers = {1: {"broker.rack": "a"}, 2: stateless, 3: stateless}
-    yield from upgrading(RELEASE_0_3, tmp_path, coordinators=2, broker_overrides=brokers)
+    yield from upgrading(request.param, tmp_path, coordinators=2, broker_overrides=brokers)
 
 
 async def wait_for_progress(topic, traffic):
