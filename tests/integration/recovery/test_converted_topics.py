@@ -44,7 +44,7 @@ def phase_of(cluster):
     return conversion_of(cluster.nodes[1].view.topic("t").configs).phase
 
 
-async def _do_nothing(*_):
+async def _do_nothing(*_, **__):
     return
 
 

@@ -78,6 +78,7 @@ from aquifer_metadata.adapters.postgres.cluster.transactions import SqlTransacti
 from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.conversion.driver import ConversionDriver
 from aquifer_metadata.adapters.postgres.conversion.store import SqlConversionStore
+from aquifer_metadata.adapters.postgres.engine.change_marks import PRUNE_INTERVAL_S, MarkPruner
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
@@ -357,6 +358,7 @@ def _serve_cluster(
     server.add(add_AuditServiceServicer_to_server, AuditServicer(SqlAuditStore(database, signal)))
     change_defaults = partial(change_due_defaults, database, signal)
     return [
+        SupervisedLoop("change marks", MarkPruner(database).prune, interval_s=PRUNE_INTERVAL_S),
         SupervisedLoop("cluster defaults", change_defaults, interval_s=2.0),
         _lease_loop(settings, stores.brokers),
         SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0),

@@ -50,6 +50,7 @@ class FindingCode(StrEnum):
     PARTITION_OFFLINE = "partition_offline", "error", "Partitions have no leader, or one that is recovering. Start the named brokers."
     PARTITION_UNDER_REPLICATED = "partition_under_replicated", "warning", "Replicas are out of sync. Start their brokers, or wait."
     TRANSACTION_HANGING = "transaction_hanging", "error", "The outcome of a transaction is lost. Decide it with `aquifer transactions abort PRODUCER_ID`, or `commit`."
+    MANIFEST_TOO_LARGE = "manifest_too_large", "error", "The cluster manifest exceeds its limit and is not written. Delete unused consumer groups. A warning from 80 % of the limit."
     DEFAULTS_DISPUTED = "defaults_disputed", "error", "Brokers disagree on a default that deletes records. Make them agree. A warning if no topic relies on it."
     DEFAULTS_CHANGING = "defaults_changing", "warning", "Every broker states a new default, which takes effect within 30 s."
     COORDINATOR_DOWN = "coordinator_down", "error", "No batch coordinator serves a shard. Start one, or see its log."

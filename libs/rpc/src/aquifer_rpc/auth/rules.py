@@ -316,6 +316,7 @@ _SERVICES: Final = {
         "ListStoredOffsets": Rule(_ANY),
         "AcceptGaps": Rule(_OPERATOR, audited=True),
         "ListKnownBounds": Rule(_ANY),
+        "ListChangedTopics": Rule(_MANAGER),
         "ListEarlyDeletions": Rule(_ANY),
         "RecordKnownBounds": Rule(_MANAGER),
         "DeclareLogStarts": Rule(_BROKER | _MANAGER),

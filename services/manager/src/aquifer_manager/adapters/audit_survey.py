@@ -1,7 +1,7 @@
 """Gathers the audit's evidence from the leaders and the metadata service."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Final
@@ -10,7 +10,11 @@ from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets, ListLedOffsetsR
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer.metadata.v1.audit_service_pb2 import ListStoredOffsetsRequest, StoredOffsets
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
-from aquifer.metadata.v1.cluster_metadata_service_pb2 import Broker, WatchClusterMetadataResponse
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
+    Broker,
+    ClusterSnapshot,
+    WatchClusterMetadataResponse,
+)
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.errors import AquiferError, UnavailableError
@@ -27,7 +31,7 @@ from aquifer_rpc.convert.cluster import default_from_pb
 from aquifer_rpc.convert.health import finding_from_pb
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_manager.adapters.bounds_audit import BoundsAudit
+from aquifer_manager.adapters.bounds_audit import BoundsAudit, Known
 from aquifer_manager.domain.audit import Survey
 
 _BROKER_DEADLINE_S: Final = 8.0
@@ -47,34 +51,49 @@ class Surveyor:
         storage: Channel | None = None,
     ) -> None:
         """`metadata` lists the segments if they are in the metadata topic. `storage` tells whether this is a rehearsal."""
-        self._bounds = BoundsAudit(channel, storage)
+        self.bounds: Final = BoundsAudit(channel, storage)
         self._channel = channel
         self._metadata = metadata
         self._connect_broker = connect_broker
 
+    @property
+    def uses_metadata_topic(self) -> bool:
+        """Whether the segments are in the metadata topic."""
+        return self._metadata.uses_metadata_topic
+
     async def survey(self, name: str) -> Survey:
         """Gathers the evidence for one topic, or for all topics if the name is empty."""
-        known = await self._bounds.known(name)
+        known = await self.bounds.known(name)
         cluster = await self._cluster()
         topics = [topic for topic in cluster.snapshot.topics if name in ("", topic.name)]
         defaults = list(map(default_from_pb, cluster.snapshot.defaults))
         findings = [] if name else list(default_findings(defaults, topics))
+        led, of_leaders = await self.ask_leaders(name, cluster.version, cluster.snapshot.brokers)
+        stored = await self.stored(name) if topics else {}
+        compared = await self.compare(name, cluster.snapshot, known, led, stored)
+        return Survey(compared.evidence, [*findings, *of_leaders, *compared.findings])
+
+    async def ask_leaders(
+        self, name: str, cluster_version: int, brokers: Iterable[Broker]
+    ) -> tuple[dict[_Key, LedOffsets], list[Finding]]:
+        """Returns what the live brokers report of the partitions that they lead, and what they have found wrong."""
         led: dict[_Key, LedOffsets] = {}
-        request = ListLedOffsetsRequest(topic=name, cluster_version=cluster.version)
-        brokers = [
-            broker
-            for broker in cluster.snapshot.brokers
-            if broker.alive and broker.broker_log_address
-        ]
-        for of_broker in await asyncio.gather(
-            *(self._ask(broker, request, led) for broker in brokers)
-        ):
-            findings += of_broker
-        stored, gaps, evidence = (
-            await self._stored(name) if topics else {},
-            gaps_by_partition(cluster.snapshot),
-            {},
-        )
+        request = ListLedOffsetsRequest(topic=name, cluster_version=cluster_version)
+        asked = [broker for broker in brokers if broker.alive and broker.broker_log_address]
+        answers = await asyncio.gather(*(self._ask(broker, request, led) for broker in asked))
+        return led, [finding for findings in answers for finding in findings]
+
+    async def compare(
+        self,
+        name: str,
+        cluster: ClusterSnapshot,
+        known: Known | None,
+        led: Mapping[_Key, LedOffsets],
+        stored: Mapping[_Key, StoredOffsets],
+    ) -> Survey:
+        """Combines the sources into evidence for the snapshot's topics, and records the bounds that have changed."""
+        topics = [topic for topic in cluster.topics if name in ("", topic.name)]
+        gaps, evidence = gaps_by_partition(cluster), {}
         for topic in topics:
             topic_id, is_tiered = (
                 KafkaUuid.parse(topic.topic_id),
@@ -94,9 +113,9 @@ class Surveyor:
                     evidence[where] = OffsetEvidence(tiered=range(0))
                 if not number % 500:
                     await asyncio.sleep(0)
-        if known is not None:
-            findings += await self._bounds.check(name, known, cluster.snapshot, led, stored)
-        return Survey(evidence, findings)
+        if known is None:
+            return Survey(evidence, [])
+        return Survey(evidence, await self.bounds.check(name, known, cluster, led, stored))
 
     async def _cluster(self) -> WatchClusterMetadataResponse:
         parts = call_stream(
@@ -135,12 +154,15 @@ class Surveyor:
             ]
         return findings
 
-    async def _stored(self, name: str) -> dict[_Key, StoredOffsets]:
+    async def stored(self, name: str, topic_ids: Sequence[str] = ()) -> dict[_Key, StoredOffsets]:
+        """Reads the stored offsets of one topic, of those in `topic_ids`, or of all."""
         method = AuditServiceStub(self._channel).ListStoredOffsets
         return {
             (offsets.topic_id_partition.topic_id, offsets.topic_id_partition.partition): offsets
             async for page in call_stream(
-                method, ListStoredOffsetsRequest(topic=name), deadline_s=_LISTING_DEADLINE_S
+                method,
+                ListStoredOffsetsRequest(topic=name, topic_ids=topic_ids),
+                deadline_s=_LISTING_DEADLINE_S,
             )
             for offsets in page.partitions
         }

@@ -1,7 +1,7 @@
 """Compares the leaders' bounds with the last known ones, and records what has changed."""
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from aquifer.broker.v1.broker_log_service_pb2 import LedOffsets
@@ -49,12 +49,12 @@ class BoundsAudit:
         self._storage = storage
         self._is_rehearsal = False
 
-    async def known(self, topic: str) -> Known | None:
-        """Reads the last known bounds of one topic, or of all. Returns None if the metadata service keeps no bounds.
+    async def known(self, topic: str, topic_ids: Sequence[str] = ()) -> Known | None:
+        """Reads the last known bounds of one topic, of those in `topic_ids`, or of all. Returns None if the metadata service keeps no bounds.
 
         Read them before the cluster metadata and the leaders, so that no end is compared with a later one.
         """
-        request = pb.ListKnownBoundsRequest(topic=topic)
+        request = pb.ListKnownBoundsRequest(topic=topic, topic_ids=topic_ids)
         pages = call_stream(self._stub.ListKnownBounds, request, deadline_s=_LISTING_DEADLINE_S)
         try:
             return {

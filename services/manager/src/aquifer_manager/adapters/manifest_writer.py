@@ -1,8 +1,11 @@
 """Copies the cluster manifest from the metadata service to the object store."""
 
-from collections.abc import AsyncIterator
+import asyncio
+import math
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
-from typing import Final
+from dataclasses import replace
+from typing import Final, NamedTuple
 
 import structlog
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
@@ -19,6 +22,7 @@ from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServ
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
@@ -29,6 +33,20 @@ logger = structlog.get_logger(__name__)
 
 _MIRROR_WAITS_S: Final = (0.3, 0.7, 1.0, 3.0, 0.0)
 _CLEANUP_INTERVAL_S: Final = 3600.0
+_REWRITE_INTERVAL_S: Final = 24 * 3600.0
+"""An unchanged manifest is written again this often, and at each start, in case the stored one is damaged."""
+_STANDBY_DELAY: Final = 1.1
+"""A writer steps in when another's last manifest is this many intervals old."""
+_EXPORT_S: Final = 600.0
+_LAST_WRITE_S: Final = 2.0
+_WARNING_PERCENT: Final = 80
+
+
+class _Export(NamedTuple):
+    """The database's last export, and when it was first seen if it is another writer's."""
+
+    sequence: int
+    seen_s: float
 
 
 class ManifestWriter:
@@ -47,11 +65,29 @@ class ManifestWriter:
         self._unsupported_until_s = 0.0
         self._cleanup_due_s = 0.0
         self._settled = ("", 0)
-        self._exported_version = 0
-        self._written: tuple[int, bytes] | None = None
+        self._rewrite_due_s = 0.0
+        self._cluster_id = ""
+        self._exported_revision = 0
+        self._used_percent = 0
+        self._last_export = _Export(0, -math.inf)
+
+    def findings(self) -> Sequence[Finding]:
+        """Reports a manifest that is near its size limit, or beyond it."""
+        if self._used_percent < _WARNING_PERCENT:
+            return []
+        cause = f"the cluster manifest has {self._used_percent} % of its largest size"
+        is_over = self._used_percent >= 100
+        finding = FindingCode.MANIFEST_TOO_LARGE.found(
+            "cluster manifest",
+            f"{cause}, and is not written, so a rebuild would restore older topics and offsets"
+            if is_over
+            else cause,
+            "delete unused consumer groups, or lower offsets.retention.minutes",
+        )
+        return [finding if is_over else replace(finding, severity=Severity.WARNING)]
 
     async def write_if_due(self) -> None:
-        """Writes the manifest if the cluster has changed or the interval has passed.
+        """Writes the manifest if the cluster has changed, or if the interval has passed and anything in it has.
 
         Raises:
             AquiferError: A service is unavailable, or the database is older than the stored manifest.
@@ -62,21 +98,36 @@ class ManifestWriter:
         try:
             request = recovery_pb2.DescribeRecoveryRequest()
             state = await call_unary(self._recovery.DescribeRecovery, request)
-            if state.version != self._exported_version or now_s >= self._due_s:
-                await self._write(state.cluster_id)
-                self._exported_version, self._due_s = state.version, now_s + self._interval_s
+            if state.manifest_sequence != self._last_export.sequence:
+                self._last_export = _Export(state.manifest_sequence, now_s)
+            self._cluster_id, revision = state.cluster_id, state.revision or state.version
+            is_changed = revision != self._exported_revision
+            if is_changed or now_s >= self._due_s:
+                due_s = await self._write(state.cluster_id, may_wait=not is_changed)
+                self._exported_revision, self._due_s = revision, due_s or now_s + self._interval_s
         except AquiferError as error:
             if not is_unimplemented(error):
                 raise
             logger.info("cluster_manifest_unsupported", remedy="upgrade metadata and storage")
             self._unsupported_until_s = now_s + self._interval_s
 
-    async def _write(self, cluster_id: str) -> None:
+    async def write_last(self) -> None:
+        """Writes the latest group offsets as the manager stops, if the services answer at once."""
+        if not self._exported_revision:
+            return
+        try:
+            async with asyncio.timeout(_LAST_WRITE_S):
+                await self._write(self._cluster_id, may_wait=False)
+        except (AquiferError, TimeoutError) as error:
+            logger.info("cluster_manifest_not_written_at_stop", error=str(error) or "timed out")
+
+    async def _write(self, cluster_id: str, *, may_wait: bool) -> float | None:
+        """Writes the manifest unless it is current. With `may_wait`, it leaves that to a writer that is keeping up, and returns when to look again."""
         listing = await call_unary(
             self._manifests.ListManifests, manifest_pb2.ListManifestsRequest()
         )
         if listing.read_only:
-            return  # a rehearsal: the newer manifests are those of the running cluster
+            return None  # a rehearsal: the newer manifests are those of the running cluster
         stored = max(
             (
                 manifest.sequence
@@ -85,17 +136,35 @@ class ManifestWriter:
             ),
             default=0,
         )
+        now_s, last = self._clock.monotonic_s(), self._last_export
+        turn_s = last.seen_s + self._interval_s * _STANDBY_DELAY
+        if may_wait and stored == last.sequence and now_s < turn_s:
+            return turn_s
         if not stored:
             await self._admit(cluster_id, store_is_used=bool(listing.manifests))
-        request = recovery_pb2.ExportManifestRequest(cluster_id=cluster_id, stored_sequence=stored)
-        async with aclosing(call_stream(self._recovery.ExportManifest, request)) as responses:
+        request = recovery_pb2.ExportManifestRequest(
+            cluster_id=cluster_id,
+            stored_sequence=stored,
+            skip_unchanged=now_s < self._rewrite_due_s,
+            accepts_summary=True,
+        )
+        responses = call_stream(self._recovery.ExportManifest, request, deadline_s=_EXPORT_S)
+        async with aclosing(responses):
             first, data = await join_manifest(responses)
         if first is None:
-            return
-        if self._written != (stored, data):
+            return None
+        self._last_export, self._used_percent = (
+            _Export(first.sequence, -math.inf),
+            first.used_percent,
+        )
+        if data:
             await self._put(cluster_id, first, data)
+            self._rewrite_due_s = now_s + _REWRITE_INTERVAL_S
+        elif not first.is_unchanged:
+            logger.error("cluster_manifest_too_large", used_percent=first.used_percent)
         if first.settled_version and self._clock.monotonic_s() >= self._cleanup_due_s:
             await self._delete_hand_overs(cluster_id, first.settled_version)
+        return None
 
     async def _delete_hand_overs(self, cluster_id: str, settled_version: int) -> None:
         """Deletes the conversions' hand-over objects that were already obsolete one cleanup interval ago.
@@ -122,7 +191,6 @@ class ManifestWriter:
                 )
 
         await call_upload(self._manifests.PutManifest, parts())
-        self._written = (first.sequence, data)
         logger.debug("cluster_manifest_written", sequence=first.sequence, size_bytes=len(data))
 
     async def _admit(self, cluster_id: str, *, store_is_used: bool) -> None:

@@ -36,6 +36,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.telemetry.findings import FindingsGauge
 
+from aquifer_manager.adapters.audit_follower import AuditFollower
 from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
@@ -234,7 +235,7 @@ class Manager:
             )
         if channels:
             metadata_channel, storage_channel = channels
-            await self._start_manifest_writer(stack, channels)
+            manifests = await self._start_manifest_writer(stack, channels)
             wal = WalFileManager(
                 GrpcWalCatalog(metadata_channel),
                 store_of=partial(GrpcWalStore, storage_channel),
@@ -251,7 +252,9 @@ class Manager:
             await self._start_audits(
                 stack,
                 Surveyor(metadata_channel, metadata, brokers.connect, storage_channel),
+                metadata_channel,
                 (
+                    manifests.findings,
                     wal.deletions.findings,
                     epochs.deletions.findings,
                     epochs.mirror_deletions.findings,
@@ -302,9 +305,16 @@ class Manager:
             await stack.enter_async_context(loop)
 
     async def _start_audits(
-        self, stack: AsyncExitStack, surveyor: Surveyor, others: Sequence[FindingSource]
+        self,
+        stack: AsyncExitStack,
+        surveyor: Surveyor,
+        metadata: Channel,
+        others: Sequence[FindingSource],
     ) -> None:
-        audits = Audits(surveyor.survey, FindingsGauge().record, self._clock, others)
+        follower = AuditFollower(surveyor, metadata, self._clock)
+        audits = Audits(
+            surveyor.survey, FindingsGauge().record, self._clock, others, follower.survey
+        )
         self.server.add(
             add_AuditReportServiceServicer_to_server, AuditReportServicer(audits, self._clock)
         )
@@ -312,12 +322,16 @@ class Manager:
             self._loop("audit", partial(_if_supported, audits.run), AUDIT_INTERVAL_S)
         )
 
-    async def _start_manifest_writer(self, stack: AsyncExitStack, channels: list[Channel]) -> None:
+    async def _start_manifest_writer(
+        self, stack: AsyncExitStack, channels: list[Channel]
+    ) -> ManifestWriter:
         interval_s = self._settings.manifest_interval_ms / 1000
         writer = ManifestWriter(*channels, clock=self._clock, interval_s=interval_s)
+        stack.push_async_callback(writer.write_last)
         await stack.enter_async_context(
             self._loop("cluster manifest", writer.write_if_due, min(interval_s, 1.0))
         )
+        return writer
 
     def _servicer(
         self,

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
 import structlog
@@ -26,10 +27,14 @@ FindingSource = Callable[[], Sequence[Finding]]
 
 
 class Survey(NamedTuple):
-    """The evidence for each partition, and what its sources have found wrong themselves."""
+    """The evidence for each partition, and what its sources have found wrong themselves.
+
+    `partitions` is their number, if the evidence leaves out those that pass the audit.
+    """
 
     evidence: Mapping[TopicIdPartition, OffsetEvidence]
     findings: Sequence[Finding]
+    partitions: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,14 +56,19 @@ class Audits:
         record: Callable[[Sequence[Finding]], None],
         clock: Clock,
         others: Sequence[FindingSource] = (),
+        survey_changes: Callable[[], Awaitable[Survey]] | None = None,
     ) -> None:
-        """`survey` takes a topic name, or an empty one for all. `record` gets the findings of each audit of the cluster."""
+        """`survey` takes a topic name, or an empty one for all. `record` gets the findings of each audit of the cluster.
+
+        `survey_changes` surveys all topics at the cost of what has changed. Only a request to a small cluster reads everything.
+        """
+        self._survey_changes = survey_changes or partial(survey, "")
         self._survey = survey
         self._record = record
         self._others = others
         self._clock = clock
         self._last: AuditReport | None = None
-        self._runs: RequestBatcher[None, AuditReport] = RequestBatcher(
+        self._runs: RequestBatcher[bool, AuditReport] = RequestBatcher(
             self._audit_cluster,
             most_at_once=2,
             most_together=_MAX_WAITING,
@@ -67,24 +77,26 @@ class Audits:
 
     async def run(self) -> None:
         """Audits the cluster. Call it periodically."""
-        await self._runs.answer(None)
+        await self._runs.answer(False)
 
     async def report(self, topic: str) -> AuditReport:
         """See `GetAuditReport`."""
         if topic:
-            return await self._audit(topic)
+            return await self._audit(topic, partial(self._survey, topic))
         last = self._last
         is_current = last and self._clock.monotonic_s() - last.started_s < 3 * AUDIT_INTERVAL_S
         return (
             last
             if last and is_current and last.partitions > _SMALL_CLUSTER
-            else await self._runs.answer(None)
+            else await self._runs.answer(not last or last.partitions <= _SMALL_CLUSTER)
         )
 
-    async def _audit_cluster(self, callers: Sequence[None]) -> list[AuditReport]:
+    async def _audit_cluster(self, callers: Sequence[bool]) -> list[AuditReport]:
+        """Audits the cluster for several callers, each of which says whether everything is to be read."""
+        gather = partial(self._survey, "") if any(callers) else self._survey_changes
         known = set(self._last.findings if self._last else ())
         try:
-            report = self._last = await self._audit("")
+            report = self._last = await self._audit("", gather)
         except AquiferError:
             self._last = None
             raise
@@ -94,12 +106,12 @@ class Audits:
         self._record(report.findings)
         return [report] * len(callers)
 
-    async def _audit(self, topic: str) -> AuditReport:
+    async def _audit(self, topic: str, gather: Callable[[], Awaitable[Survey]]) -> AuditReport:
         """Audits one topic, or all. Offsets count as missing only if two surveys lack them, because retention runs during a survey."""
         started_s = self._clock.monotonic_s()
-        survey = await self._survey(topic)
+        survey = await gather()
         if failed := await asyncio.to_thread(_failures, survey):
-            again = await asyncio.to_thread(_failures, survey := await self._survey(topic))
+            again = await asyncio.to_thread(_failures, survey := await gather())
             failed = {
                 where: Unaccounted(*map(_common, unaccounted, again[where]))
                 for where, unaccounted in failed.items()
@@ -118,7 +130,7 @@ class Audits:
                 for where, unaccounted in failed.items()
                 for lost in unaccounted.lost
             ],
-            partitions=len(survey.evidence),
+            partitions=survey.partitions or len(survey.evidence),
             started_s=started_s,
         )
 

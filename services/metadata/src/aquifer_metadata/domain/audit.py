@@ -45,11 +45,24 @@ class EarlyDeletion(NamedTuple):
     end_offset: int
 
 
+class ChangedTopics(NamedTuple):
+    """The topics that have changed since a cursor; see `ListChangedTopicsResponse`. `topic_ids` is None if any may have."""
+
+    cursor: str
+    topic_ids: Sequence[KafkaUuid] | None
+    cluster_version: int
+
+
 class AuditStore(Protocol):
     """Stores gaps and known log bounds for the audit. Errors are those of the matching RPCs."""
 
-    def stored_offsets(self, topic: str) -> AsyncIterator[Sequence[StoredOffsets]]:
-        """Yields pages of stored offsets, for one topic or, with an empty name, for all."""
+    async def changed_topics(self, cursor: str) -> ChangedTopics:
+        """Returns the topics that have changed since a cursor."""
+
+    def stored_offsets(
+        self, topic: str, topic_ids: Sequence[KafkaUuid] = ()
+    ) -> AsyncIterator[Sequence[StoredOffsets]]:
+        """Yields pages of stored offsets, for one topic, for those in `topic_ids`, or for all."""
 
     async def revise(
         self, topic_id: KafkaUuid, *, lost: Sequence[Gap], found: Sequence[Gap]
@@ -61,8 +74,10 @@ class AuditStore(Protocol):
     ) -> None:
         """Records gaps as accepted, and also accepts the losses in the known bounds of `moved_partitions`."""
 
-    def known_bounds(self, topic: str) -> AsyncIterator[Sequence[StoredBounds]]:
-        """Yields pages of known bounds, for one topic or, with an empty name, for all."""
+    def known_bounds(
+        self, topic: str, topic_ids: Sequence[KafkaUuid] = ()
+    ) -> AsyncIterator[Sequence[StoredBounds]]:
+        """Yields pages of known bounds, for one topic, for those in `topic_ids`, or for all."""
 
     async def record_bounds(self, bounds: Sequence[StoredBounds]) -> Sequence[StoredBounds]:
         """Replaces the bounds whose version is current, and returns the partitions that have losses afterwards."""

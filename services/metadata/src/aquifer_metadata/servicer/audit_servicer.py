@@ -1,11 +1,13 @@
 """gRPC front end of `AuditStore`."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from aquifer.metadata.v1 import audit_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceServicer
+from aquifer_core.bounds.services import REQUEST_ELEMENTS
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.convert import tip_to_pb, uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
 from aquifer_rpc.known_bounds import bounds_from_pb, bounds_to_pb
@@ -13,6 +15,7 @@ from aquifer_rpc.known_bounds import bounds_from_pb, bounds_to_pb
 from aquifer_metadata.domain.audit import AuditStore, DeclaredStart, StoredBounds
 
 _PAGE_NUMBERS: Final = 100_000
+_MAX_CHANGED_TOPICS: Final = 100_000
 
 
 class AuditServicer(AuditServiceServicer):
@@ -21,10 +24,20 @@ class AuditServicer(AuditServiceServicer):
     def __init__(self, store: AuditStore) -> None:
         self._store = store
 
+    async def ListChangedTopics(
+        self, request: pb.ListChangedTopicsRequest, context: object
+    ) -> pb.ListChangedTopicsResponse:
+        cursor, topic_ids, version = await self._store.changed_topics(request.cursor)
+        response = pb.ListChangedTopicsResponse(cursor=cursor, cluster_version=version)
+        if topic_ids is not None and len(topic_ids) <= _MAX_CHANGED_TOPICS:
+            response.is_complete = True
+            response.topic_ids.extend(map(str, topic_ids))
+        return response
+
     async def ListStoredOffsets(
         self, request: pb.ListStoredOffsetsRequest, context: object
     ) -> AsyncIterator[pb.ListStoredOffsetsResponse]:
-        async for partitions in self._store.stored_offsets(request.topic):
+        async for partitions in self._store.stored_offsets(request.topic, _ids(request.topic_ids)):
             page, numbers = pb.ListStoredOffsetsResponse(), 0
             for partition in partitions:
                 if numbers >= _PAGE_NUMBERS:
@@ -60,7 +73,7 @@ class AuditServicer(AuditServiceServicer):
     async def ListKnownBounds(
         self, request: pb.ListKnownBoundsRequest, context: object
     ) -> AsyncIterator[pb.ListKnownBoundsResponse]:
-        async for page in self._store.known_bounds(request.topic):
+        async for page in self._store.known_bounds(request.topic, _ids(request.topic_ids)):
             yield pb.ListKnownBoundsResponse(bounds=map(_to_pb, page))
 
     async def RecordKnownBounds(
@@ -108,6 +121,11 @@ class AuditServicer(AuditServiceServicer):
                 for preview in deletions
             ]
         )
+
+
+def _ids(topic_ids: Sequence[str]) -> list[KafkaUuid]:
+    REQUEST_ELEMENTS.check(len(topic_ids))
+    return [uuid_from_pb(topic_id, "topic_ids") for topic_id in topic_ids]
 
 
 def _to_pb(stored: StoredBounds) -> pb.KnownBounds:

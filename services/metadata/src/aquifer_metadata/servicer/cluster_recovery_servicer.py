@@ -43,7 +43,15 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ExportManifest(
         self, request: pb.ExportManifestRequest, context: object
     ) -> AsyncIterator[pb.ExportManifestResponse]:
-        export = await self._store.export(request.cluster_id, request.stored_sequence)
+        export = await self._store.export(
+            request.cluster_id, request.stored_sequence, skip_unchanged=request.skip_unchanged
+        )
+        if export.used_percent >= 100 and not request.accepts_summary:
+            raise InvalidRequestError(
+                f"the cluster manifest has {export.used_percent} % of its largest size; delete unused consumer groups"
+            )
+        if not export.data and (export.is_unchanged or export.used_percent):
+            yield pb.ExportManifestResponse(**export._asdict())
         for part in split_manifest(export.data):
             yield pb.ExportManifestResponse(**export._replace(data=part)._asdict())
 

@@ -73,6 +73,11 @@ class AuditServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsResponse.FromString,
                 _registered_method=True)
+        self.ListChangedTopics = channel.unary_unary(
+                '/aquifer.metadata.v1.AuditService/ListChangedTopics',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListChangedTopicsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListChangedTopicsResponse.FromString,
+                _registered_method=True)
 
 
 class AuditServiceServicer:
@@ -153,6 +158,15 @@ class AuditServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListChangedTopics(self, request, context):
+        """Lists the topics whose partitions, stored offsets or known bounds may have changed since an earlier call.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AuditServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -190,6 +204,11 @@ def add_AuditServiceServicer_to_server(servicer, server):
                     servicer.ReviseGaps,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsResponse.SerializeToString,
+            ),
+            'ListChangedTopics': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListChangedTopics,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListChangedTopicsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListChangedTopicsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -385,6 +404,33 @@ class AuditService:
             '/aquifer.metadata.v1.AuditService/ReviseGaps',
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListChangedTopics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.AuditService/ListChangedTopics',
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListChangedTopicsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListChangedTopicsResponse.FromString,
             options,
             channel_credentials,
             insecure,

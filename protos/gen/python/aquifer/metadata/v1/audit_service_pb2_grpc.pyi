@@ -80,6 +80,11 @@ class AuditServiceStub:
     Errors:
     * `INVALID_ARGUMENT`: a gap is empty, or has a negative offset or partition.
     """
+    ListChangedTopics: _grpc.UnaryUnaryMultiCallable[_audit_service_pb2.ListChangedTopicsRequest, _audit_service_pb2.ListChangedTopicsResponse]
+    """Lists the topics whose partitions, stored offsets or known bounds may have changed since an earlier call.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class AuditServiceAsyncStub(AuditServiceStub):
@@ -132,6 +137,11 @@ class AuditServiceAsyncStub(AuditServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT`: a gap is empty, or has a negative offset or partition.
+    """
+    ListChangedTopics: _aio.UnaryUnaryMultiCallable[_audit_service_pb2.ListChangedTopicsRequest, _audit_service_pb2.ListChangedTopicsResponse]  # type: ignore[assignment]
+    """Lists the topics whose partitions, stored offsets or known bounds may have changed since an earlier call.
+
+    Errors: none beyond the service's.
     """
 
 class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -224,6 +234,17 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT`: a gap is empty, or has a negative offset or partition.
+        """
+
+    @_abc_1.abstractmethod
+    def ListChangedTopics(
+        self,
+        request: _audit_service_pb2.ListChangedTopicsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_service_pb2.ListChangedTopicsResponse, _abc.Awaitable[_audit_service_pb2.ListChangedTopicsResponse]]:
+        """Lists the topics whose partitions, stored offsets or known bounds may have changed since an earlier call.
+
+        Errors: none beyond the service's.
         """
 
 def add_AuditServiceServicer_to_server(servicer: AuditServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

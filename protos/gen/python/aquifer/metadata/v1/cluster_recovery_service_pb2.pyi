@@ -49,6 +49,7 @@ class DescribeRecoveryResponse(_message.Message):
     OUTDATED_FIELD_NUMBER: _builtins.int
     AWAITED_BROKERS_FIELD_NUMBER: _builtins.int
     LIVE_BROKERS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     version: _builtins.int
@@ -57,6 +58,8 @@ class DescribeRecoveryResponse(_message.Message):
     """Sequence number of the last export."""
     outdated: _builtins.bool
     """The database was found to be older than the stored manifest."""
+    revision: _builtins.int
+    """Changes with `version`, unless that only begins a WAL epoch. 0 from release 0.4.0 and earlier."""
     @_builtins.property
     def awaited_brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers whose reports a recovery is waiting for. -1 stands for the last `RestoreJournal`."""
@@ -74,10 +77,11 @@ class DescribeRecoveryResponse(_message.Message):
         outdated: _builtins.bool = ...,
         awaited_brokers: _abc.Iterable[_builtins.int] | None = ...,
         live_brokers: _abc.Iterable[_builtins.int] | None = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited_brokers", b"awaited_brokers", "cluster_id", b"cluster_id", "live_brokers", b"live_brokers", "manifest_sequence", b"manifest_sequence", "outdated", b"outdated", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited_brokers", b"awaited_brokers", "cluster_id", b"cluster_id", "live_brokers", b"live_brokers", "manifest_sequence", b"manifest_sequence", "outdated", b"outdated", "revision", b"revision", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -91,19 +95,27 @@ class ExportManifestRequest(_message.Message):
 
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     STORED_SEQUENCE_FIELD_NUMBER: _builtins.int
+    SKIP_UNCHANGED_FIELD_NUMBER: _builtins.int
+    ACCEPTS_SUMMARY_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id from `DescribeRecovery`."""
     stored_sequence: _builtins.int
     """That cluster's highest sequence number in the object store; 0 for none."""
+    skip_unchanged: _builtins.bool
+    """If the stored manifest is current, send one message with `is_unchanged` and no data, and take no sequence number."""
+    accepts_summary: _builtins.bool
+    """If the manifest is too large, send one message with `used_percent` and no data, instead of an error."""
     def __init__(
         self,
         *,
         cluster_id: _builtins.str = ...,
         stored_sequence: _builtins.int = ...,
+        skip_unchanged: _builtins.bool = ...,
+        accepts_summary: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "stored_sequence", b"stored_sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_summary", b"accepts_summary", "cluster_id", b"cluster_id", "skip_unchanged", b"skip_unchanged", "stored_sequence", b"stored_sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -119,6 +131,8 @@ class ExportManifestResponse(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     JOURNAL_SEQUENCE_FIELD_NUMBER: _builtins.int
     SETTLED_VERSION_FIELD_NUMBER: _builtins.int
+    USED_PERCENT_FIELD_NUMBER: _builtins.int
+    IS_UNCHANGED_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Sequence number to store it under."""
     data: _builtins.bytes
@@ -127,6 +141,10 @@ class ExportManifestResponse(_message.Message):
     """Store the manifest only once the journal's mirror has this round, which covers the markers behind its group offsets. 0: at once."""
     settled_version: _builtins.int
     """Once the manifest is stored, the conversions' hand-overs up to this version are obsolete. 0 while a topic is sealed."""
+    used_percent: _builtins.int
+    """The size as a share of the limit. At 100 or more there is no data."""
+    is_unchanged: _builtins.bool
+    """The stored manifest is current."""
     def __init__(
         self,
         *,
@@ -134,10 +152,12 @@ class ExportManifestResponse(_message.Message):
         data: _builtins.bytes = ...,
         journal_sequence: _builtins.int = ...,
         settled_version: _builtins.int = ...,
+        used_percent: _builtins.int = ...,
+        is_unchanged: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "journal_sequence", b"journal_sequence", "sequence", b"sequence", "settled_version", b"settled_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "is_unchanged", b"is_unchanged", "journal_sequence", b"journal_sequence", "sequence", b"sequence", "settled_version", b"settled_version", "used_percent", b"used_percent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

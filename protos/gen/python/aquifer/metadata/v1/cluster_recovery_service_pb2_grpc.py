@@ -94,6 +94,7 @@ class ClusterRecoveryServiceServicer:
         Errors:
         * `FAILED_PRECONDITION` (NOT_READY): the database is older than the stored manifest. Expiration is now paused.
         * `ABORTED` (CONCURRENT_UPDATE): a restore ran at the same time. Retry.
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): the manifest is too large.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

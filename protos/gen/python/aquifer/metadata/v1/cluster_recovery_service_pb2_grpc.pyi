@@ -49,6 +49,7 @@ class ClusterRecoveryServiceStub:
     Errors:
     * `FAILED_PRECONDITION` (NOT_READY): the database is older than the stored manifest. Expiration is now paused.
     * `ABORTED` (CONCURRENT_UPDATE): a restore ran at the same time. Retry.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): the manifest is too large.
     """
     RestoreCluster: _grpc.StreamUnaryMultiCallable[_cluster_recovery_service_pb2.RestoreClusterRequest, _cluster_recovery_service_pb2.RestoreClusterResponse]
     """Restores the cluster in one transaction and starts waiting for `ReportLocalLogs`. May be repeated.
@@ -98,6 +99,7 @@ class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
     Errors:
     * `FAILED_PRECONDITION` (NOT_READY): the database is older than the stored manifest. Expiration is now paused.
     * `ABORTED` (CONCURRENT_UPDATE): a restore ran at the same time. Retry.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): the manifest is too large.
     """
     RestoreCluster: _aio.StreamUnaryMultiCallable[_cluster_recovery_service_pb2.RestoreClusterRequest, _cluster_recovery_service_pb2.RestoreClusterResponse]  # type: ignore[assignment]
     """Restores the cluster in one transaction and starts waiting for `ReportLocalLogs`. May be repeated.
@@ -156,6 +158,7 @@ class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors:
         * `FAILED_PRECONDITION` (NOT_READY): the database is older than the stored manifest. Expiration is now paused.
         * `ABORTED` (CONCURRENT_UPDATE): a restore ran at the same time. Retry.
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): the manifest is too large.
         """
 
     @_abc_1.abstractmethod

@@ -20,6 +20,11 @@ class ClientText(TypeDecorator[str]):
         return value
 
     def process_result_value(self, value: str | None, dialect: Dialect) -> str | None:
-        if value and value.startswith(_MARKER):
-            return bytes.fromhex(value.removeprefix(_MARKER)).decode()
-        return value
+        return value and from_stored_text(value)
+
+
+def from_stored_text(value: str) -> str:
+    """Decodes a value of a `ClientText` column."""
+    if value.startswith(_MARKER):
+        return bytes.fromhex(value.removeprefix(_MARKER)).decode()
+    return value

@@ -183,6 +183,8 @@ cluster = Table(
     Column("defaults_change_at", DateTime(timezone=True)),
     # True if neither the database nor the store is older than the trash.
     Column("trash_by_default", Boolean, nullable=False, server_default="false"),
+    # The number of versions that only began a WAL epoch.
+    Column("idle_versions", BigInteger, nullable=False, server_default="0"),
 )
 
 cluster_change = Table(
@@ -449,6 +451,18 @@ cluster_recovery = Table(
     Column("excluded_topic_ids", ARRAY(Uuid), nullable=False),
     Column("unproven_topic_ids", ARRAY(Uuid), nullable=False, server_default="{}"),
     Column("storage_claims", Boolean, nullable=False, server_default="false"),
+    # The sequence number of the last export, and a digest of its content.
+    Column("manifest_digest", Text),
+)
+
+# Written by triggers; see `engine.change_marks`.
+change_mark = Table(
+    "change_mark",
+    metadata,
+    Column("subject", Text, primary_key=True),
+    Column("xid", BigInteger, primary_key=True, autoincrement=False),
+    Column("group_id", ClientText, primary_key=True),
+    Column("topic", Text, primary_key=True),
 )
 
 offset_gap = Table(

@@ -23,6 +23,7 @@ class RecoveryStatus:
     outdated: bool
     awaited_brokers: Sequence[int]
     live_brokers: Sequence[int]
+    revision: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +92,8 @@ class Export(NamedTuple):
     data: bytes = b""
     journal_sequence: int = 0
     settled_version: int = 0
+    used_percent: int = 0
+    is_unchanged: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,7 +132,9 @@ class RecoveryStore(Protocol):
     async def status(self) -> RecoveryStatus:
         """Returns the state of recovery."""
 
-    async def export(self, cluster_id: str, stored_sequence: int) -> Export:
+    async def export(
+        self, cluster_id: str, stored_sequence: int, *, skip_unchanged: bool = False
+    ) -> Export:
         """Returns a new sequence number and the manifest, which is empty if nothing should be stored."""
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:

@@ -18,11 +18,15 @@ from aquifer_metadata.domain.audit import DeclaredStart, StoredBounds
 
 PAGE: Final = 1_000
 
-_LIST: Final = text(f"""
+IS_NAMED: Final = "topic_id = ANY(CAST(:topic_ids AS uuid[]))"
+_LIST: Final = f"""
 SELECT b.* FROM partition_bounds b
 WHERE (topic_id, partition) > (:topic_id, :partition) AND (:topic = '' OR topic_id = (SELECT topic_id FROM topic WHERE name = :topic))
+  AND {{named}}
 ORDER BY topic_id, partition LIMIT {PAGE}
-""")
+"""
+_LIST_ALL: Final = text(_LIST.format(named="true"))
+_LIST_SOME: Final = text(_LIST.format(named=IS_NAMED))
 _GIVEN: Final = "jsonb_populate_recordset(NULL::partition_bounds, CAST(:rows AS jsonb)) n"
 _RECORD: Final = text(f"""
 INSERT INTO partition_bounds AS b SELECT n.* FROM {_GIVEN} JOIN topic_partition USING (topic_id, partition)
@@ -66,15 +70,21 @@ WHERE NOT EXISTS (SELECT FROM topic_partition p WHERE (p.topic_id, p.partition) 
 
 
 async def list_bounds(
-    connection: AsyncConnection, topic: str, after: StoredBounds | None
+    connection: AsyncConnection,
+    topic: str,
+    after: StoredBounds | None,
+    topic_ids: Sequence[uuid.UUID] = (),
 ) -> list[StoredBounds]:
-    """Returns the page of bounds that follows `after`, for one topic or, with an empty name, for all."""
+    """Returns the page of bounds that follows `after`, for one topic, for those in `topic_ids`, or for all."""
     values = {
         "topic": topic,
+        "topic_ids": list(topic_ids),
         "topic_id": to_uuid(after.topic_id) if after else uuid.UUID(int=0),
         "partition": after.partition if after else -1,
     }
-    return list(map(_stored, await connection.execute(_LIST, values)))
+    return list(
+        map(_stored, await connection.execute(_LIST_SOME if topic_ids else _LIST_ALL, values))
+    )
 
 
 async def record_bounds(

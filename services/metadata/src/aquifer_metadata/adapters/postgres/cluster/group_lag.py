@@ -4,14 +4,24 @@ A call reads only its broker's partitions and their positions, by index, so one 
 OFFSET 0 keeps each subquery a probe for one partition; as a join, it could become a scan of the table.
 """
 
-from typing import Final
+import asyncio
+import hashlib
+import heapq
+import time
+import uuid
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.lag import EndOffsets, GroupLag, LagKind, LagSummary
-from sqlalchemy import text
+from aquifer_core.ids import KafkaUuid
+from sqlalchemy import Row, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.client_text import ClientText
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.engine.change_marks import Subject, changes_since
 from aquifer_metadata.adapters.postgres.engine.database import Database
 
 _PARTITION_LAGS: Final = {
@@ -49,22 +59,92 @@ WITH led AS MATERIALIZED (
 ), summed AS (
   SELECT group_id, topic_id, sum(greatest(lag, 0)) AS lag FROM ({lags}) lags GROUP BY group_id, topic_id
 )
-SELECT group_id, topic_id, lag, count(*) OVER () AS total_count, sum(lag) OVER () AS total_lag
-FROM summed ORDER BY lag DESC, group_id, topic_id LIMIT :limit
+SELECT group_id, topic_id, lag, total_count, total_lag FROM (
+  SELECT *, count(*) OVER topic AS total_count, sum(lag) OVER topic AS total_lag,
+    row_number() OVER (topic ORDER BY lag DESC, group_id) AS rank
+  FROM summed WINDOW topic AS (PARTITION BY topic_id)) ranked
+WHERE rank <= :limit
 """).columns(group_id=ClientText)
     for kind, lags in _PARTITION_LAGS.items()
 }
+_IDS: Final = text("SELECT topic_id FROM topic WHERE name = ANY(:names)")
+_SUBJECTS: Final = (Subject.TOPIC, Subject.OFFSETS, Subject.SHARE)
+_IDLE_S: Final = 60.0
+
+
+class _TopicLags(NamedTuple):
+    """The largest lags in one topic's partitions on a broker, and the number and sum of all. `ends` is a digest of their end offsets."""
+
+    ends: bytes
+    largest: Sequence[GroupLag] = ()
+    total_count: int = 0
+    total_lag: int = 0
+
+
+@dataclass(slots=True)
+class _Caller:
+    """The last result of a broker's gauge, and the topics that have changed since its measurement began."""
+
+    called_s: float
+    topics: Mapping[KafkaUuid, _TopicLags] = field(default_factory=dict)
+    changed: set[KafkaUuid] = field(default_factory=set)
 
 
 class SqlGroupLagStore:
-    """Implements `GroupLagStore`."""
+    """Implements `GroupLagStore`. It sums a topic again only if its end offsets, positions or leaders have changed."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        self._turn = asyncio.Lock()
+        self._cursor = ""
+        self._callers: dict[tuple[LagKind, int, int], _Caller] = {}
 
     async def summarize(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
+        async with self._turn:
+            await self._database.snapshot(self._note_changes)
+            before = self._callers.get((kind, broker_id, limit)) or _Caller(0)
+            caller = self._callers[kind, broker_id, limit] = _Caller(time.monotonic())
+        topics, outdated = {}, {}
+        for topic_id, offsets in ends.items():
+            digest = hashlib.sha256(repr(offsets).encode()).digest()
+            known = before.topics.get(topic_id)
+            if known and known.ends == digest and topic_id not in before.changed:
+                topics[topic_id] = known
+            else:
+                topics[topic_id], outdated[topic_id] = _TopicLags(digest), offsets
+        largest = defaultdict[KafkaUuid, list[GroupLag]](list)
+        for row in await self._sum(kind, broker_id, outdated, limit) if outdated else ():
+            topic_id = from_uuid(row.topic_id)
+            largest[topic_id].append(GroupLag(row.group_id, topic_id, int(row.lag)))
+            topics[topic_id] = _TopicLags(
+                topics[topic_id].ends, largest[topic_id], row.total_count, int(row.total_lag)
+            )
+        caller.topics = topics
+        return _summary(topics.values(), limit)
+
+    async def _note_changes(self, connection: AsyncConnection) -> None:
+        """Tells every caller what has changed. The marks are read once for all of them."""
+        cursor, marks = await changes_since(connection, self._cursor, _SUBJECTS)
+        if marks is None:
+            self._cursor, self._callers = cursor, {}
+            return
+        by_id = (*marks.get(Subject.TOPIC, ()), *marks.get(Subject.SHARE, ()))
+        ids = {uuid.UUID(mark.topic) for mark in by_id}
+        if names := {mark.topic for mark in marks.get(Subject.OFFSETS, ())}:
+            ids.update(await connection.scalars(_IDS, {"names": list(names)}))
+        changed, oldest_s = set(map(from_uuid, ids)), time.monotonic() - _IDLE_S
+        self._callers = {
+            key: caller for key, caller in self._callers.items() if caller.called_s > oldest_s
+        }
+        for caller in self._callers.values():
+            caller.changed |= changed
+        self._cursor = cursor
+
+    async def _sum(
+        self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
+    ) -> Sequence[Row[Any]]:
         values = {
             "topic_ids": [to_uuid(topic_id) for topic_id, offsets in ends.items() for _ in offsets],
             "partitions": [number for offsets in ends.values() for number in offsets],
@@ -73,15 +153,19 @@ class SqlGroupLagStore:
             "limit": limit,
         }
 
-        async def work(connection: AsyncConnection) -> LagSummary:
+        async def work(connection: AsyncConnection) -> Sequence[Row[Any]]:
             await connection.execute(_PLANNER)
-            rows = (await connection.execute(_QUERIES[kind], values)).all()
-            largest = tuple(
-                GroupLag(row.group_id, from_uuid(row.topic_id), int(row.lag)) for row in rows
-            )
-            if not rows or rows[0].total_count == len(rows):
-                return LagSummary(largest=largest)
-            other_lag = int(rows[0].total_lag) - sum(entry.lag for entry in largest)
-            return LagSummary(largest=largest, other_lag=other_lag)
+            return (await connection.execute(_QUERIES[kind], values)).all()
 
         return await self._database.snapshot(work)
+
+
+def _summary(topics: Collection[_TopicLags], limit: int) -> LagSummary:
+    lags = (entry for topic in topics for entry in topic.largest)
+    largest = tuple(
+        heapq.nsmallest(limit, lags, lambda entry: (-entry.lag, entry.group_id, entry.topic_id.raw))
+    )
+    if sum(topic.total_count for topic in topics) == len(largest):
+        return LagSummary(largest=largest)
+    total_lag = sum(topic.total_lag for topic in topics)
+    return LagSummary(largest=largest, other_lag=total_lag - sum(entry.lag for entry in largest))

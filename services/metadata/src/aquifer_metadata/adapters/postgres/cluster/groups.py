@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
 from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset, TopicPartition
-from sqlalchemy import ColumnElement, delete, select, text, tuple_
-from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy import ColumnElement, bindparam, delete, select, text, tuple_
+from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import offset_expiry
@@ -20,6 +20,14 @@ SELECT max(broker_epoch) FILTER (WHERE alive AND broker_id = :broker_id) AS live
   greatest(max(broker_epoch), (SELECT removed_broker_epoch FROM cluster), 0) AS newest_epoch FROM broker
 """)
 _VALUES = ("offset", "leader_epoch", "metadata", "commit_timestamp_ms", "retention_ms")
+_REPLACED = (*_VALUES, "topic_id", "retained_from_ms")
+_COLUMNS = ("group_id", "topic", "partition", *_REPLACED)
+# One statement for all rows, because each statement fires the triggers that mark changes.
+_COMMIT = text(f"""
+INSERT INTO group_offset ({", ".join(f'"{name}"' for name in _COLUMNS)})
+SELECT * FROM unnest({", ".join(f":{name}" for name in _COLUMNS)})
+ON CONFLICT (group_id, topic, partition) DO UPDATE SET {", ".join(f'"{name}" = excluded."{name}"' for name in _REPLACED)}
+""").bindparams(*(bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _COLUMNS))
 _RESUMED_AT = (
     select(topic_partition.c.resumed_at)
     .join(topic, topic.c.topic_id == topic_partition.c.topic_id)
@@ -40,6 +48,7 @@ class SqlGroupStore:
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        self._due = offset_expiry.DueOffsetFinder(database)
 
     async def commit(
         self,
@@ -51,14 +60,6 @@ class SqlGroupStore:
         latest = {(value.topic, value.partition): value for value in offsets}
         if not latest:
             return
-        statement = insert(group_offset)
-        statement = statement.on_conflict_do_update(
-            index_elements=group_offset.primary_key,
-            set_={
-                name: statement.excluded[name]
-                for name in (*_VALUES, "topic_id", "retained_from_ms")
-            },
-        )
         rows = [
             {
                 "group_id": group_id,
@@ -71,9 +72,10 @@ class SqlGroupStore:
             }
             for _, value in sorted(latest.items())
         ]
+        columns = {name: [row[name] for row in rows] for name in _COLUMNS}
 
         async def work(connection: AsyncConnection) -> None:
-            await connection.execute(statement, rows)
+            await connection.execute(_COMMIT, columns)
             await check_coordination(connection, coordinator)
 
         await self._database.write(work)
@@ -130,9 +132,7 @@ class SqlGroupStore:
         after: DueOffsets | None = None,
         limit: int | None = None,
     ) -> Sequence[DueOffsets]:
-        query = offset_expiry.due_query(expiry_time_ms, retention_ms, after).limit(limit)
-
-        return [DueOffsets(**row._asdict()) for row in await self._database.rows(query)]
+        return await self._due.find(expiry_time_ms, retention_ms, after, limit)
 
     async def expire(
         self, group_id: str, expiry: OffsetExpiry, coordinator: Coordination | None = None

@@ -1,5 +1,7 @@
 """Finds and deletes committed offsets that are due; see `aquifer_core.cluster_metadata.offset_expiry`."""
 
+import asyncio
+from collections.abc import Collection
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
@@ -7,6 +9,7 @@ from sqlalchemy import (
     BigInteger,
     ColumnElement,
     Select,
+    Text,
     and_,
     delete,
     exists,
@@ -18,12 +21,18 @@ from sqlalchemy import (
     tuple_,
     update,
 )
+from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.client_text import ClientText
 from aquifer_metadata.adapters.postgres.cluster.rows import has_text_of
+from aquifer_metadata.adapters.postgres.engine.change_marks import Mark, Subject, changes_since
+from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import IS_READ_REPLICA
 from aquifer_metadata.adapters.postgres.tables import group_offset, pending_group_offset, topic
 
+_LOOKAHEAD_MS: Final = 3_600_000
+_MAX_INT64: Final = 2**63 - 1
 _OFFSET: Final = group_offset.c
 _PENDING: Final = pending_group_offset.c
 
@@ -43,7 +52,64 @@ _HAS_PENDING: Final = exists().where(
 )
 
 
-def due_query(expiry_time_ms: int, retention_ms: int, after: DueOffsets | None) -> Select[Any]:
+class DueOffsetFinder:
+    """Lists the offsets that are due, without scanning all offsets for each call.
+
+    One scan finds the groups and topics whose offsets can become due within an hour. Until then only they, and those with new
+    commits, are read. All brokers share the scan.
+    """
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._turn = asyncio.Lock()
+        self._cursor = ""
+        self._until_ms = self._retention_ms = 0
+        self._candidates: set[Mark] = set()
+
+    async def find(
+        self, expiry_time_ms: int, retention_ms: int, after: DueOffsets | None, limit: int | None
+    ) -> list[DueOffsets]:
+        """Returns the due offsets that follow `after`, sorted by group and topic."""
+        query = _due_query(expiry_time_ms, retention_ms, after).limit(limit)
+
+        async def work(connection: AsyncConnection) -> list[DueOffsets]:
+            await self._refresh(connection, expiry_time_ms, retention_ms)
+            if not self._candidates:
+                return []
+            rows = await connection.execute(query.where(_is_among(self._candidates)))
+            return [DueOffsets(**row._asdict()) for row in rows]
+
+        async with self._turn:
+            return await self._database.snapshot(work)
+
+    async def _refresh(self, connection: AsyncConnection, time_ms: int, retention_ms: int) -> None:
+        is_covered = time_ms <= self._until_ms and retention_ms >= self._retention_ms
+        cursor, marks = await changes_since(
+            connection, self._cursor if is_covered else "", [Subject.OFFSETS]
+        )
+        if marks is None:
+            until_ms = min(time_ms + _LOOKAHEAD_MS, _MAX_INT64)
+            self._candidates = await _keys(connection, _due_query(until_ms, retention_ms, None))
+            self._until_ms, self._retention_ms = until_ms, retention_ms
+        elif changed := marks.get(Subject.OFFSETS):
+            query = _due_query(self._until_ms, self._retention_ms, None).where(_is_among(changed))
+            self._candidates = (self._candidates - changed) | await _keys(connection, query)
+        self._cursor = cursor
+
+
+async def _keys(connection: AsyncConnection, query: Select[Any]) -> set[Mark]:
+    return {Mark(row.group_id, row.topic) for row in await connection.execute(query)}
+
+
+def _is_among(keys: Collection[Mark]) -> ColumnElement[bool]:
+    named = func.unnest(
+        literal([key.group_id for key in keys], ARRAY(ClientText)),
+        literal([key.topic for key in keys], ARRAY(Text)),
+    ).table_valued("group_id", "topic")
+    return tuple_(_OFFSET.group_id, _OFFSET.topic).in_(select(named.render_derived()))
+
+
+def _due_query(expiry_time_ms: int, retention_ms: int, after: DueOffsets | None) -> Select[Any]:
     """Selects the fields of `DueOffsets`, sorted by group and topic."""
     flags = {
         "by_default_retention": _by_default_retention(expiry_time_ms, retention_ms),

@@ -17,17 +17,24 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import bounds as log_bounds
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
+from aquifer_metadata.adapters.postgres.engine.change_marks import Subject, changes_since
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import offset_gap, topic
-from aquifer_metadata.domain.audit import DeclaredStart, EarlyDeletion, StoredBounds, StoredOffsets
+from aquifer_metadata.domain.audit import (
+    ChangedTopics,
+    DeclaredStart,
+    EarlyDeletion,
+    StoredBounds,
+    StoredOffsets,
+)
 
 _PAGE: Final = 500
 _AFTER: Final = "(topic_id, partition) > (:topic_id, :partition)"
 _OWN: Final = "(x.topic_id, x.partition) = (k.topic_id, k.partition)"
 # The referenced ranges are those by which readers find segments.
-_STORED: Final = text(f"""
+_STORED: Final = f"""
 SELECT topic_id, k.topic, partition, greatest(p.earliest_log_offset, l.log_start_offset) AS log_start_offset,
   ARRAY(
     SELECT unnest(ARRAY[leader_epoch, lower(run), upper(run)]) FROM (
@@ -39,14 +46,16 @@ SELECT topic_id, k.topic, partition, greatest(p.earliest_log_offset, l.log_start
       SELECT unnest(range_agg(int8range(start_offset, end_offset))) AS run FROM coordinated_chunk x WHERE {_OWN}) runs) AS journal_runs
 FROM (
   (SELECT topic_id, partition, topic FROM remote_log_partition
-   WHERE {_AFTER} AND :topic IN (topic, '') AND delete_state IS NULL ORDER BY 1, 2 LIMIT {_PAGE})
+   WHERE {_AFTER} AND {{named}} AND :topic IN (topic, '') AND delete_state IS NULL ORDER BY 1, 2 LIMIT {_PAGE})
   UNION
   (SELECT topic_id, partition, name FROM coordinated_log JOIN topic USING (topic_id)
-   WHERE {_AFTER} AND :topic IN (name, '') ORDER BY 1, 2 LIMIT {_PAGE})
+   WHERE {_AFTER} AND {{named}} AND :topic IN (name, '') ORDER BY 1, 2 LIMIT {_PAGE})
   ORDER BY 1, 2 LIMIT {_PAGE}) k
 LEFT JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
 ORDER BY topic_id, partition
-""")
+"""
+_ALL_STORED: Final = text(_STORED.format(named="true"))
+_SOME_STORED: Final = text(_STORED.format(named=log_bounds.IS_NAMED))
 # Deletes the accepted gaps that retention has passed, and the gaps of topics that are deleted for good.
 _FORGET: Final = text(f"""
 DELETE FROM offset_gap g WHERE NOT EXISTS (
@@ -79,10 +88,25 @@ class SqlAuditStore:
         self._database = database
         self._signal = signal
 
-    async def stored_offsets(self, topic: str) -> AsyncIterator[Sequence[StoredOffsets]]:
-        values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
+    async def changed_topics(self, cursor: str) -> ChangedTopics:
 
-        while rows := await self._database.rows(_STORED, values):
+        async def work(connection: AsyncConnection) -> ChangedTopics:
+            following, marks = await changes_since(connection, cursor, [Subject.TOPIC])
+            topic_ids = None
+            if marks is not None:
+                marked = marks.get(Subject.TOPIC, ())
+                topic_ids = [from_uuid(uuid.UUID(mark.topic)) for mark in marked]
+            return ChangedTopics(following, topic_ids, await change_log.current_version(connection))
+
+        return await self._database.snapshot(work)
+
+    async def stored_offsets(
+        self, topic: str, topic_ids: Sequence[KafkaUuid] = ()
+    ) -> AsyncIterator[Sequence[StoredOffsets]]:
+        values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
+        values["topic_ids"] = list(map(to_uuid, topic_ids))
+
+        while rows := await self._database.rows(_SOME_STORED if topic_ids else _ALL_STORED, values):
             yield [
                 StoredOffsets._make(
                     (TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition), *row[3:])
@@ -125,8 +149,11 @@ class SqlAuditStore:
         rows = await self._database.rows(_EARLY_DELETIONS, values)
         return [EarlyDeletion(from_uuid(topic_id), *rest) for topic_id, *rest in rows]
 
-    async def known_bounds(self, topic: str) -> AsyncIterator[Sequence[StoredBounds]]:
-        listing, last = partial(log_bounds.list_bounds, topic=topic), None
+    async def known_bounds(
+        self, topic: str, topic_ids: Sequence[KafkaUuid] = ()
+    ) -> AsyncIterator[Sequence[StoredBounds]]:
+        ids = list(map(to_uuid, topic_ids))
+        listing, last = partial(log_bounds.list_bounds, topic=topic, topic_ids=ids), None
         while page := await self._database.read(partial(listing, after=last)):
             yield page
             if len(page) < log_bounds.PAGE:

@@ -1,7 +1,7 @@
 """The cluster manifest: its format, and reading it from the database.
 
-To add a table, give `ClusterManifest` a field with a default and list it in `COPIED_TABLES`. Readers ignore unknown fields, so
-`FORMAT` changes only when an older reader would restore something incorrectly.
+To add a table, give `ClusterManifest` a field with a default and list it in `COPIED_TABLES`. It also needs a trigger that
+marks its changes, and a place in `ManifestCache`. Readers ignore unknown fields, so `FORMAT` changes only when an older reader would restore something incorrectly.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
 )
 
 FORMAT: Final = 1
-_MAX_JSON_BYTES: Final = 1024**3
+MAX_JSON_BYTES: Final = 1024**3
 _ROWS_PER_STEP: Final = 1000
 
 
@@ -192,21 +192,31 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
 }
 """Manifest fields that hold the rows of a table. A restore replaces the table's contents."""
 
+_LIVE_BROKERS: Final = (
+    f"SELECT broker_id FROM broker WHERE alive AND '{STATELESS_FEATURE}' <> ALL (features)"
+)
+_DEFAULTS: Final = "SELECT coalesce(jsonb_object_agg(each ->> 'key', each -> 'value'), '{}') FROM jsonb_array_elements(defaults) each"
 # Remote partitions without a leader or a deletion were added by a rebuild, and may belong to this cluster.
+EXCLUDED: Final = text("""
+SELECT topic_id FROM remote_log_partition WHERE highest_leader_epoch >= 0 OR delete_state IS NOT NULL
+UNION SELECT unnest(deleted_topic_ids) FROM cluster_change
+UNION SELECT topic_id FROM deleted_topic
+UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
+EXCEPT SELECT topic_id FROM topic ORDER BY 1
+""")
+HEADER: Final = text(f"""
+SELECT cluster_id, version, version - idle_versions AS revision, next_producer_id, ARRAY({_LIVE_BROKERS}) AS brokers,
+  ({_DEFAULTS}) AS defaults FROM cluster, producer_id_block
+""")
 _CLUSTER: Final = text(f"""
 SELECT cluster_id, version, next_producer_id,
-  ARRAY(SELECT broker_id FROM broker WHERE alive AND '{STATELESS_FEATURE}' <> ALL (features)
+  ARRAY({_LIVE_BROKERS}
         UNION SELECT unnest(replicas) FROM topic_partition JOIN topic USING (topic_id)
           WHERE trim(configs ->> '{DISKLESS_MODE}') IS DISTINCT FROM 'coordinator' ORDER BY 1) AS brokers,
-  (SELECT coalesce(jsonb_object_agg(each ->> 'key', each -> 'value'), '{{}}') FROM jsonb_array_elements(defaults) each) AS defaults,
-  ARRAY(SELECT topic_id FROM remote_log_partition WHERE highest_leader_epoch >= 0 OR delete_state IS NOT NULL
-        UNION SELECT unnest(deleted_topic_ids) FROM cluster_change
-        UNION SELECT topic_id FROM deleted_topic
-        UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
-        EXCEPT SELECT topic_id FROM topic ORDER BY 1) AS excluded_topic_ids
+  ({_DEFAULTS}) AS defaults, ARRAY({EXCLUDED.text}) AS excluded_topic_ids
 FROM cluster, producer_id_block
 """)
-_TOPICS: Final = text("""
+_TOPICS: Final = """
 SELECT t.topic_id, t.name, t.configs, (
   SELECT json_agg(json_build_object('partition', p.partition, 'replicas', p.replicas, 'leader_epoch', p.leader_epoch,
     'partition_epoch', p.partition_epoch, 'log_start_offset', r.earliest_log_offset,
@@ -217,16 +227,19 @@ SELECT t.topic_id, t.name, t.configs, (
   FROM topic_partition p LEFT JOIN remote_log_partition r USING (topic_id, partition)
   LEFT JOIN coordinated_log l USING (topic_id, partition)
   WHERE p.topic_id = t.topic_id) AS partitions
-FROM topic t ORDER BY t.name
-""")
+FROM topic t WHERE {condition} ORDER BY t.name
+"""
 # Only what a rebuild may rely on. It lacks log starts that are declared after the export, and may give other offsets
 # to the records that follow a coordinated partition's checkpoint.
-_BOUNDS: Final = text(f"""
+_BOUNDS: Final = f"""
 SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS end_offset, b.leader_epoch, b.losses,
   replace(b.basis, '{Basis.DECLARED}', '{Basis.RESTORED}') AS basis
 FROM partition_bounds b LEFT JOIN coordinated_log l USING (topic_id, partition)
-WHERE b.start_offset > 0 OR b.end_offset > 0 OR b.losses <> '[]' ORDER BY topic_id, partition
-""")
+WHERE (b.start_offset > 0 OR b.end_offset > 0 OR b.losses <> '[]') AND {{condition}} ORDER BY topic_id, partition
+"""
+_IS_NAMED: Final = "topic_id = ANY(CAST(:topic_ids AS uuid[]))"
+SOME_TOPICS: Final = text(_TOPICS.format(condition=_IS_NAMED))
+SOME_BOUNDS: Final = text(_BOUNDS.format(condition=_IS_NAMED))
 
 
 async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
@@ -240,7 +253,9 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
         return fetched
 
     (fields,) = await rows(_CLUSTER)
-    fields |= {"format": FORMAT, "topics": await rows(_TOPICS), "bounds": await rows(_BOUNDS)}
+    fields["format"] = FORMAT
+    for name, query in (("topics", _TOPICS), ("bounds", _BOUNDS)):
+        fields[name] = await rows(text(query.format(condition="true")))
     fields["decisions"] = await recovered_decisions(connection)
     for name, table in (*COPIED_TABLES.items(), ("gaps", tables.offset_gap)):
         fields[name] = await rows(select(table).order_by(*table.primary_key))
@@ -262,7 +277,7 @@ def decode(data: bytes) -> ClusterManifest:
     try:
         with gzip.open(io.BytesIO(data)) as file:
             # One read would allocate the whole limit.
-            content = b"".join(islice(iter(lambda: file.read(1 << 20), b""), _MAX_JSON_BYTES >> 20))
+            content = b"".join(islice(iter(lambda: file.read(1 << 20), b""), MAX_JSON_BYTES >> 20))
         if (stored_format := _Header.model_validate_json(content).format) > FORMAT:
             raise InvalidRequestError(
                 f"the cluster manifest has format {stored_format} and this release reads {FORMAT}; upgrade the metadata service"

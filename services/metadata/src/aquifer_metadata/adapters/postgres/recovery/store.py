@@ -3,17 +3,17 @@
 import asyncio
 from collections.abc import Sequence
 from dataclasses import asdict
+from typing import Final
 
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL
-from aquifer_core.config.conversion import is_sealed
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
     InvalidConfigurationError,
     PreconditionError,
 )
-from sqlalchemy import exists, func, select, update
+from sqlalchemy import exists, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -29,6 +29,7 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
     prepared_transactions,
 )
 from aquifer_metadata.adapters.postgres.recovery.journal import store_part
+from aquifer_metadata.adapters.postgres.recovery.manifest_cache import ManifestCache
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.recovery.state import (
@@ -40,6 +41,7 @@ from aquifer_metadata.adapters.postgres.recovery.state import (
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
     cluster,
+    cluster_recovery,
     recovery_report,
     topic_partition,
 )
@@ -54,6 +56,10 @@ from aquifer_metadata.domain.recovery.ports import (
 )
 from aquifer_metadata.domain.rollback import OUTDATED
 
+_LAST_EXPORT: Final = text(
+    "SELECT cluster_id, manifest_sequence, outdated, manifest_digest FROM cluster, cluster_recovery"
+)
+
 
 class SqlRecoveryStore:
     """Implements `RecoveryStore`."""
@@ -62,6 +68,8 @@ class SqlRecoveryStore:
         self._database = database
         self._signal = signal
         self._max_partitions = max_partitions
+        self._cache = ManifestCache()
+        self._exporting = asyncio.Lock()
 
     async def status(self) -> RecoveryStatus:
 
@@ -71,6 +79,7 @@ class SqlRecoveryStore:
             return RecoveryStatus(
                 cluster_id=row.cluster_id,
                 version=row.version,
+                revision=row.version - row.idle_versions,
                 manifest_sequence=state.manifest_sequence,
                 outdated=state.outdated,
                 awaited_brokers=state.awaited_brokers,
@@ -79,8 +88,39 @@ class SqlRecoveryStore:
 
         return await self._database.read(work)
 
-    async def export(self, cluster_id: str, stored_sequence: int) -> Export:
+    async def export(
+        self, cluster_id: str, stored_sequence: int, *, skip_unchanged: bool = False
+    ) -> Export:
         """Commits the sequence number before it reads the snapshot, so a manifest is newer than any backup with a lower number."""
+        async with self._exporting:
+            if skip_unchanged and (same := await self._unchanged(cluster_id, stored_sequence)):
+                return same
+            return await self._export(cluster_id, stored_sequence)
+
+    async def _unchanged(self, cluster_id: str, stored_sequence: int) -> Export | None:
+        """Returns an export without data if the stored manifest is the last export, and a new one would have the same content."""
+
+        async def work(connection: AsyncConnection) -> Export | None:
+            last = (await connection.execute(_LAST_EXPORT)).one_or_none()
+            if last is None or last[:3] != (cluster_id, stored_sequence, False):
+                return None
+            await self._cache.refresh(connection)
+            encoded = self._cache.encoded()
+            if last.manifest_digest != f"{stored_sequence}:{encoded.digest}":
+                return None
+            # A decision that lacks its markers belongs in the manifest.
+            if await prepared_transactions(connection):
+                return None
+            return Export(
+                stored_sequence,
+                settled_version=self._cache.settled_version,
+                used_percent=encoded.used_percent,
+                is_unchanged=True,
+            )
+
+        return await self._database.snapshot(work)
+
+    async def _export(self, cluster_id: str, stored_sequence: int) -> Export:
 
         async def advance(connection: AsyncConnection) -> RecoveryState:
             changes = await change_log.begin(connection)
@@ -96,30 +136,32 @@ class SqlRecoveryStore:
                 await save_state(connection, state)
             return state
 
-        async def snapshot(
-            connection: AsyncConnection,
-        ) -> tuple[manifest.ClusterManifest | None, Sequence[str]]:
+        async def snapshot(connection: AsyncConnection) -> Sequence[str] | None:
             overtaken = (await load_state(connection)).manifest_sequence != state.manifest_sequence
             # There are no brokers in a new database, nor during a recovery.
             had_brokers = exists(broker.select()) | (cluster.c.removed_broker_epoch > 0)
             if overtaken or not await connection.scalar(select(had_brokers)):
-                return None, ()
-            return await manifest.read_manifest(connection), await prepared_transactions(connection)
+                return None
+            await self._cache.refresh(connection)
+            return await prepared_transactions(connection)
 
         state = await self._database.write(advance)
         if state.outdated:
             raise PreconditionError(OUTDATED, reason=ErrorReason.NOT_READY)
-        exported, prepared = await self._database.snapshot(snapshot)
-        if exported is None or not (exported.topics or stored_sequence):
-            return Export(state.manifest_sequence)
+        sequence, prepared = state.manifest_sequence, await self._database.snapshot(snapshot)
+        if prepared is None or not (self._cache.has_topics or stored_sequence):
+            return Export(sequence)
         decisions, journal_sequence = await await_markers(self._database, prepared)
-        exported.decisions += decisions
-        return Export(
-            state.manifest_sequence,
-            await asyncio.to_thread(manifest.encode, exported),
-            journal_sequence,
-            0 if any(is_sealed(topic.configs) for topic in exported.topics) else exported.version,
+        encoded = self._cache.encoded(decisions)
+        if encoded.used_percent >= 100:
+            return Export(sequence, used_percent=encoded.used_percent)
+        await self._database.execute(
+            update(cluster_recovery)
+            .where(cluster_recovery.c.manifest_sequence == sequence)
+            .values(manifest_digest=f"{sequence}:{encoded.digest}")
         )
+        data, settled_version = b"".join(encoded.members), self._cache.settled_version
+        return Export(sequence, data, journal_sequence, settled_version, encoded.used_percent)
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
         stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None

@@ -18,6 +18,7 @@ _IN_USE: Final = (
     | exists().where(topic.c.configs.has_key(DISKLESS_ENABLE))
 )
 _DUE: Final = select((cluster.c.wal_epoch < change_log.CURRENT_WAL_EPOCH) & _IN_USE)
+_COUNT_IDLE_VERSION: Final = update(cluster).values(idle_versions=cluster.c.idle_versions + 1)
 
 
 async def set_epoch_length(database: Database, epoch_ms: int) -> None:
@@ -34,7 +35,9 @@ async def tick(database: Database, signal: ChangeSignal) -> None:
 
     async def advance(connection: AsyncConnection) -> None:
         changes = await change_log.begin(connection)
-        await changes.finish(force=await is_due(connection))
+        if await is_due(connection):
+            await changes.finish(force=True)
+            await connection.execute(_COUNT_IDLE_VERSION)
 
     if await database.read(is_due):
         await database.write(advance)

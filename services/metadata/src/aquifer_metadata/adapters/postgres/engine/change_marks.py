@@ -1,0 +1,132 @@
+"""Tells what has changed since an earlier snapshot of the database.
+
+Triggers add a row to `change_mark` for each thing that a transaction changes, under the transaction's id. Writers therefore never
+wait for each other. A cursor is a PostgreSQL snapshot, and the changes since then are the marks of the transactions that it did not
+see, in whatever order those committed. A cursor of another server run, database or rebuild is void, and its holder reads everything.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from collections.abc import Set as AbstractSet
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from aquifer_core.cluster_metadata.recovery import RESTORE_VERSION_GAP
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.client_text import ClientText
+from aquifer_metadata.adapters.postgres.engine.database import Database
+
+PRUNE_INTERVAL_S: Final = 120.0
+"""A cursor stays valid for at least this long, and for as long as nothing changes."""
+
+_PRUNED_AT_ONCE: Final = 50_000
+_HORIZON: Final = "horizon"
+"""The subject of a mark which says that the marks up to its transaction id are incomplete."""
+_CURSOR: Final = re.compile(r"(\w+)/(\d{1,18}):(\d{1,18}):((?:\d{1,18},)*\d{1,18})?", re.ASCII)
+# A crash resets the statistics, but does not restart the postmaster.
+_NOW: Final = text(f"""
+SELECT left(encode(sha256(convert_to(concat_ws(' ', pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time(),
+  (SELECT oid FROM pg_database WHERE datname = current_database()), CAST(CAST('change_mark' AS regclass) AS oid),
+  (SELECT cluster_id || version / {RESTORE_VERSION_GAP} FROM cluster)), 'UTF8')), 'hex'), 32) || '/' || pg_current_snapshot()
+""")
+_IS_VOID: Final = text(
+    f"SELECT EXISTS (SELECT FROM change_mark WHERE subject = '{_HORIZON}' AND xid >= :oldest AND xid < :until)"
+)
+_MARKS: Final = text("""
+SELECT subject, group_id, topic FROM change_mark WHERE subject = ANY(:subjects) AND xid >= :next AND xid < :until
+UNION
+SELECT subject, group_id, topic FROM change_mark WHERE subject = ANY(:subjects) AND xid = ANY(CAST(:running AS bigint[]))
+""").columns(group_id=ClientText)
+_OLDEST_RUNNING: Final = text(
+    "SELECT CAST(CAST(pg_snapshot_xmin(pg_current_snapshot()) AS text) AS bigint)"
+)
+# Marks of transactions that have not begun came with a dump of another server.
+_PRUNE: Final = text(f"""
+WITH pruned AS (
+  DELETE FROM change_mark WHERE ctid = ANY(ARRAY(
+    (SELECT ctid FROM change_mark WHERE subject = ANY(:subjects) AND xid < :below LIMIT {_PRUNED_AT_ONCE})
+    UNION ALL
+    (SELECT ctid FROM change_mark WHERE subject = ANY(:subjects || ARRAY['{_HORIZON}'])
+       AND xid >= CAST(CAST(pg_snapshot_xmax(pg_current_snapshot()) AS text) AS bigint) LIMIT {_PRUNED_AT_ONCE})))
+  RETURNING xid),
+highest AS (SELECT max(xid) AS xid FROM pruned WHERE xid < :below),
+raised AS (INSERT INTO change_mark SELECT '{_HORIZON}', xid, '', '' FROM highest WHERE xid IS NOT NULL ON CONFLICT DO NOTHING),
+replaced AS (DELETE FROM change_mark WHERE subject = '{_HORIZON}' AND xid < (SELECT xid FROM highest))
+SELECT count(*) FROM pruned
+""")
+
+
+class Subject(StrEnum):
+    """What a mark is about. The migration `change_marks` lists the tables of each subject."""
+
+    TOPIC = "topic"
+    """A topic, with its partitions, bounds, gaps, segments and logs. The mark has the topic's id."""
+    OFFSETS = "offsets"
+    """A group's offsets in one topic. The mark has the topic's name."""
+    GROUP = "group"
+    SHARE = "share"
+    """A share group's state in one topic. The mark has the topic's id."""
+    SETTINGS = "settings"
+    """Any broker config, pause, ACL or quota."""
+
+
+class Mark(NamedTuple):
+    """Names what has changed. A field that its subject lacks is empty."""
+
+    group_id: str
+    topic: str
+
+
+class Changes(NamedTuple):
+    """The marks since a cursor, and the next cursor. `marks` is None if anything may have changed."""
+
+    cursor: str
+    marks: Mapping[Subject, AbstractSet[Mark]] | None
+
+
+async def changes_since(
+    connection: AsyncConnection, cursor: str, subjects: Collection[Subject]
+) -> Changes:
+    """Returns the changes after a cursor, which is empty at first. Call it inside `Database.snapshot`."""
+    current: str = await connection.scalar(_NOW)
+    before, now = _CURSOR.fullmatch(cursor), _CURSOR.fullmatch(current)
+    if before is None or now is None:
+        return Changes(current, None)
+    (history, oldest, following, running), (own_history, _, until, _) = (
+        before.groups(""),
+        now.groups(""),
+    )
+    if history != own_history or int(following) > int(until):
+        return Changes(current, None)
+    if await connection.scalar(_IS_VOID, {"oldest": int(oldest), "until": int(until)}):
+        return Changes(current, None)
+    values = {
+        "subjects": list(map(str, subjects)),
+        "next": int(following),
+        "until": int(until),
+        "running": [int(xid) for xid in running.split(",") if xid],
+    }
+    marks = defaultdict[Subject, set[Mark]](set)
+    for subject, group_id, topic in await connection.execute(_MARKS, values):
+        marks[Subject(subject)].add(Mark(group_id, topic))
+    return Changes(current, marks)
+
+
+class MarkPruner:
+    """Deletes old marks. Several replicas may each run one."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._below = 0
+
+    async def prune(self) -> None:
+        """Deletes the marks of the transactions that had ended by the previous call."""
+        oldest = await self._database.scalar(_OLDEST_RUNNING)
+        values = {"subjects": list(map(str, Subject)), "below": min(self._below, oldest)}
+        pruned = _PRUNED_AT_ONCE
+        while pruned >= _PRUNED_AT_ONCE:
+            pruned = await self._database.write(lambda session: session.scalar(_PRUNE, values))
+        self._below = oldest
