@@ -217,3 +217,22 @@ def test_a_compacted_topic_keeps_its_segments_unless_every_replica_has_their_rec
     assert evidence.has_needless_copies != is_needed
     assert is_converting_compacted(topic.configs) == is_needed
     assert ("remote.storage.enable" in topic.configs) == is_needed
+
+
+@pytest.mark.parametrize("report", [on_disk, stray])
+def test_the_folder_of_a_forgotten_topic_neither_returns_nor_replaces_its_successor(report):
+    def selected(restored, modified_ms):
+        reports = [report(1, NEW, modified_ms=modified_ms)]
+        topics = select_topics(restored, reports, [], (), forgotten_ms=10 * DAY_MS)
+        return [topic.topic_id for topic in topics]
+
+    assert selected([], 9 * DAY_MS) == []
+    assert selected([known()], 9 * DAY_MS) == [OLD]
+    assert selected([], 11 * DAY_MS) == selected([], 0) == [NEW]
+
+
+def test_a_restored_topic_stays_however_long_it_was_idle():
+    topics = select_topics(
+        [known()], [on_disk(1, modified_ms=1)], [remote()], (), forgotten_ms=DAY_MS
+    )
+    assert [topic.topic_id for topic in topics] == [OLD]

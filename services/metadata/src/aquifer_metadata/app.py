@@ -84,7 +84,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Databas
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
 from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
-from aquifer_metadata.adapters.postgres.journal.release import release_logs
+from aquifer_metadata.adapters.postgres.journal.release import LogRelease
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.read_replica.source import SqlReadReplicaSource
 from aquifer_metadata.adapters.postgres.read_replica.store import SqlReadReplicaStore
@@ -95,6 +95,7 @@ from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafk
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemoteStore
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
+from aquifer_metadata.adapters.postgres.trash.forgetting import TopicForgetting
 from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
 from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
@@ -382,6 +383,14 @@ def _serve_remote_logs(
     watch = SegmentWatchServicer(manager.watches, topic.ownership)
     server.add(add_SegmentWatchServiceServicer_to_server, watch)
     server.add(add_SegmentReplacementServiceServicer_to_server, SegmentReplacementServicer(manager))
+    # Segments that retention deleted just before their topic stay in the trash for the grace period.
+    kept_ms = max(settings.remote_log.history_days * _DAY_MS, _trash_policy(settings).grace_ms or 0)
+    forgetting = TopicForgetting(database, signal, SystemClock(), kept_ms=kept_ms)
+
+    async def prune() -> None:
+        await manager.pruning.prune()
+        await forgetting.forget()
+
     return [
         SupervisedLoop(
             "metadata back end", topic.ownership.refresh, interval_s=1.0, backoff_max_s=2.0
@@ -393,7 +402,7 @@ def _serve_remote_logs(
         ),
         SupervisedLoop(
             "pruning of the history",
-            manager.pruning.prune,
+            prune,
             interval_s=settings.remote_log.prune_interval_s,
         ),
     ]
@@ -412,7 +421,7 @@ def _serve_diskless(
         loop("WAL epoch", partial(epochs.tick, database, signal)),
         loop("WAL pins of deleted topics", catalog.release_deleted_topics),
         loop("WAL pins of converted topics", catalog.release_converted_topics),
-        loop("release of coordinated logs", partial(release_logs, database)),
+        loop("release of coordinated logs", LogRelease(database, SystemClock()).run),
     ]
 
 

@@ -1,13 +1,13 @@
 """When WAL files close for producers that wait for their window, in virtual time."""
 
 import asyncio
-from dataclasses import replace
 from itertools import pairwise
 
 import pytest
 from aquifer_broker.diskless import telemetry
-from aquifer_core.bounds.text import CLIENTS_BEHIND
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.named_counters import NamedCounter
 from fixtures.broker.logs import NOW_MS
 from fixtures.broker.producer_models import Producer, diskless_settings, with_uploader
 from opentelemetry.sdk.metrics import MeterProvider
@@ -241,11 +241,9 @@ def test_a_slow_store_leaves_only_the_producers_setting(shape, setting):
 
 def test_the_metric_names_client_and_settings_for_a_limited_number_of_clients(monkeypatch):
     reader = InMemoryMetricReader()
-    counter = MeterProvider([reader]).get_meter("test").create_counter("behind")
+    meter = MeterProvider([reader]).get_meter("test")
+    counter = NamedCounter(meter, semconv.DISKLESS_BEHIND_TIME, max_series=1)
     monkeypatch.setattr(telemetry, "BEHIND_TIME", counter)
-    monkeypatch.setattr(
-        "aquifer_broker.diskless.windows.CLIENTS_BEHIND", replace(CLIENTS_BEHIND, most=1)
-    )
     producers = [Producer(rates=[1000], client_id=name) for name in ("billing", "second")]
     steady(*producers, properties={USUAL: "4"})
     (metric,) = reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics

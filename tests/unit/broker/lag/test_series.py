@@ -1,6 +1,6 @@
 """The attribute values of the lag gauges, and their limits."""
 
-from aquifer_broker.lag.series import OTHER, KnownSeries, group_label
+from aquifer_broker.lag.series import OTHER, group_label, lags_by_series
 from aquifer_core.bounds.text import LAG_GROUP_ID
 from aquifer_core.cluster_metadata.lag import GroupLag, LagSummary
 from aquifer_core.ids import KafkaUuid
@@ -8,9 +8,9 @@ from aquifer_core.ids import KafkaUuid
 TOPIC_ID = KafkaUuid.random()
 
 
-def label(known, other_lag=None, **lags):
+def label(other_lag=None, **lags):
     largest = tuple(GroupLag(group, TOPIC_ID, lag) for group, lag in lags.items())
-    return known.label(LagSummary(largest=largest, other_lag=other_lag), {TOPIC_ID: "t"})
+    return lags_by_series(LagSummary(largest=largest, other_lag=other_lag), {TOPIC_ID: "t"})
 
 
 def test_ordinary_ids_are_unchanged():
@@ -26,11 +26,4 @@ def test_other_ids_become_short_printable_and_distinct():
 
 
 def test_a_group_cannot_take_the_name_of_the_overflow():
-    assert label(KnownSeries(), 2, **{"(other)": 5}) == {("(other)", "t"): 5, OTHER: 2}
-
-
-def test_short_lived_groups_end_up_in_the_overflow_and_no_lag_is_lost():
-    known = KnownSeries(max_series=4)
-    assert label(known, a=0, b=0, c=0) == {("a", "t"): 0, ("b", "t"): 0, OTHER: 0}
-    assert label(known, d=9, e=8) == {("d", "t"): 9, ("e", "t"): 8}
-    assert label(known, 1, f=7, a=6, g=5) == {("a", "t"): 6, OTHER: 13}
+    assert label(2, **{"(other)": 5}) == {("(other)", "t"): 5, OTHER: 2}

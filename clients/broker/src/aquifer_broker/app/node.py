@@ -37,6 +37,7 @@ from aquifer_rpc.clock_check import ClockCheck
 
 from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components
+from aquifer_broker.app.deleted_topics import end_series_of_deleted_topics
 from aquifer_broker.app.drain_clients import send_clients_away
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.exclusion import Exclusion
@@ -97,6 +98,7 @@ class BrokerNode:
         self._clock = clock or SystemClock()
         self._incarnation = str(KafkaUuid.random())
         self.view = ClusterView(self._incarnation)
+        self.view.on_change(end_series_of_deleted_topics)
         self.servers: dict[str, KafkaServer] = {}
         self.stopping = asyncio.Event()
         self.skip_grace = asyncio.Event()

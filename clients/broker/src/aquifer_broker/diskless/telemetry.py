@@ -4,9 +4,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Final, NamedTuple
 
+from aquifer_core.bounds.text import CLIENTS_BEHIND
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.named_counters import NamedCounter
 from aquifer_rpc.telemetry.records import offset_attributes, partition_attributes
 from opentelemetry import metrics, trace
 
@@ -19,7 +21,9 @@ COMMIT_REQUESTS: Final = _METER.create_counter(**semconv.DISKLESS_COMMIT_REQUEST
 COMMIT_BYTES: Final = _METER.create_counter(**semconv.DISKLESS_COMMIT_BYTES.arguments)
 FAILED_BATCHES: Final = _METER.create_counter(**semconv.DISKLESS_FAILED_BATCHES.arguments)
 READ_ERRORS: Final = _METER.create_counter(**semconv.DISKLESS_READ_ERRORS.arguments)
-BEHIND_TIME: Final = _METER.create_counter(**semconv.DISKLESS_BEHIND_TIME.arguments)
+BEHIND_TIME: Final = NamedCounter(
+    _METER, semconv.DISKLESS_BEHIND_TIME, max_series=CLIENTS_BEHIND.most
+)
 BUFFER_BYTES: Final = _METER.create_gauge(**semconv.DISKLESS_BUFFER_BYTES.arguments)
 CACHE_BYTES: Final = _METER.create_gauge(**semconv.DISKLESS_CACHE_BYTES.arguments)
 _DURATION: Final = _METER.create_histogram(**semconv.DISKLESS_DURATION.arguments)

@@ -18,7 +18,6 @@ from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.text.escaping import shortened
-from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
 
 from aquifer_broker.diskless import telemetry
@@ -208,7 +207,6 @@ class ProducerWindows:
         self._behind: TTLCache[tuple[str, str, str], ProducerBehind] = TTLCache(
             CLIENTS_BEHIND.most, _REPORT_FOR_S, self._now_s
         )
-        self._labelled: set[str] = set()
 
     def reconfigure(self, settings: DisklessSettings) -> None:
         """Applies the limits on uploads, here and in the writers."""
@@ -328,18 +326,11 @@ class ProducerWindows:
             puts_per_s=self._settings.cap_per_s,
         )
         self._behind[client_id, found.principal, found.host] = found
-        # The SDK keeps a series until the process ends.
-        if len(self._labelled) < CLIENTS_BEHIND.most:
-            self._labelled.add(client_id)
         telemetry.BEHIND_TIME.add(
             backlog.seen_s - backlog.counted_s,
-            {
-                semconv.KAFKA_CLIENT_ID.key: client_id
-                if client_id in self._labelled
-                else "(other)",
-                semconv.CLIENT_SETTING.key: found.client_setting or "none",
-                semconv.BROKER_SETTING.key: found.broker_setting or "none",
-            },
+            client_id,
+            found.client_setting or "none",
+            found.broker_setting or "none",
         )
         backlog.counted_s = backlog.seen_s
 

@@ -12,7 +12,7 @@ from aquifer_core.cluster_metadata.lag import LagKind
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.cluster.ports import ClusterMetadata
-from aquifer_broker.lag.series import OTHER, KnownSeries, Series
+from aquifer_broker.lag.series import OTHER, Series, lags_by_series
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 
@@ -38,7 +38,6 @@ class LagMonitor:
         self._node_id = node_id
         self._partitions = partitions
         self._metadata = metadata
-        self._series = KnownSeries()
         self._latest = _Measurement()
 
     async def measure(self) -> None:
@@ -80,7 +79,7 @@ class LagMonitor:
         summary = await self._metadata.summarize_lag(
             self.kind, self._node_id, ends, LAG_SERIES.most
         )
-        return self._series.label(summary, names)
+        return lags_by_series(summary, names)
 
 
 def _knows_end(hosted: Partition) -> bool:

@@ -3,15 +3,15 @@
 from typing import Final
 
 from aquifer_rpc.telemetry import semconv
-from aquifer_rpc.telemetry.topic_labels import TOPIC_LABELS
+from aquifer_rpc.telemetry.named_counters import NamedCounter
 from opentelemetry import metrics
 
 from aquifer_broker.protocol.versions import ApiKey
 
 _METER: Final = metrics.get_meter("aquifer_broker")
 _DURATION: Final = _METER.create_histogram(**semconv.KAFKA_REQUEST_DURATION.arguments)
-_PRODUCED: Final = _METER.create_counter(**semconv.KAFKA_PRODUCE_BYTES.arguments)
-_FETCHED: Final = _METER.create_counter(**semconv.KAFKA_FETCH_BYTES.arguments)
+_PRODUCED: Final = NamedCounter(_METER, semconv.KAFKA_PRODUCE_BYTES)
+_FETCHED: Final = NamedCounter(_METER, semconv.KAFKA_FETCH_BYTES)
 _CONNECTIONS: Final = _METER.create_gauge(**semconv.KAFKA_CONNECTIONS.arguments)
 _REFUSED: Final = _METER.create_counter(**semconv.KAFKA_CONNECTIONS_REFUSED.arguments)
 
@@ -25,12 +25,12 @@ def request_served(api_key: ApiKey, seconds: float) -> None:
 
 def produced(topic: str, size_bytes: int) -> None:
     """Records produced bytes."""
-    _PRODUCED.add(size_bytes, TOPIC_LABELS[topic])
+    _PRODUCED.add(size_bytes, topic)
 
 
 def fetched(topic: str, size_bytes: int) -> None:
     """Records fetched bytes."""
-    _FETCHED.add(size_bytes, TOPIC_LABELS[topic])
+    _FETCHED.add(size_bytes, topic)
 
 
 def connection_refused(listener: str, limit: str) -> None:

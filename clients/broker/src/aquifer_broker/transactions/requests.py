@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from aquifer_core.ids import TopicIdPartition
 
@@ -20,7 +21,8 @@ class PeerPool:
     def __init__(self, peers: PeerClient, name: str) -> None:
         self._peers = peers
         self._name = name
-        self._idle: dict[int, asyncio.LifoQueue[str]] = {}
+        # A broker's lanes exist only while a request holds them.
+        self._idle: WeakValueDictionary[int, asyncio.LifoQueue[str]] = WeakValueDictionary()
 
     async def request(
         self, broker_id: int, api_key: ApiKey, version: int, values: Mapping[str, Any]

@@ -28,25 +28,19 @@ METRIC_TOPICS: Final = Bound(
     "Topics in the counters of a process",
     50_000,
     "topics",
-    "Further topics are counted as `(other)` until the process restarts.",
+    "Further topics are counted as `(other)`.",
 )
 CLIENTS_BEHIND: Final = Bound(
     "Producers that a broker names as falling behind",
     1_000,
     "clients",
-    "Further client ids are counted as `(other)` until the broker restarts.",
+    "Further client ids are counted as `(other)`.",
 )
 LAG_SERIES: Final = Bound(
     "Series of a broker's lag gauge",
     2_000,
     "series",
     "The smallest lags are summed as `(other)`.",
-)
-LAG_SERIES_EVER: Final = Bound(
-    "Distinct series of a lag gauge since the broker started",
-    50_000,
-    "series",
-    "Further ones are summed as `(other)` until the broker restarts.",
 )
 LAG_GROUP_ID: Final = Bound(
     "Length of a group id in a lag gauge", 255, "bytes", "A hash replaces the rest."

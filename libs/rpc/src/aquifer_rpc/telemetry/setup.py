@@ -18,11 +18,7 @@ from aquifer_core.bounds.text import SPAN_ATTRIBUTE
 from opentelemetry import metrics, trace
 from opentelemetry.propagators.composite import CompositePropagator
 from opentelemetry.sdk.metrics import Histogram, MeterProvider
-from opentelemetry.sdk.metrics.export import (
-    ConsoleMetricExporter,
-    MetricExporter,
-    PeriodicExportingMetricReader,
-)
+from opentelemetry.sdk.metrics.export import ConsoleMetricExporter, MetricExporter
 from opentelemetry.sdk.metrics.view import ExplicitBucketHistogramAggregation, View
 from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import SpanLimits, TracerProvider
@@ -31,6 +27,7 @@ from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SpanExporter
 from aquifer_rpc.request_context import use_propagator
 from aquifer_rpc.settings import TelemetrySettings
 from aquifer_rpc.telemetry import variables
+from aquifer_rpc.telemetry.ended_series import ForgettingReader
 from aquifer_rpc.telemetry.otlp_exporters import metric_exporter, span_exporter
 from aquifer_rpc.telemetry.sampling import (
     FailureKeepingProcessor,
@@ -167,9 +164,7 @@ def _meter_provider(
     timeout_ms = variables.setting(
         settings, "export_timeout_s", "OTEL_METRIC_EXPORT_TIMEOUT", scale=1000
     )
-    readers = [
-        PeriodicExportingMetricReader(exporter, interval_ms, timeout_ms) for exporter in exporters
-    ]
+    readers = [ForgettingReader(exporter, interval_ms, timeout_ms) for exporter in exporters]
     # The SDK's default buckets suit milliseconds: the first ends at 5.
     buckets_s = [step * 10**power / 1000 for power in range(6) for step in (1, 2.5, 5)]
     durations = View(
@@ -177,9 +172,12 @@ def _meter_provider(
         instrument_unit="s",
         aggregation=ExplicitBucketHistogramAggregation(buckets_s),
     )
-    return MeterProvider(
+    provider = MeterProvider(
         resource=resource, metric_readers=readers, views=[durations], shutdown_on_exit=False
     )
+    for reader in readers:
+        reader.provider = provider
+    return provider
 
 
 def _bounded(action: Callable[[], None], timeout_s: float, what: str) -> None:

@@ -8,9 +8,9 @@ from typing import Final, Protocol
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.named_counters import NamedCounter, end_topic_series
 from aquifer_rpc.telemetry.records import partition_attributes
 from aquifer_rpc.telemetry.sampling import outside_routine
-from aquifer_rpc.telemetry.topic_labels import TOPIC_LABELS
 from opentelemetry import metrics, trace
 from opentelemetry.metrics import CallbackOptions, Observation
 
@@ -21,7 +21,7 @@ _TRACER: Final = trace.get_tracer("aquifer_manager")
 _METER: Final = metrics.get_meter("aquifer_manager")
 
 _PREFIX: Final = "aquifer.remote."
-_COUNTERS: Final = (
+_COUNTED: Final = (
     semconv.COPY_BYTES,
     semconv.COPY_REQUESTS,
     semconv.COPY_ERRORS,
@@ -35,16 +35,13 @@ _COUNTERS: Final = (
     semconv.REWRITE_BYTES,
     semconv.REWRITE_ERRORS,
 )
+_COUNTERS: Final = {
+    metric.name.removeprefix(_PREFIX): NamedCounter(_METER, metric) for metric in _COUNTED
+}
 
 
 class OtelTelemetry:
     """Implements `Telemetry`; counters are named `aquifer.remote.<name>` and split by topic."""
-
-    def __init__(self) -> None:
-        self._counters = {
-            metric.name.removeprefix(_PREFIX): _METER.create_counter(**metric.arguments)
-            for metric in _COUNTERS
-        }
 
     @contextmanager
     def span(
@@ -60,7 +57,10 @@ class OtelTelemetry:
                 raise
 
     def count(self, name: str, value: int, topic: str) -> None:
-        self._counters[name].add(value, TOPIC_LABELS[topic])
+        _COUNTERS[name].add(value, topic)
+
+    def end_series(self, topic: str) -> None:
+        end_topic_series(topic)
 
 
 class GaugeSource(Protocol):

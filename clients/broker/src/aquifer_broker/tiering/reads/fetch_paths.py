@@ -12,19 +12,15 @@ from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.lineage import batches_until, readable_until
 from aquifer_rpc.telemetry import semconv
-from aquifer_rpc.telemetry.topic_labels import TOPIC_LABELS
+from aquifer_rpc.telemetry.named_counters import NamedCounter
 from opentelemetry import metrics
 
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.reads.planned_runs import PlannedRuns
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch, following
 
-_FETCHED: Final = metrics.get_meter("aquifer_broker").create_counter(
-    **semconv.FETCH_BYTES.arguments
-)
-_BY_EARLIER_PLAN: Final = metrics.get_meter("aquifer_broker").create_counter(
-    **semconv.FETCH_REQUESTS.arguments
-)
+_FETCHED: Final = NamedCounter(metrics.get_meter("aquifer_broker"), semconv.FETCH_BYTES)
+_BY_EARLIER_PLAN: Final = NamedCounter(metrics.get_meter("aquifer_broker"), semconv.FETCH_REQUESTS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +92,7 @@ class DirectFetchPath:
             if read.plan.segment is None:
                 return read
             if read.pieces or (offset := await reader.offset_after_gap(read.plan)) is None:
-                _FETCHED.add(read.size_bytes, TOPIC_LABELS[request.topic_id_partition.topic])
+                _FETCHED.add(read.size_bytes, request.topic_id_partition.topic)
                 return read
             if (after_gap := following(request, offset)) is None:
                 return FetchedRecords(plan=replace(read.plan, segment=None), pieces=())
@@ -109,7 +105,7 @@ class DirectFetchPath:
         if plan is None:
             plan = await self._planned(request, deadline_s)
         else:  # the manager counts those it plans
-            _BY_EARLIER_PLAN.add(1, TOPIC_LABELS[request.topic_id_partition.topic])
+            _BY_EARLIER_PLAN.add(1, request.topic_id_partition.topic)
         try:
             return await _read_plan(reader, plan, request)
         except RemoteResourceNotFoundError:

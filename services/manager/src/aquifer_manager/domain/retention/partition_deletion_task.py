@@ -71,6 +71,7 @@ class PartitionDeletionTask:
         tip = key.topic_id_partition
         with self._telemetry.span("delete partition", tip, {}):
             if not await self._start(tip):
+                self._telemetry.end_series(tip.topic)
                 return TaskOutcome(finished=True)
             segments, complete = await self._list(tip)
             actions, waiting = await self._delete_all(segments, complete=complete)
@@ -79,6 +80,7 @@ class PartitionDeletionTask:
             if waiting or not complete:
                 return TaskOutcome(actions=actions, more_work=bool(actions) and not complete)
             await self._record(tip, _State.DELETE_PARTITION_FINISHED)
+        self._telemetry.end_series(tip.topic)
         logger.info("partition_deleted", topic=tip.topic, partition=tip.partition)
         return TaskOutcome(actions=actions, finished=True)
 

@@ -48,6 +48,11 @@ remote_log_partition = Table(
         "partition",
         postgresql_where=text("delete_state = 0 OR delete_state = 1"),
     ),
+    Index(
+        "remote_log_partition_deleted",
+        "delete_event_timestamp_ms",
+        postgresql_where=text("delete_state = 2"),
+    ),
 )
 
 remote_log_segment = Table(
@@ -129,6 +134,7 @@ Index(
     postgresql_where=text("finished_version IS NOT NULL AND NOT referenced"),
 )
 
+# The trigger `keep_recent_epochs` leaves a partition its last 32 rows. A leader looks for the latest epoch that has a copy.
 remote_log_epoch = Table(
     "remote_log_epoch",
     metadata,
@@ -181,6 +187,8 @@ cluster = Table(
     Column("admission", Text, nullable=False, server_default="admitted"),
     Column("defaults", JSONB, nullable=False, server_default="[]"),
     Column("defaults_change_at", DateTime(timezone=True)),
+    # When the deletion of the last forgotten topic finished.
+    Column("forgotten_ms", BigInteger, nullable=False, server_default="0"),
     # True if neither the database nor the store is older than the trash.
     Column("trash_by_default", Boolean, nullable=False, server_default="false"),
     # The number of versions that only began a WAL epoch.
@@ -250,6 +258,9 @@ topic = Table(
         "topic_converting",
         "topic_id",
         postgresql_where=text("configs ? 'aquifer.diskless.conversion'"),
+    ),
+    Index(
+        "topic_paused", "topic_id", postgresql_where=text("configs ? 'aquifer.expiration.paused'")
     ),
 )
 

@@ -25,6 +25,7 @@ from aquifer_metadata.domain.topic_names import collision_name
 _TIERED: Final = "remote.storage.enable"
 _KEEP_FOREVER: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 _CLOCK_TOLERANCE_MS: Final = 3_600_000
+_USUAL_SKEW_MS: Final = 60_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +92,15 @@ class TopicEvidence:
         """The local logs of all partitions."""
         return [log for holders in self.local.values() for log in holders.values()]
 
+    def was_idle_since(self, time_ms: int) -> bool:
+        """Whether the last dated trace of the topic is from that time or earlier. False if it has none."""
+        times_ms = [
+            *(log.modified_ms for log in self.logs),
+            *(remote.copied_ms for remote in self.remote.values()),
+            *(journal.written_ms for journal in self.journal.values()),
+        ]
+        return 0 < max(times_ms, default=0) <= time_ms
+
     @property
     def shows_tiering(self) -> bool:
         """Whether the segments show that the topic is tiered.
@@ -146,6 +156,7 @@ def select_topics(
     unproven: Collection[KafkaUuid] = (),
     *,
     journal: Iterable[JournalLog] = (),
+    forgotten_ms: int = 0,
 ) -> list[TopicEvidence]:
     """Chooses the topics of the recovered cluster, one id per name.
 
@@ -156,6 +167,8 @@ def select_topics(
         excluded: Ids of deleted topics and of other clusters' topics.
         unproven: Ids whose remote segments may be another cluster's. Only a local log or the journal shows that they are not.
         journal: Partitions in the rebuilt journal.
+        forgotten_ms: Topics that were deleted until then may be missing from `excluded`. A topic that existed then and is not
+            restored is one of them.
     """
     by_id = {
         topic.topic_id: TopicEvidence(topic_id=topic.topic_id, name=topic.name, restored=topic)
@@ -187,7 +200,10 @@ def select_topics(
             candidate.topic_id in unproven
             or any(part.has_leader for part in candidate.remote.values())
         )
-        if candidate.restored or not (foreign or candidate.topic_id in excluded):
+        is_deleted = candidate.topic_id in excluded or (
+            forgotten_ms > 0 and candidate.was_idle_since(forgotten_ms + _USUAL_SKEW_MS)
+        )
+        if candidate.restored or not (foreign or is_deleted):
             by_name[collision_name(candidate.name)].append(candidate)
     return [
         max(by_name[name], key=lambda candidate: _precedence(candidate, in_use))

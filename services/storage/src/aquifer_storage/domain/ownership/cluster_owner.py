@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.store_binding import OwnerState, SegmentOwner
 from aquifer_core.errors import AquiferError, CorruptSegmentError, ErrorReason, PreconditionError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
+from cachetools import LRUCache
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.ownership.records import OwnerRecord, OwnerRecords, StoredRecord
@@ -21,6 +22,7 @@ from aquifer_storage.domain.ownership.stored_clusters import StoredClusters
 
 logger = structlog.get_logger(__name__)
 
+_CACHED_TOPICS: Final = 100_000
 TRUSTED_INTERVALS: Final = 2
 """Writes are permitted for this many check intervals after the record was read."""
 
@@ -56,7 +58,7 @@ class ClusterOwner:
         self._state: OwnerState | None = None
         self._held: str | None = None
         self._trusted_until_s = 0.0
-        self._topics: dict[KafkaUuid, SegmentOwner] = {}
+        self._topics: LRUCache[KafkaUuid, SegmentOwner] = LRUCache(_CACHED_TOPICS)
         self.fenced: str | None = None
 
     async def require(self) -> None:

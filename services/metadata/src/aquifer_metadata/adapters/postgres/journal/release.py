@@ -4,12 +4,15 @@ import uuid
 from collections.abc import Collection
 from typing import Final
 
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ports import Clock
 from aquifer_core.state import RemotePartitionDeleteState
-from sqlalchemy import TextClause, text
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.sweeps import Sweeps
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
 
 _BATCH_ROWS: Final = 1_000
@@ -24,12 +27,12 @@ JOIN coordinated_log l USING (topic_id, partition) JOIN topic t USING (topic_id)
 WHERE x.end_offset <= l.released_offset AND NOT {TOPIC_PAUSED}"""
 
 
-def _delete_some(table: str, condition: str) -> TextClause:
+def _delete_some(table: str, condition: str) -> str:
     """Builds a statement that deletes a batch of rows. It skips rows that a checkpoint has locked, so the two cannot deadlock."""
-    return text(f"""
+    return f"""
 DELETE FROM {table} WHERE ctid = ANY (ARRAY(
-  SELECT x.ctid FROM {table} x {condition} AND NOT {DELETION_SUSPENDED}
-  LIMIT {_BATCH_ROWS} FOR UPDATE OF x SKIP LOCKED))""")
+  SELECT x.ctid FROM {table} x {condition} AND NOT {DELETION_SUSPENDED} AND {{topics}}
+  LIMIT {_BATCH_ROWS} FOR UPDATE OF x SKIP LOCKED))"""
 
 
 # Chunks are found without their log, because a checkpoint in progress can add some after the log has gone.
@@ -37,6 +40,19 @@ _RELEASES: Final = (
     _delete_some("coordinated_log", _OF_DELETED_TOPIC),
     _delete_some("coordinated_chunk", _OF_DELETED_TOPIC),
     _delete_some("coordinated_chunk", _RELEASED),
+)
+_RELEASES_OF_ALL: Final = [text(release.format(topics="true")) for release in _RELEASES]
+_RELEASES_OF_SOME: Final = [
+    text(release.format(topics="x.topic_id = ANY (CAST(:topic_ids AS uuid[]))"))
+    for release in _RELEASES
+]
+_DELETED_SINCE: Final = text(f"""
+SELECT topic_id FROM remote_log_partition WHERE delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_STARTED:d}
+UNION SELECT topic_id FROM remote_log_partition
+WHERE delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:d} AND delete_event_timestamp_ms >= :since_ms
+""")
+_PAUSED: Final = text(
+    f"SELECT topic_id FROM topic t WHERE configs ? '{EXPIRATION_PAUSED}' AND {TOPIC_PAUSED}"
 )
 _HAS_JOURNAL: Final = text("SELECT EXISTS (SELECT FROM journal_shard)")
 _IS_UNDOABLE: Final = text(f"""
@@ -57,12 +73,35 @@ WHERE p.topic_id = ANY (CAST(:topic_ids AS uuid[])) AND (r.topic_id, r.partition
 """)
 
 
-async def release_logs(database: Database) -> None:
-    """Deletes all logs and chunks that are no longer needed, in short transactions. Safe on several replicas at once."""
+class LogRelease:
+    """Calls `release_logs` for the topics that were just deleted or whose pause has ended, and rarely for all."""
+
+    def __init__(self, database: Database, clock: Clock) -> None:
+        self._database = database
+        self._sweeps = Sweeps(clock)
+        self._paused: set[uuid.UUID] = set()
+
+    async def run(self) -> None:
+        """Releases what has become needless since the last run."""
+        run = self._sweeps.begin()
+        paused = {row.topic_id for row in await self._database.rows(_PAUSED)}
+        if run.since_ms is None:
+            await release_logs(self._database)
+        else:
+            deleted = await self._database.rows(_DELETED_SINCE, {"since_ms": run.since_ms})
+            if topic_ids := {row.topic_id for row in deleted} | (self._paused - paused):
+                await release_logs(self._database, topic_ids)
+        self._paused = paused
+        self._sweeps.complete(run)
+
+
+async def release_logs(database: Database, topic_ids: Collection[uuid.UUID] | None = None) -> None:
+    """Deletes the needless logs and chunks of some or all topics, in short transactions. Safe on several replicas at once."""
     if not await database.scalar(_HAS_JOURNAL):
         return
-    for statement in _RELEASES:
-        while await database.execute(statement) == _BATCH_ROWS:
+    values = {"topic_ids": list(topic_ids or ())}
+    for statement in _RELEASES_OF_ALL if topic_ids is None else _RELEASES_OF_SOME:
+        while await database.execute(statement, values) == _BATCH_ROWS:
             continue
 
 

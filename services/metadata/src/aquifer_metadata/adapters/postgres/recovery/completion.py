@@ -18,7 +18,7 @@ from aquifer_metadata.adapters.postgres.recovery.given_up import give_up
 from aquifer_metadata.adapters.postgres.recovery.journal import keep_only_logs_of
 from aquifer_metadata.adapters.postgres.recovery.restore import replace_topics
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState
-from aquifer_metadata.adapters.postgres.tables import recovery_report
+from aquifer_metadata.adapters.postgres.tables import cluster, recovery_report
 from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.recovery.reconciliation import (
     JournalLog,
@@ -113,7 +113,10 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
     restored = await load_topics(connection)
     excluded = set(map(from_uuid, state.excluded_topic_ids))
     unproven = set(map(from_uuid, state.unproven_topic_ids))
-    evidence = select_topics(restored, reports, remote, excluded, unproven, journal=journal)
+    forgotten_ms = (await connection.execute(select(cluster.c.forgotten_ms))).scalar_one()
+    evidence = select_topics(
+        restored, reports, remote, excluded, unproven, journal=journal, forgotten_ms=forgotten_ms
+    )
     if not reports:
         # Other topics need a broker for their replicas. Their segments stay recorded.
         evidence = [

@@ -158,6 +158,7 @@ class ClusterManifest(_Header):
     Attributes:
         brokers: Brokers with disks that are alive or have a replica. Serving a coordinated partition does not count as one.
         excluded_topic_ids: Deleted topics and topics of Apache Kafka clusters, which recovery must not adopt.
+        forgotten_ms: Topics that were deleted until then may be missing from `excluded_topic_ids`.
     """
 
     cluster_id: str
@@ -166,6 +167,7 @@ class ClusterManifest(_Header):
     brokers: list[int]
     topics: list[_Topic]
     excluded_topic_ids: list[uuid.UUID] = []
+    forgotten_ms: int = 0
     broker_configs: list[_BrokerConfig] = []
     group_offsets: list[_GroupOffset] = []
     group_states: list[_GroupState] = []
@@ -205,11 +207,11 @@ UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
 EXCEPT SELECT topic_id FROM topic ORDER BY 1
 """)
 HEADER: Final = text(f"""
-SELECT cluster_id, version, version - idle_versions AS revision, next_producer_id, ARRAY({_LIVE_BROKERS}) AS brokers,
+SELECT cluster_id, version, version - idle_versions AS revision, next_producer_id, forgotten_ms, ARRAY({_LIVE_BROKERS}) AS brokers,
   ({_DEFAULTS}) AS defaults FROM cluster, producer_id_block
 """)
 _CLUSTER: Final = text(f"""
-SELECT cluster_id, version, next_producer_id,
+SELECT cluster_id, version, next_producer_id, forgotten_ms,
   ARRAY({_LIVE_BROKERS}
         UNION SELECT unnest(replicas) FROM topic_partition JOIN topic USING (topic_id)
           WHERE trim(configs ->> '{DISKLESS_MODE}') IS DISTINCT FROM 'coordinator' ORDER BY 1) AS brokers,

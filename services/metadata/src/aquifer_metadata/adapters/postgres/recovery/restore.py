@@ -130,7 +130,9 @@ async def restore(
         asdict(ClusterDefault(key=key, value=value))
         for key, value in sorted(newest.defaults.items())
     ]
-    await connection.execute(update(tables.cluster).values(defaults=defaults))
+    await connection.execute(
+        update(tables.cluster).values(defaults=defaults, forgotten_ms=newest.forgotten_ms)
+    )
     await connection.execute(delete(tables.offset_gap))
     for topic_id, of_topic in gaps.items():
         await record_gaps(connection, topic_id, of_topic)

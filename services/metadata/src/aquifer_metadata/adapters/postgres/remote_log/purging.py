@@ -9,6 +9,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.sweeps import Sweeps
 from aquifer_metadata.adapters.postgres.remote_log.rows import PartitionKey, partition_key
 
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
@@ -46,12 +47,15 @@ DELETE FROM remote_log_epoch
 WHERE topic_id = :topic_id AND partition = :partition AND EXISTS (SELECT FROM held)
 """)
 
-_LEFT_OVER = text(f"""
+_LEFT_OVER_AT_ONCE = 100
+_LEFT_OVER = f"""
 SELECT p.topic_id, p.partition FROM remote_log_partition p
-WHERE p.delete_state = {_FORGOTTEN} AND EXISTS (
+WHERE p.delete_state = {_FORGOTTEN} AND {{when}} AND EXISTS (
   SELECT FROM remote_log_segment s WHERE s.topic_id = p.topic_id AND s.partition = p.partition)
-LIMIT 100
-""")
+LIMIT {_LEFT_OVER_AT_ONCE}
+"""
+_ALL_LEFT_OVER = text(_LEFT_OVER.format(when="true"))
+_RECENTLY_LEFT_OVER = text(_LEFT_OVER.format(when="delete_event_timestamp_ms >= :since_ms"))
 
 
 class RemoteLogPurging:
@@ -61,6 +65,7 @@ class RemoteLogPurging:
         self._database = database
         self._clock = clock
         self._batch_size = batch_size
+        self._sweeps = Sweeps(clock)
 
     async def forget(self, tip: TopicIdPartition) -> None:
         """Removes everything about a partition whose deletion has finished; idempotent."""
@@ -68,10 +73,13 @@ class RemoteLogPurging:
 
     async def forget_left_over(self) -> int:
         """Resumes interrupted purges, and returns the number of partitions."""
-
-        keys = [PartitionKey(*row) for row in await self._database.rows(_LEFT_OVER)]
+        run = self._sweeps.begin()
+        query = _ALL_LEFT_OVER if run.since_ms is None else _RECENTLY_LEFT_OVER
+        keys = [PartitionKey(*row) for row in await self._database.rows(query, run._asdict())]
         for key in keys:
             await self._forget(key)
+        if len(keys) < _LEFT_OVER_AT_ONCE:
+            self._sweeps.complete(run)
         return len(keys)
 
     async def _forget(self, key: PartitionKey) -> None:

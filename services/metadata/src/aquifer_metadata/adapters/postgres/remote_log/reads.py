@@ -35,9 +35,12 @@ _FLOOR = FLOOR.format(
     topic_id=":topic_id", partition=":partition", leader_epoch=":leader_epoch", offset=":offset"
 )
 
+# An old epoch has no row of its own, and is answered from the segments that it still has.
+_OF_EPOCH = "topic_id = :topic_id AND partition = :partition AND leader_epoch = :leader_epoch"
 HIGHEST = text(f"""
-SELECT highest_offset FROM remote_log_epoch
-WHERE topic_id = :topic_id AND partition = :partition AND leader_epoch = :leader_epoch AND {_NOT_FORGOTTEN}
+SELECT coalesce((SELECT highest_offset FROM remote_log_epoch WHERE {_OF_EPOCH}), (
+  SELECT end_offset FROM remote_log_segment_epoch WHERE {_OF_EPOCH} AND referenced ORDER BY start_offset DESC LIMIT 1)) AS highest_offset
+WHERE {_NOT_FORGOTTEN}
 """)
 
 PAGE = text(f"""

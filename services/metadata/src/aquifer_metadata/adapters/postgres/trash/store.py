@@ -22,7 +22,11 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import (
     partition_signal,
 )
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
+from aquifer_metadata.adapters.postgres.recovery.state import (
+    check_not_recovering,
+    load_state,
+    save_state,
+)
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.remote_log.rows import segment_uuid
 from aquifer_metadata.adapters.postgres.tables import (
@@ -257,6 +261,11 @@ class SqlTrashStore:
                         now_ms=self._clock.now_ms(),
                         trace_id=self._trace_id(),
                     )
+            if unrecorded := {row.topic_id for row in gone if row.restored_from}:
+                # No row proves that those segments are gone, so these topics are never forgotten.
+                state = await load_state(connection)
+                state.excluded_topic_ids = sorted(unrecorded.union(state.excluded_topic_ids))
+                await save_state(connection, state)
             await make_due(connection, [row.topic_id for row in gone])
             await changes.finish(force=bool(gone))
             return [row.name for row in gone]
