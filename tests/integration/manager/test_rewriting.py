@@ -8,6 +8,7 @@ from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManage
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_manager.domain.rewrite import task
+from aquifer_manager.domain.rewrite.inputs import Inputs
 from aquifer_manager.domain.rewrite.replacer import Replacer
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
@@ -113,6 +114,25 @@ async def test_merged_segments_read_the_same(tmp_path, metadata_dsn, monkeypatch
             lambda: not cluster.objects_with(next(each[2] for each in before[0] if each[2]))
         )
         assert await cluster.everything() == before[0][-1:]
+
+
+async def test_a_merge_without_transactions_reads_only_the_outer_snapshots(
+    tmp_path, metadata_dsn, monkeypatch
+):
+    read, at_end = [], Inputs.at_end
+    monkeypatch.setattr(
+        Inputs,
+        "at_end",
+        lambda own, stretch, kind: read.append(stretch.start) or at_end(own, stretch, kind),
+    )
+    async with rewritten_topic(tmp_path, metadata_dsn, monkeypatch) as cluster:
+        producer = await in_thread(cluster.producer)
+        for _ in range(8):
+            await cluster.send(producer, (b"k", b"v", int(time.time() * 1000)))
+            await cluster.roll()
+        await cluster.until_settled(lambda listed: [each["end_offset"] for each in listed] == [7])
+        assert set(read) == {0, 7}
+        assert len(await cluster.everything()) == 8
 
 
 async def test_a_leader_based_topic_is_merged_and_refuses_compaction(

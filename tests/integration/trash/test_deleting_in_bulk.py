@@ -5,6 +5,7 @@ import itertools
 from collections import Counter
 from contextlib import AsyncExitStack
 from functools import wraps
+from types import SimpleNamespace
 
 import builders
 import pytest
@@ -13,8 +14,10 @@ from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServic
 from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManager
 from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.errors import AquiferError, InternalError
+from aquifer_core.ports import RetentionCandidate, RetentionReason
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
+from aquifer_manager.domain.retention.expiration_run import ExpirationRun
 from aquifer_manager.domain.retention.partition_deletion_task import PartitionDeletionTask
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
@@ -152,6 +155,30 @@ async def test_a_manager_erases_a_partition_with_few_requests(world, metadata_ds
     assert requests["other"] == 2 * SEGMENTS
     assert requests["delete"] <= 3 * SEGMENTS, "one by one, each segment takes four"
     assert world.most_running <= 3, "one of the four connections stays free"
+
+
+async def test_retention_deletes_in_groups_and_passes_a_segment_that_fails(world, metadata_dsn):
+    await world.start(metadata_dsn)
+    clock, telemetry, stuck = SystemClock(), NoTelemetry(), world.segments[3]
+    failures = DeletionFailures(world.storage, None, clock=clock)
+    deletion = SegmentDeletion(
+        world.storage, world.metadata, failures, clock=clock, telemetry=telemetry
+    )
+    work = SimpleNamespace(deleted_segments=0)
+    leader = SimpleNamespace(
+        topic_id_partition=world.partition, broker_id=1, leader_epoch=9, work=work
+    )
+    run = ExpirationRun(leader, deletion, telemetry, lambda _: True)
+    world.fails = lambda key: str(stuck.segment_id.id) in key
+    reason = RetentionReason.RETENTION_TIME
+    await run.delete([RetentionCandidate(metadata=each, reason=reason) for each in world.segments])
+    assert (work.deleted_segments, len(run.failures)) == (SEGMENTS - 1, 1)
+    [left] = await listed(world.metadata, world.partition)
+    assert (left.segment_id, left.state) == (stuck.segment_id, DELETING)
+    assert len(await world.keys()) == 2
+    assert world.requests["RecordSegmentDeletions"] == 6
+    assert world.requests["UpdateRemoteLogSegmentMetadata"] == 0
+    assert world.requests["other"] == 2 * (SEGMENTS - 1)
 
 
 async def test_storage_takes_what_kafka_marked_through_the_trash_with_few_requests(

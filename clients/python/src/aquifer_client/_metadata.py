@@ -38,7 +38,7 @@ from aquifer_core.segment import (
     RemotePartitionDeleteMetadata,
 )
 from aquifer_rpc import convert
-from aquifer_rpc.client.bulk_deletion import record_deletions
+from aquifer_rpc.client.bulk_deletion import deletions_request
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.convert.replacement import replacement_to_pb
@@ -47,6 +47,7 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_client._connected import Connection
 from aquifer_client._leadership import leadership_requests, stop_requests
 from aquifer_client._partition_summaries import summaries_from_pb, summaries_request
+from aquifer_client._segment_changes import SegmentChanges
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
@@ -66,6 +67,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         self._connection = Connection()
         self._made_stub: RemoteLogMetadataServiceAsyncStub | None = None
         self._made_replacements: SegmentReplacementServiceAsyncStub | None = None
+        self._made_changes: SegmentChanges | None = None
 
     async def configure(self, configs: Mapping[str, str]) -> None:
         """Connects; see `RemoteRoleConfig` for the keys.
@@ -76,6 +78,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         channel = self._connection.open(configs)
         self._made_stub = RemoteLogMetadataServiceStub(channel)
         self._made_replacements = SegmentReplacementServiceStub(channel)
+        self._made_changes = SegmentChanges(self._made_stub)
 
     async def add_remote_log_segment_metadata(
         self, metadata: RemoteLogSegmentMetadata, *, leader_epoch: int | None = None
@@ -83,7 +86,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         request = pb.AddRemoteLogSegmentMetadataRequest(
             metadata=convert.segment_metadata_to_pb(metadata), leader_epoch=leader_epoch
         )
-        await call_unary(self._stub.AddRemoteLogSegmentMetadata, request)
+        await self._changes.record(pb.SegmentChange(add=request))
 
     async def update_remote_log_segment_metadata(
         self, update: RemoteLogSegmentMetadataUpdate, *, leader_epoch: int | None = None
@@ -91,13 +94,14 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         request = pb.UpdateRemoteLogSegmentMetadataRequest(
             update=convert.segment_update_to_pb(update), leader_epoch=leader_epoch
         )
-        await call_unary(self._stub.UpdateRemoteLogSegmentMetadata, request)
+        await self._changes.record(pb.SegmentChange(update=request))
 
     async def record_deletions(
         self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
         """Implements the capability `BulkDeletion`."""
-        return await record_deletions(self._stub, topic_id_partition, ids, step)
+        request = deletions_request(topic_id_partition, ids, step)
+        return await self._changes.record(pb.SegmentChange(deletions=request))
 
     async def remote_log_segment_metadata(
         self, topic_id_partition: TopicIdPartition, leader_epoch: int, offset: int
@@ -125,7 +129,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
         request = convert.partition_delete_to_pb(metadata)
-        await call_unary(self._stub.PutRemotePartitionDeleteMetadata, request)
+        await self._changes.record(pb.SegmentChange(partition_deletion=request))
 
     async def list_partition_deletions(self) -> AsyncIterator[RemotePartitionDeleteMetadata]:
         pages = call_stream(
@@ -399,6 +403,12 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         if self._made_stub is None:
             raise InvalidConfigurationError("not configured yet; call configure first")
         return self._made_stub
+
+    @property
+    def _changes(self) -> SegmentChanges:
+        if self._made_changes is None:
+            raise InvalidConfigurationError("not configured yet; call configure first")
+        return self._made_changes
 
     @property
     def _replacements(self) -> SegmentReplacementServiceAsyncStub:

@@ -8,6 +8,7 @@ from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.health._bounds import Basis, KnownBounds, Loss, Move
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
@@ -49,6 +50,26 @@ def bounds_from_pb(message: pb.KnownBounds) -> KnownBounds:
     return KnownBounds(
         message.start_offset, message.end_offset, message.leader_epoch, basis, losses
     )
+
+
+class SharedDeclarations:
+    """Declares the log starts of concurrent callers in one request."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+        self._batcher: RequestBatcher[tuple[TopicIdPartition, int], None] = RequestBatcher(
+            self._send, most_at_once=1, most_together=BOUNDS_PER_MESSAGE, is_of_one=lambda _: False
+        )
+
+    async def declare(self, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:
+        """Returns once the log starts are recorded; see `declare_log_starts`."""
+        for start in starts:
+            await self._batcher.answer(start)
+
+    async def _send(self, starts: Sequence[tuple[TopicIdPartition, int]]) -> list[None]:
+        # Of several starts of a partition, the highest stays.
+        await declare_log_starts(self._channel, list(dict(sorted(starts)).items()))
+        return [None] * len(starts)
 
 
 async def declare_log_starts(

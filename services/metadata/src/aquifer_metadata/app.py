@@ -281,6 +281,7 @@ def _remote_log_manager(
         watch_poll_s=remote_log.watch_poll_s,
         forget_batch=remote_log.forget_batch,
         history_ms=remote_log.history_days * _DAY_MS,
+        diskless_history_ms=remote_log.diskless_history_days * _DAY_MS,
         prune_batch=remote_log.prune_batch,
         undelete_grace_ms=_trash_policy(settings).grace_ms or 0,
     )

@@ -91,6 +91,8 @@ class RemoteLogSettings(Group):
     """Topics whose whole name matches this regular expression skip the trash. Apache Kafka needs it in place of `aquifer.trash.enable`."""
     history_days: PositiveInt = 90
     """Retention of segment history. Entries that describe the current state are always kept."""
+    diskless_history_days: PositiveInt = 3
+    """Retention of the history of deleted segments of diskless topics, which are many and mostly merged. It counts only if it is below `history_days`."""
     prune_batch: PositiveInt = 1_000
     """History entries examined per pruning transaction."""
     prune_interval_s: PositiveFloat = 21_600.0

@@ -20,6 +20,7 @@ from aquifer_core.errors import (
     InvalidConfigurationError,
     InvalidRequestError,
     InvalidStateTransitionError,
+    OffsetOutOfRangeError,
     PreconditionError,
     StaleLeaderEpochError,
 )
@@ -27,12 +28,18 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RetentionPolicy
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate, SegmentRewrite
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.remote_log import write_statements
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_rpc.client.calls import call_unary
 from contract.remote_log_metadata.steps import brought_to, found
+from fixtures.faults.wrong_clocks import ShiftedClock
 from fixtures.metadata.cluster_calls import create, fence, register
 from fixtures.polling import eventually
+from sqlalchemy.ext.asyncio import AsyncConnection
 
-STARTED, FINISHED, DELETING, _ = RemoteLogSegmentState
+STARTED, FINISHED, DELETING, DELETED = RemoteLogSegmentState
+DAY_MS = 86_400_000
 FEATURES = ["replication", "coordinated-topics", "coordinated-compaction"]
 COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 
@@ -116,6 +123,53 @@ async def partition(metadata_server, cluster_stub, metadata_dsn):
     await made.fill(TopicIdPartition(topic_id, "t", 0))
     yield made
     await metadata.close()
+
+
+async def test_deleted_inputs_leave_the_history_after_days(partition, metadata_database):
+    clock, tip, history = ShiftedClock(), partition.tip, partition.metadata.segment_history
+    sql = PostgresRemoteLogMetadataManager(
+        metadata_database, ChangeSignal(metadata_database), clock=clock, trace_id=str, prune_batch=4
+    )
+    tiered = builders.remote_segment(builders.topic_id_partition(), 0, 9)
+    await brought_to(partition.metadata, tiered, DELETED)
+    replacement, (*gone, stuck) = await partition.begun(), partition.inputs
+    await partition.commit(replacement)
+    merged_ms = (await history(stuck.segment_id))[-1].timestamp_ms
+    await partition.move(stuck, DELETING, "another attempt")
+    for segment in gone:
+        await partition.move(segment, DELETED)
+    for offset in (1, 2):
+        await partition.metadata.update_earliest_log_offset(tip, offset, 1)
+    clock.shift_ms = 2 * DAY_MS
+    assert await sql.pruning.prune() == 0
+    clock.shift_ms = 4 * DAY_MS
+    assert [await sql.pruning.prune() for _ in range(2)] == [2 * 4 + 1, 0]
+    segments = (*gone, stuck, replacement.output, tiered)
+    assert [len(await history(each.segment_id)) for each in segments] == [0, 0, 4, 2, 4]
+    assert (await sql.recorded_log_start(tip)).leader_epoch == 1
+    with pytest.raises(OffsetOutOfRangeError):
+        await anext(sql.past.segments_at(tip, merged_ms))
+    assert len([each async for each in sql.past.segments_at(tip, clock.now_ms())]) == 2
+    await partition.move(stuck, DELETED)
+    assert await sql.pruning.prune() == 5
+
+
+async def test_the_statements_of_a_commit_do_not_grow_with_its_inputs(partition, monkeypatch):
+    replacement, seen, execute = await partition.begun(), [], AsyncConnection.execute
+    monkeypatch.setattr(
+        AsyncConnection,
+        "execute",
+        lambda own, statement, *rest, **options: (
+            seen.append(statement) or execute(own, statement, *rest, **options)
+        ),
+    )
+    await partition.commit(replacement)
+    counted = (
+        write_statements.TAKE_PARTITION,
+        write_statements.UPDATE,
+        write_statements.START_DELETIONS,
+    )
+    assert [sum(each is statement for each in seen) for statement in counted] == [2, 1, 1]
 
 
 async def test_readers_see_the_inputs_or_the_output_and_every_step_can_be_repeated(partition):

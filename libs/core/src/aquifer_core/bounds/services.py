@@ -16,6 +16,7 @@ SOURCE_RANGES: Final = Bound(
     "Partitions in a read replica's request for ranges or log ends", 2_000, "partitions", _SPLIT
 )
 DELETED_SEGMENTS: Final = Bound("Segments in a request about deletions", 500, "segments", _SPLIT)
+SEGMENT_CHANGES: Final = Bound("Changes in a RecordSegmentChanges request", 128, "changes", _SPLIT)
 DESCRIBED_LOGS: Final = Bound("Logs in a DescribeLogs request", 2_000, "logs", _SPLIT)
 WAL_REPORTS: Final = Bound(
     "Partitions in a ReportWalReferences request", 2_000, "partitions", _SPLIT

@@ -18,6 +18,8 @@ class DeletionStep:
         reason: It is recorded in each segment's history.
         broker_id: None if each segment keeps its own.
         kafka_leader_epoch: The leader epoch in which Apache Kafka disabled the partition's tiering; None if the step is not fenced.
+        leader_epoch: The epoch of the leader whose retention deletes the segments, which fences older ones. A start is then
+            recorded again for segments that have taken it, as another attempt.
     """
 
     state: RemoteLogSegmentState
@@ -25,6 +27,7 @@ class DeletionStep:
     event_timestamp_ms: int
     broker_id: int | None = None
     kafka_leader_epoch: int | None = None
+    leader_epoch: int | None = None
 
     def __post_init__(self) -> None:
         if self.state not in (
@@ -60,6 +63,7 @@ class BulkDeletion(Protocol):
             False if nothing was changed, so that the caller must update the segments one by one.
 
         Raises:
-            StaleLeaderEpochError: A later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
+            StaleLeaderEpochError: A later leader than that of `kafka_leader_epoch` has reported the partition as tiered,
+                or a higher epoch than `leader_epoch` has been seen.
         """
         ...

@@ -24,6 +24,8 @@ COPY_FAILED: Final = "copy failed"
 """Reason given when an unfinished copy is deleted."""
 
 _NEVER_FINISHED: Final = frozenset({COPY_FAILED, RetentionReason.COPY_ABANDONED.value})
+PARTITION_DELETED: Final = "PARTITION_DELETED"
+"""The reason with which a manager deletes the segments of a marked partition."""
 
 
 def check_new_segment(metadata: RemoteLogSegmentMetadata) -> None:
@@ -85,6 +87,11 @@ def check_transition(
         )
 
 
+def is_roll_back(reason: str) -> bool:
+    """Whether a deletion for this reason is meant only for a copy that never finished."""
+    return reason in _NEVER_FINISHED
+
+
 def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmentState) -> None:
     """Rejects an invalid transition, or the rollback of a copy that has since finished.
 
@@ -97,7 +104,7 @@ def check_update(update: RemoteLogSegmentMetadataUpdate, source: RemoteLogSegmen
     if (
         source is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
         and update.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
-        and update.reason in _NEVER_FINISHED
+        and is_roll_back(update.reason)
     ):
         raise InvalidStateTransitionError(
             f"segment {update.segment_id.id} has been finished, so it cannot be deleted for {update.reason!r}",
@@ -118,7 +125,7 @@ def refuse_late_deletion(
         PreconditionError: the update deletes the segment because its partition is deleted (INVALID_PARTITION_TRANSITION).
     """
     deleting = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
-    if (update.reason, update.state) == ("PARTITION_DELETED", deleting) and before is not deleting:
+    if (update.reason, update.state) == (PARTITION_DELETED, deleting) and before is not deleting:
         raise PreconditionError(
             f"{update.segment_id.topic_id_partition} is no longer being deleted; its segments are kept",
             reason=ErrorReason.INVALID_PARTITION_TRANSITION,

@@ -32,7 +32,7 @@ _MAX_CHARACTERS: Final = 256
 _TARGET_FIELDS: Final = frozenset(
     {"topic", "topics", "topic_id", "topic_ids", "partition", "name", "names", "id", "group_id"}
     | {"resource_type", "resource_name", "key", "key_id", "broker_id", "replicas", "total_count"}
-    | {"offset", "start_offset", "end_offset", "log_start_offset", "state", "type"}
+    | {"offset", "start_offset", "end_offset", "log_start_offset", "state", "type", "segment_ids"}
     | {"delete_remote", "dry_run", "validate_only", "heal", "unclean", "resume"}
     | {"principal", "host", "operation", "permission_type", "pattern_type", "mechanism"}
     | {"quota_type", "user", "client_id", "bytes_per_second"}

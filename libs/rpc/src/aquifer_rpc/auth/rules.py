@@ -98,6 +98,7 @@ _SERVICES: Final = {
         "AddRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "UpdateRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "RecordSegmentDeletions": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
+        "RecordSegmentChanges": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
         "GetRemoteLogSegmentMetadata": Rule(_ANY | _REPLICA),
         "GetHighestOffsetForEpoch": Rule(_ANY),
         "PutRemotePartitionDeleteMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),

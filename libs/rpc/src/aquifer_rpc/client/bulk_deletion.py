@@ -26,8 +26,15 @@ async def record_deletions(
     ids: Sequence[KafkaUuid],
     step: DeletionStep,
 ) -> bool:
-    """Calls `RecordSegmentDeletions`. A service of release 0.4.0 or earlier records nothing."""
-    request = RecordSegmentDeletionsRequest(
+    """Records a step for segments of a partition; see `send_deletions`."""
+    return await send_deletions(stub, deletions_request(partition, ids, step))
+
+
+def deletions_request(
+    partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+) -> RecordSegmentDeletionsRequest:
+    """Builds the request for a step."""
+    return RecordSegmentDeletionsRequest(
         topic_id_partition=convert.tip_to_pb(partition),
         segment_ids=map(str, ids),
         state=convert.segment_state_to_pb(step.state),
@@ -35,7 +42,14 @@ async def record_deletions(
         event_timestamp_ms=step.event_timestamp_ms,
         broker_id=step.broker_id,
         kafka_leader_epoch=step.kafka_leader_epoch,
+        leader_epoch=step.leader_epoch,
     )
+
+
+async def send_deletions(
+    stub: RemoteLogMetadataServiceAsyncStub, request: RecordSegmentDeletionsRequest
+) -> bool:
+    """Calls `RecordSegmentDeletions`. A service of release 0.4.0 or earlier records nothing."""
     try:
         return (await call_unary(stub.RecordSegmentDeletions, request)).is_recorded
     except AquiferError as error:

@@ -31,7 +31,7 @@ from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
-from aquifer_rpc.known_bounds import declare_log_starts
+from aquifer_rpc.known_bounds import SharedDeclarations
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.telemetry.findings import FindingsGauge
@@ -193,7 +193,7 @@ class Manager:
             clock=clock,
             telemetry=self._telemetry,
             require_store=StoreGuard(*channels).require if channels else None,
-            declare_starts=partial(declare_log_starts, channels[0]) if channels else None,
+            declare_starts=SharedDeclarations(channels[0]).declare if channels else None,
         ).build()
         self.pool = pool = ReaderPool(
             readers=settings.reader_threads, max_pending=settings.reader_max_pending_tasks

@@ -56,6 +56,7 @@ _CONFIRMED_FOR_S = 10.0
 _PAUSES_FRESH_S = 1.0
 _DELETIONS_PER_THREAD = 4
 """Partitions with few segments each fill the store's bulk requests only if many are deleted at once."""
+_SCRATCH_MEMORY_BYTES = 1 << 20
 _REWRITE_TIMEOUT_S = 24 * 3600.0
 """The timeout is long because one compaction pass reads a whole partition. Each of its calls has its own deadline."""
 
@@ -217,7 +218,9 @@ class PartsFactory:
         )
 
     def _scratch_file(self) -> IO[bytes]:
-        return tempfile.TemporaryFile(dir=self._settings.data_dir)
+        return tempfile.SpooledTemporaryFile(
+            _SCRATCH_MEMORY_BYTES, dir=str(self._settings.data_dir)
+        )
 
     def _scheduler(self, expiration: ExpirationTask, rewrites: RewriteTask | None) -> Scheduler:
         """Build the scheduler, with slot lending for stalled uploads and prefetching of describes."""

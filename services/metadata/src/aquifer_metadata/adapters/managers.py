@@ -1,12 +1,13 @@
 """In-process RemoteLogMetadataManager plugin, configured with string properties."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, NoReturn, cast, get_args
 
 from aquifer_core._properties import Properties, refused
+from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.ids import RemoteLogSegmentId
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import SegmentEvent
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import (
@@ -85,6 +86,13 @@ class SqlRemoteLogMetadataManager(PostgresRemoteLogMetadataManager):
         """See `RemoteLogMetadataManager`; rejected while the cluster uses the metadata topic."""
         await self._ownership.check([update.segment_id.topic_id_partition], write=True)
         await super().update_remote_log_segment_metadata(update, leader_epoch=leader_epoch)
+
+    async def record_deletions(
+        self, topic_id_partition: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+    ) -> bool:
+        """See `BulkDeletion`; rejected while the cluster uses the metadata topic."""
+        await self._ownership.check([topic_id_partition], write=True)
+        return await super().record_deletions(topic_id_partition, ids, step)
 
     async def put_remote_partition_delete_metadata(
         self, metadata: RemotePartitionDeleteMetadata

@@ -9,6 +9,7 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
     RemoteLogMetadataServiceServicer,
 )
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.bounds import services as bounds
 from aquifer_core.capabilities._bulk_deletion import BulkDeletion, DeletionStep
 from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
@@ -17,7 +18,7 @@ from aquifer_core.capabilities.segment_listings import segments_from
 from aquifer_core.capabilities.segment_run import SegmentRuns
 from aquifer_core.capabilities.task_pauses import TaskPauses
 from aquifer_core.cluster_metadata.database_position import RECOVERY_HEADER
-from aquifer_core.errors import InvalidRequestError, PreconditionError
+from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -108,6 +109,7 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             event_timestamp_ms=request.event_timestamp_ms,
             broker_id=request.broker_id if request.HasField("broker_id") else None,
             kafka_leader_epoch=request.kafka_leader_epoch if is_fenced else None,
+            leader_epoch=_leader_epoch(request),
         )
         tip = await self._owned(request.topic_id_partition, write=True)
         await self._check_name_unless_stored(tip)
@@ -115,6 +117,32 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
             is_recorded=isinstance(self._manager, BulkDeletion)
             and await self._manager.record_deletions(tip, ids, step)
         )
+
+    async def RecordSegmentChanges(
+        self, request: pb.RecordSegmentChangesRequest, context: Context
+    ) -> pb.RecordSegmentChangesResponse:
+        bounds.SEGMENT_CHANGES.check(len(request.changes))
+        outcomes = await gather_all(self._try_change(change, context) for change in request.changes)
+        return pb.RecordSegmentChangesResponse(are_recorded=outcomes)
+
+    async def _try_change(self, change: pb.SegmentChange, context: Context) -> bool:
+        """Whether a change was recorded. One that was refused, or is of an unknown kind, does not fail the others."""
+        try:
+            match change.WhichOneof("change"):
+                case "add":
+                    await self.AddRemoteLogSegmentMetadata(change.add, context)
+                case "update":
+                    await self.UpdateRemoteLogSegmentMetadata(change.update, context)
+                case "deletions":
+                    response = await self.RecordSegmentDeletions(change.deletions, context)
+                    return response.is_recorded
+                case "partition_deletion":
+                    await self.PutRemotePartitionDeleteMetadata(change.partition_deletion, context)
+                case _:
+                    return False
+        except AquiferError:
+            return False
+        return True
 
     async def GetRemoteLogSegmentMetadata(
         self, request: pb.GetRemoteLogSegmentMetadataRequest, context: object
@@ -327,6 +355,7 @@ def _leader_epoch(
     request: (
         pb.AddRemoteLogSegmentMetadataRequest
         | pb.UpdateRemoteLogSegmentMetadataRequest
+        | pb.RecordSegmentDeletionsRequest
         | pb.ListRemoteLogSegmentsRequest
     ),
 ) -> int | None:

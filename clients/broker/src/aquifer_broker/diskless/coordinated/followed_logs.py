@@ -15,6 +15,7 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import LogKey, log_key
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.diskless.coordinated.end_offsets import EndOffsets
@@ -36,6 +37,7 @@ _ACKNOWLEDGED_S: Final = 1.0
 _IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.5
 _RESTARTS: Final = 32
+_MIRRORED_TOGETHER: Final = 256
 _STEP_BYTES: Final = 256 << 10
 
 
@@ -52,7 +54,6 @@ class FollowedLogs:
     ) -> None:
         self.reader = EntryReader(client)
         self._downloads = downloads
-        self._client = client
         self._partitions = partitions
         self._bootstrap = bootstrap
         self._tasks = tasks
@@ -64,6 +65,12 @@ class FollowedLogs:
         self._sweeps = Sweeps()
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
         self._ends = EndOffsets(client)
+        self._mirrored_ends: RequestBatcher[LogKey, int] = RequestBatcher(
+            partial(client.sync, mirrored=True),
+            most_at_once=1,
+            most_together=_MIRRORED_TOGETHER,
+            is_of_one=lambda _: False,
+        )
         self._follower = SupervisedLoop(
             "coordinated copies", self._follow, interval_s=MAX_WAIT_S, backoff_max_s=_RETRY_S
         )
@@ -129,7 +136,7 @@ class FollowedLogs:
         """See `Journal`."""
         end_offset = followed.log.log_end_offset
         await self.catch_up_one(followed)
-        if (await self._client.sync([followed.key], mirrored=True))[0] < end_offset:
+        if await self._mirrored_ends.answer(followed.key) < end_offset:
             raise _unavailable(followed, "has not mirrored")
 
     async def catch_up_one(self, followed: FollowedLog) -> None:

@@ -168,6 +168,7 @@ class RecordSegmentDeletionsRequest(_message.Message):
     EVENT_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     BROKER_ID_FIELD_NUMBER: _builtins.int
     KAFKA_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     state: _segment_pb2.RemoteLogSegmentState.ValueType
     """DELETE_SEGMENT_STARTED or DELETE_SEGMENT_FINISHED."""
     reason: _builtins.str
@@ -178,6 +179,10 @@ class RecordSegmentDeletionsRequest(_message.Message):
     """Broker that makes the change; absent: each segment keeps its own."""
     kafka_leader_epoch: _builtins.int
     """The leader epoch in which Apache Kafka disabled the partition's tiering; absent: the step is not fenced."""
+    leader_epoch: _builtins.int
+    """The epoch of the leader whose retention deletes the segments, which fences older ones. A start is then recorded again for
+    segments that have taken it, as another attempt.
+    """
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -196,19 +201,24 @@ class RecordSegmentDeletionsRequest(_message.Message):
         event_timestamp_ms: _builtins.int = ...,
         broker_id: _builtins.int | None = ...,
         kafka_leader_epoch: _builtins.int | None = ...,
+        leader_epoch: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "_kafka_leader_epoch", b"_kafka_leader_epoch", "broker_id", b"broker_id", "kafka_leader_epoch", b"kafka_leader_epoch", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "_kafka_leader_epoch", b"_kafka_leader_epoch", "_leader_epoch", b"_leader_epoch", "broker_id", b"broker_id", "kafka_leader_epoch", b"kafka_leader_epoch", "leader_epoch", b"leader_epoch", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "_kafka_leader_epoch", b"_kafka_leader_epoch", "broker_id", b"broker_id", "event_timestamp_ms", b"event_timestamp_ms", "kafka_leader_epoch", b"kafka_leader_epoch", "reason", b"reason", "segment_ids", b"segment_ids", "state", b"state", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id", "_kafka_leader_epoch", b"_kafka_leader_epoch", "_leader_epoch", b"_leader_epoch", "broker_id", b"broker_id", "event_timestamp_ms", b"event_timestamp_ms", "kafka_leader_epoch", b"kafka_leader_epoch", "leader_epoch", b"leader_epoch", "reason", b"reason", "segment_ids", b"segment_ids", "state", b"state", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__broker_id: _TypeAlias = _typing.Literal["broker_id"]  # noqa: Y015
     _WhichOneofArgType__broker_id: _TypeAlias = _typing.Literal["_broker_id", b"_broker_id"]  # noqa: Y015
     _WhichOneofReturnType__kafka_leader_epoch: _TypeAlias = _typing.Literal["kafka_leader_epoch"]  # noqa: Y015
     _WhichOneofArgType__kafka_leader_epoch: _TypeAlias = _typing.Literal["_kafka_leader_epoch", b"_kafka_leader_epoch"]  # noqa: Y015
+    _WhichOneofReturnType__leader_epoch: _TypeAlias = _typing.Literal["leader_epoch"]  # noqa: Y015
+    _WhichOneofArgType__leader_epoch: _TypeAlias = _typing.Literal["_leader_epoch", b"_leader_epoch"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__broker_id) -> _WhichOneofReturnType__broker_id | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__kafka_leader_epoch) -> _WhichOneofReturnType__kafka_leader_epoch | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__leader_epoch) -> _WhichOneofReturnType__leader_epoch | None: ...
 
 Global___RecordSegmentDeletionsRequest: _TypeAlias = RecordSegmentDeletionsRequest  # noqa: Y015
 
@@ -233,6 +243,98 @@ class RecordSegmentDeletionsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RecordSegmentDeletionsResponse: _TypeAlias = RecordSegmentDeletionsResponse  # noqa: Y015
+
+@_typing.final
+class SegmentChange(_message.Message):
+    """A change, as the request of its own RPC."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADD_FIELD_NUMBER: _builtins.int
+    UPDATE_FIELD_NUMBER: _builtins.int
+    DELETIONS_FIELD_NUMBER: _builtins.int
+    PARTITION_DELETION_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def add(self) -> Global___AddRemoteLogSegmentMetadataRequest:
+        """Starts a copy."""
+
+    @_builtins.property
+    def update(self) -> Global___UpdateRemoteLogSegmentMetadataRequest:
+        """Moves a segment to another state."""
+
+    @_builtins.property
+    def deletions(self) -> Global___RecordSegmentDeletionsRequest:
+        """Takes a step in the deletion of segments."""
+
+    @_builtins.property
+    def partition_deletion(self) -> Global___PutRemotePartitionDeleteMetadataRequest:
+        """Takes a step in the deletion of a partition."""
+
+    def __init__(
+        self,
+        *,
+        add: Global___AddRemoteLogSegmentMetadataRequest | None = ...,
+        update: Global___UpdateRemoteLogSegmentMetadataRequest | None = ...,
+        deletions: Global___RecordSegmentDeletionsRequest | None = ...,
+        partition_deletion: Global___PutRemotePartitionDeleteMetadataRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "change", b"change", "deletions", b"deletions", "partition_deletion", b"partition_deletion", "update", b"update"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "change", b"change", "deletions", b"deletions", "partition_deletion", b"partition_deletion", "update", b"update"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["add", "update", "deletions", "partition_deletion"]  # noqa: Y015
+    _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
+
+Global___SegmentChange: _TypeAlias = SegmentChange  # noqa: Y015
+
+@_typing.final
+class RecordSegmentChangesRequest(_message.Message):
+    """Several changes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___SegmentChange]:
+        """None may depend on another."""
+
+    def __init__(
+        self,
+        *,
+        changes: _abc.Iterable[Global___SegmentChange] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordSegmentChangesRequest: _TypeAlias = RecordSegmentChangesRequest  # noqa: Y015
+
+@_typing.final
+class RecordSegmentChangesResponse(_message.Message):
+    """The outcomes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ARE_RECORDED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def are_recorded(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bool]:
+        """For each change, whether it is known to be recorded. The caller repeats any other with its own RPC, and learns why."""
+
+    def __init__(
+        self,
+        *,
+        are_recorded: _abc.Iterable[_builtins.bool] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["are_recorded", b"are_recorded"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordSegmentChangesResponse: _TypeAlias = RecordSegmentChangesResponse  # noqa: Y015
 
 @_typing.final
 class GetRemoteLogSegmentMetadataRequest(_message.Message):

@@ -57,6 +57,11 @@ class RemoteLogMetadataServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsResponse.FromString,
                 _registered_method=True)
+        self.RecordSegmentChanges = channel.unary_unary(
+                '/aquifer.metadata.v1.RemoteLogMetadataService/RecordSegmentChanges',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentChangesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentChangesResponse.FromString,
+                _registered_method=True)
         self.GetRemoteLogSegmentMetadata = channel.unary_unary(
                 '/aquifer.metadata.v1.RemoteLogMetadataService/GetRemoteLogSegmentMetadata',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.GetRemoteLogSegmentMetadataRequest.SerializeToString,
@@ -207,7 +212,18 @@ class RemoteLogMetadataServiceServicer:
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
-        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered,
+        or a higher epoch than `leader_epoch` has been seen.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordSegmentChanges(self, request, context):
+        """Records independent changes, usually of different partitions, in any order. They share statements and commits.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 128 changes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -434,6 +450,11 @@ def add_RemoteLogMetadataServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsResponse.SerializeToString,
             ),
+            'RecordSegmentChanges': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordSegmentChanges,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentChangesRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentChangesResponse.SerializeToString,
+            ),
             'GetRemoteLogSegmentMetadata': grpc.unary_unary_rpc_method_handler(
                     servicer.GetRemoteLogSegmentMetadata,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.GetRemoteLogSegmentMetadataRequest.FromString,
@@ -629,6 +650,33 @@ class RemoteLogMetadataService:
             '/aquifer.metadata.v1.RemoteLogMetadataService/RecordSegmentDeletions',
             aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentDeletionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordSegmentChanges(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.RemoteLogMetadataService/RecordSegmentChanges',
+            aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentChangesRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_remote__log__metadata__service__pb2.RecordSegmentChangesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -65,7 +65,14 @@ class RemoteLogMetadataServiceStub:
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
-    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered,
+      or a higher epoch than `leader_epoch` has been seen.
+    """
+    RecordSegmentChanges: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.RecordSegmentChangesRequest, _remote_log_metadata_service_pb2.RecordSegmentChangesResponse]
+    """Records independent changes, usually of different partitions, in any order. They share statements and commits.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 128 changes.
     """
     GetRemoteLogSegmentMetadata: _grpc.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]
     """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
@@ -224,7 +231,14 @@ class RemoteLogMetadataServiceAsyncStub(RemoteLogMetadataServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
-    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
+    * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered,
+      or a higher epoch than `leader_epoch` has been seen.
+    """
+    RecordSegmentChanges: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.RecordSegmentChangesRequest, _remote_log_metadata_service_pb2.RecordSegmentChangesResponse]  # type: ignore[assignment]
+    """Records independent changes, usually of different partitions, in any order. They share statements and commits.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 128 changes.
     """
     GetRemoteLogSegmentMetadata: _aio.UnaryUnaryMultiCallable[_remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataRequest, _remote_log_metadata_service_pb2.GetRemoteLogSegmentMetadataResponse]  # type: ignore[assignment]
     """Finds the finished segment that holds an offset for a leader epoch; a response without metadata means there is none.
@@ -398,7 +412,20 @@ class RemoteLogMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500 segments, or the state is not one of a deletion.
-        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered.
+        * `FAILED_PRECONDITION` (STALE_LEADER_EPOCH): a later leader than that of `kafka_leader_epoch` has reported the partition as tiered,
+          or a higher epoch than `leader_epoch` has been seen.
+        """
+
+    @_abc_1.abstractmethod
+    def RecordSegmentChanges(
+        self,
+        request: _remote_log_metadata_service_pb2.RecordSegmentChangesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_log_metadata_service_pb2.RecordSegmentChangesResponse, _abc.Awaitable[_remote_log_metadata_service_pb2.RecordSegmentChangesResponse]]:
+        """Records independent changes, usually of different partitions, in any order. They share statements and commits.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 128 changes.
         """
 
     @_abc_1.abstractmethod

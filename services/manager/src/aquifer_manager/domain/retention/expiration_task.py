@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError, StaleLeaderEpochError
+from aquifer_core.errors import RemoteResourceNotFoundError, StaleLeaderEpochError
 from aquifer_core.ports import (
     Clock,
     RemoteLogMetadataManager,
@@ -25,9 +25,10 @@ from aquifer_manager.domain.partitions.topic_config import (
     RetentionOverrides,
     effective_retention,
 )
-from aquifer_manager.domain.ports import Telemetry, segment_attributes
+from aquifer_manager.domain.ports import Telemetry
+from aquifer_manager.domain.retention.expiration_run import ExpirationRun
 from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
-from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion, log_failed_deletion
+from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.rewrite.successors import Successors
 from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
 
@@ -35,7 +36,7 @@ _NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=
 
 
 class ExpirationTask:
-    """Plans retention in metadata, advances the log start, then deletes segments sequentially.
+    """Plans retention in metadata, advances the log start, then deletes the segments.
 
     A segment that cannot be deleted stays DELETE_SEGMENT_STARTED, is counted, and is chosen again by the next run; the others continue.
     """
@@ -130,8 +131,9 @@ class ExpirationTask:
             deletable, key=lambda candidate: self._deletion.last_failure_ms(candidate.metadata)
         )
         chosen = ordered[: self._segments_per_run]
-        actions, failures = await self._delete_all(assignment, chosen)
-        failures += kept
+        run = ExpirationRun(assignment, self._deletion, self._telemetry, self._registry.is_current)
+        await run.delete(chosen)
+        actions, failures = list(map(_action, run.deleted)), run.failures + kept
         more = len(ordered) > len(chosen)
         if failures and not (more and actions):
             raise failures[0]
@@ -201,36 +203,6 @@ class ExpirationTask:
             return
         check_offsets(offsets.starting_at(new_start), work, "after_delete")
         await self._logs.expire_below(assignment, new_start)
-
-    async def _delete_all(
-        self, assignment: Assignment, candidates: list[RetentionCandidate]
-    ) -> tuple[list[TaskAction], list[AquiferError]]:
-        actions: list[TaskAction] = []
-        failures: list[AquiferError] = []
-        for candidate in candidates:
-            if not self._registry.is_current(assignment):
-                break
-            try:
-                await self._delete(assignment, candidate)
-            except StaleLeaderEpochError:
-                raise
-            except AquiferError as error:
-                failures.append(error)
-                log_failed_deletion(candidate.metadata, candidate.reason.value, error)
-            else:
-                assignment.work.deleted_segments += 1
-                actions.append(_action(candidate))
-        return actions, failures
-
-    async def _delete(self, assignment: Assignment, candidate: RetentionCandidate) -> None:
-        segment, tip = candidate.metadata, assignment.topic_id_partition
-        with self._telemetry.span("delete segment", tip, segment_attributes(segment)):
-            await self._deletion.delete(
-                segment,
-                reason=candidate.reason.value,
-                broker_id=assignment.broker_id,
-                leader_epoch=assignment.leader_epoch,
-            )
 
 
 def _goes_by_size(plan: RetentionPlan) -> bool:

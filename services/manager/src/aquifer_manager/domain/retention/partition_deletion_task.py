@@ -19,6 +19,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager
+from aquifer_core.remote_log.segment_lifecycle import PARTITION_DELETED
 from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
@@ -30,7 +31,7 @@ from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, Task
 
 logger = structlog.get_logger(__name__)
 
-_REASON: Final = "PARTITION_DELETED"
+_REASON: Final = PARTITION_DELETED
 _NO_BROKER_ID: Final = -1
 _SEGMENTS_AT_ONCE: Final = 96
 """For all partitions together. It is more than a storage service works on, so that it can fill the store's bulk requests."""

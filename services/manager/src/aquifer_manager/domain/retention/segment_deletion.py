@@ -9,6 +9,7 @@ from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageMan
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 
+from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.ports import Telemetry, segment_log_fields
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 
@@ -99,16 +100,27 @@ class SegmentDeletion:
         await self._move(segment, state, reason, broker_id, leader_epoch)
         self._note_deleted(segment, reason)
 
-    async def mark_all(self, segments: Sequence[RemoteLogSegmentMetadata], *, reason: str) -> bool:
-        """Like `mark` for up to 500 segments of a partition that has no leader. False if the caller must mark them one by one."""
-        return await self._move_all(segments, RemoteLogSegmentState.DELETE_SEGMENT_STARTED, reason)
+    async def mark_all(
+        self,
+        segments: Sequence[RemoteLogSegmentMetadata],
+        *,
+        reason: str,
+        leader: Assignment | None = None,
+    ) -> bool:
+        """Like `mark` for up to 500 segments of a partition. False if the caller must mark them one by one."""
+        state = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+        return await self._move_all(segments, state, reason, leader)
 
     async def finish_all(
-        self, segments: Sequence[RemoteLogSegmentMetadata], *, reason: str
+        self,
+        segments: Sequence[RemoteLogSegmentMetadata],
+        *,
+        reason: str,
+        leader: Assignment | None = None,
     ) -> bool:
-        """Like `finish` for up to 500 segments of a partition that has no leader. False if the caller must finish them one by one."""
+        """Like `finish` for up to 500 segments of a partition. False if the caller must finish them one by one."""
         if not await self._move_all(
-            segments, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED, reason
+            segments, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED, reason, leader
         ):
             return False
         for segment in segments:
@@ -120,10 +132,17 @@ class SegmentDeletion:
         segments: Sequence[RemoteLogSegmentMetadata],
         state: RemoteLogSegmentState,
         reason: str,
+        leader: Assignment | None,
     ) -> bool:
         if not segments:
             return True
-        step = DeletionStep(state=state, reason=reason, event_timestamp_ms=self._clock.now_ms())
+        step = DeletionStep(
+            state=state,
+            reason=reason,
+            event_timestamp_ms=self._clock.now_ms(),
+            broker_id=leader.broker_id if leader else None,
+            leader_epoch=leader.leader_epoch if leader else None,
+        )
         ids = [segment.segment_id.id for segment in segments]
         return isinstance(self._metadata, BulkDeletion) and await self._metadata.record_deletions(
             segments[0].topic_id_partition, ids, step

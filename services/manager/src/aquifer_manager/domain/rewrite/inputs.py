@@ -18,6 +18,8 @@ from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.rewrite.stretches import Stretch
 
 _READ_BYTES: Final = 2 << 20
+_INLINE_BYTES: Final = 16 << 10
+"""Splitting this much takes less time than handing it to a thread."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,7 +64,10 @@ class Inputs:
                 if sum(map(len, pieces)) != end - position:
                     raise _corrupt(segment, "is shorter than its metadata says")
                 wanted = range(max(offsets.start, from_offset), offsets.stop)
-                batches, rest = await asyncio.to_thread(_split, b"".join([rest, *pieces]), wanted)
+                if len(data := b"".join([rest, *pieces])) <= _INLINE_BYTES:
+                    batches, rest = _split(data, wanted)
+                else:
+                    batches, rest = await asyncio.to_thread(_split, data, wanted)
                 if batches and (
                     batches[0].base_offset < offsets.start or batches[-1].next_offset > offsets.stop
                 ):
@@ -73,17 +78,23 @@ class Inputs:
 
     async def transactions(self, stretch: Stretch) -> Transactions:
         """Reads a stretch's transaction indexes and producer snapshot."""
+        aborted = await self.aborted(stretch)
+        return Transactions(aborted=aborted, open_at_end=await self.open_at_end(stretch))
+
+    async def aborted(self, stretch: Stretch) -> list[AbortedTransaction]:
+        """Reads the aborted transactions whose markers are in a stretch."""
         aborted: list[AbortedTransaction] = []
         for offsets, segment in stretch.pieces():
             if not segment.txn_index_empty:
                 data = await optional_index(self._storage, segment, IndexType.TRANSACTION)
                 entries = decode_entries(data or b"")
                 aborted += (entry for entry in entries if entry.last_offset in offsets)
+        return aborted
+
+    async def open_at_end(self, stretch: Stretch) -> OpenAtEnd | None:
+        """Reads the transactions that are open at a stretch's end; None if it has no producer snapshot."""
         snapshot = await self.at_end(stretch, IndexType.PRODUCER_SNAPSHOT)
-        return Transactions(
-            aborted=aborted,
-            open_at_end=open_at_end(snapshot, stretch.stop - 1) if snapshot else None,
-        )
+        return open_at_end(snapshot, stretch.stop - 1) if snapshot else None
 
     async def at_end(self, stretch: Stretch, index_type: IndexType) -> bytes | None:
         """Reads the producer snapshot or the leader epochs at a stretch's end. Returns None if they were not stored."""

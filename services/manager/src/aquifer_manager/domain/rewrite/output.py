@@ -24,6 +24,7 @@ class Output:
 
     Attributes:
         is_changed: The rule has rewritten or dropped a batch.
+        has_transactions: A batch of the inputs is transactional, or a control batch.
     """
 
     def __init__(
@@ -36,7 +37,7 @@ class Output:
         """`aborted` has the transactions whose markers are in the inputs."""
         self.inputs = inputs
         self.size_bytes = 0
-        self.is_changed = False
+        self.is_changed = self.has_transactions = False
         self._file = file
         self._aborted = {transaction.last_offset: transaction for transaction in aborted}
         self._indexes = IndexBuilder(inputs[0].start, index_interval_bytes)
@@ -44,6 +45,7 @@ class Output:
     def add(self, batches: Iterable[RecordBatch], rule: BatchRule | None) -> None:
         """Appends the batches that the rule keeps. This blocks on the scratch file."""
         for batch in batches:
+            self.has_transactions |= batch.is_transactional or batch.is_control
             kept = batch if rule is None else rule(batch)
             self.is_changed |= kept is not batch
             if kept is None:

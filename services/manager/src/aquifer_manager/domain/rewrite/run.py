@@ -13,6 +13,7 @@ from aquifer_core.formats.compaction.batch_filter import BatchFilter
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
 from aquifer_core.ports import Clock
+from aquifer_core.producers.outcomes import OpenAtEnd
 from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import IndexType, SegmentRewrite
@@ -63,9 +64,11 @@ class RewriteRun:
     async def merge(self, group: Sequence[Stretch]) -> None:
         """Joins adjacent stretches. Every batch that reaches the log start keeps its bytes."""
         with self._span("merge segments", group), self._parts.scratch() as file:
-            transactions = [await self._inputs.transactions(stretch) for stretch in group]
-            _check_outcomes(group, transactions)
-            output = await self._write(group, transactions, file, None)
+            aborted = [entry for stretch in group for entry in await self._inputs.aborted(stretch)]
+            output = await self._write(group, aborted, file, None)
+            if len(group) > 1 and await self._may_have_open_transactions(output):
+                open_at_ends = [await self._inputs.open_at_end(stretch) for stretch in group]
+                _check_outcomes(group, aborted, open_at_ends)
             merges = max(stretch.rewrite.merges for stretch in group) + (len(group) > 1)
             rewrite = group[0].rewrite if len(group) == 1 else SegmentRewrite()
             await self._replace(output, replace(rewrite, merges=merges), ActionKind.MERGED)
@@ -81,6 +84,13 @@ class RewriteRun:
                 group = self._limits.fitting(stretches, at, self._limits.compaction_span_ms)
                 await self._compact_group(group, transactions[at : at + len(group)], batches)
                 at += len(group)
+
+    async def _may_have_open_transactions(self, output: Output) -> bool:
+        """Whether a transaction may be open at the end of an input. If none is after the first, only a later batch can open one."""
+        first = output.inputs[0]
+        if output.has_transactions or self._log_start > first.stop:
+            return True
+        return await self._inputs.open_at_end(first) != OpenAtEnd()
 
     async def _index(
         self, stretches: Sequence[Stretch], transactions: Sequence[Transactions]
@@ -102,7 +112,7 @@ class RewriteRun:
             aborted=(
                 entry
                 for known in transactions
-                for entry in (*known.aborted, *_aborted_later(known))
+                for entry in (*known.aborted, *_aborted_later(known.open_at_end))
             ),
             producers={
                 producer.producer_id: (producer.producer_epoch, producer.last_offset)
@@ -127,7 +137,8 @@ class RewriteRun:
     ) -> None:
         batches.next_horizon_ms, batches.has_erased = LONG_MAX, False
         with self._parts.scratch() as file:
-            output = await self._write(group, transactions, file, batches.filter)
+            aborted = [entry for known in transactions for entry in known.aborted]
+            output = await self._write(group, aborted, file, batches.filter)
             rewrite = replace(
                 group[0].rewrite,
                 merges=max(stretch.rewrite.merges for stretch in group),
@@ -143,17 +154,12 @@ class RewriteRun:
     async def _write(
         self,
         group: Sequence[Stretch],
-        transactions: Sequence[Transactions],
+        aborted: Sequence[AbortedTransaction],
         file: IO[bytes],
         rule: BatchRule | None,
     ) -> Output:
-        aborted = (
-            entry
-            for known in transactions
-            for entry in known.aborted
-            if entry.last_offset >= self._log_start
-        )
-        output = Output(group, aborted, file, self._limits.config.index_interval_bytes)
+        kept = (entry for entry in aborted if entry.last_offset >= self._log_start)
+        output = Output(group, kept, file, self._limits.config.index_interval_bytes)
         async with closing(self._inputs.batches(group, self._log_start)) as read:
             async for some in read:
                 await asyncio.to_thread(output.add, some, rule)
@@ -202,8 +208,8 @@ def first_dirty_offset(stretches: Sequence[Stretch]) -> int:
     return next(dirty, stretches[-1].stop)
 
 
-def _aborted_later(transactions: Transactions) -> Sequence[AbortedTransaction]:
-    return () if transactions.open_at_end is None else transactions.open_at_end.aborted
+def _aborted_later(open_at_end: OpenAtEnd | None) -> Sequence[AbortedTransaction]:
+    return () if open_at_end is None else open_at_end.aborted
 
 
 def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transactions]) -> int:
@@ -220,15 +226,16 @@ def _decided_until(stretches: Sequence[Stretch], transactions: Sequence[Transact
     return min(bounds)
 
 
-def _check_outcomes(group: Sequence[Stretch], transactions: Sequence[Transactions]) -> None:
+def _check_outcomes(
+    group: Sequence[Stretch],
+    aborted: Sequence[AbortedTransaction],
+    open_at_ends: Sequence[OpenAtEnd | None],
+) -> None:
     """Refuses a merge that would lose an abort. A merge keeps only the last snapshot, so no abort may be known from an earlier one alone."""
-    kept = [
-        *(entry for of_stretch in transactions for entry in of_stretch.aborted),
-        *_aborted_later(transactions[-1]),
-    ]
+    kept = [*aborted, *_aborted_later(open_at_ends[-1])]
     known = {(abort.producer_id, abort.first_offset) for abort in kept}
     for entry in (
-        entry for of_stretch in transactions[:-1] for entry in _aborted_later(of_stretch)
+        entry for of_stretch in open_at_ends[:-1] for entry in _aborted_later(of_stretch)
     ):
         if (entry.producer_id, entry.first_offset) not in known:
             raise PreconditionError(

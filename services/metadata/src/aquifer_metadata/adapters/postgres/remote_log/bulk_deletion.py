@@ -1,4 +1,8 @@
-"""Records a step in the deletion of many segments of a partition, with a fixed number of statements."""
+"""Records steps in the deletion of many segments and partitions, with a fixed number of statements.
+
+`STEP` and `MOVE_PARTITION` are fast paths that follow the rules of `fast_writes`: partitions share a statement, and anything
+but the simple case is left unchanged for a transaction to decide.
+"""
 
 import uuid
 from collections.abc import Mapping, Sequence
@@ -8,56 +12,148 @@ from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.errors import InvalidStateTransitionError, PreconditionError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log import segment_lifecycle as lifecycle
-from aquifer_core.segment import RemoteLogSegmentMetadata
+from aquifer_core.segment import RemoteLogSegmentMetadata, RemotePartitionDeleteMetadata
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.remote_log import references
-from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    SEGMENT_COLUMNS,
-    partition_key,
-    segment_from_row,
-    segment_uuid,
-)
-from aquifer_metadata.adapters.postgres.remote_log.write_steps import take_partition, tip_of
-
-_OWN: Final = "topic_id = :topic_id AND partition = :partition"
-_CHOSEN: Final = "segment_id = ANY (CAST(:segment_ids AS uuid[]))"
-_EPOCH_ROWS: Final = f"{_OWN} AND leader_epoch = ANY (CAST(:epochs AS int[])) AND {_CHOSEN}"
-_BROKER: Final = "coalesce(CAST(:broker_id AS int), s.broker_id)"
-# A watch needs a version for each event.
-_VERSION: Final = (
-    "CAST(:version AS bigint) - 1 + array_position(CAST(:segment_ids AS uuid[]), s.segment_id)"
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
+from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_from_row
+from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
+    apply_deletion_step,
+    take_partition,
+    tip_of,
 )
 
+_FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
+_DELETING: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_STARTED)
+_GONE: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
+_FORGOTTEN: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
+_OF_Q: Final = "topic_id = q.topic_id AND partition = q.partition"
+_LOCKED: Final = f"""LATERAL (SELECT version, delete_state, highest_leader_epoch FROM remote_log_partition
+    WHERE {_OF_Q} LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED) p
+  WHERE p.version = (SELECT version FROM remote_log_partition WHERE {_OF_Q})"""
 
-def _logged(gone_segment: str) -> str:
-    """Returns SQL that logs the events and takes their versions. It sees the segments as they were before the statement."""
-    return f"""logged AS (
+STEP: Final = DriverStatement(f"""
+WITH locked AS MATERIALIZED (
+  SELECT q.*, p.version
+  FROM json_to_recordset(%(writes)s::json) AS q (number int, topic_id uuid, partition int, segment_ids uuid[], state smallint,
+    from_states smallint[], needs_mark boolean, leader_epoch int, broker_id int, event_timestamp_ms bigint, reason text,
+    trace_id text, now_ms bigint),
+  {_LOCKED}
+    AND (q.leader_epoch IS NULL OR p.highest_leader_epoch <= q.leader_epoch)
+    AND coalesce(p.delete_state <> {_FORGOTTEN}, NOT q.needs_mark)),
+found AS MATERIALIZED (
+  SELECT q.number, q.version + wanted.place AS version, s.*
+  FROM locked q, unnest(q.segment_ids) WITH ORDINALITY AS wanted (segment_id, place),
+  LATERAL (SELECT x.segment_id, x.topic_id, x.partition, x.state AS from_state, x.leader_epochs, x.custom_metadata,
+      x.event_timestamp_ms AS last_event_ms, coalesce(q.broker_id, x.broker_id) AS broker_id,
+      CASE q.state WHEN {_GONE} THEN to_jsonb(x) - 'custom_metadata' END AS gone_segment
+    FROM remote_log_segment x WHERE x.segment_id = wanted.segment_id LIMIT 1) s
+  WHERE s.topic_id = q.topic_id AND s.partition = q.partition AND s.from_state = ANY (q.from_states)
+    AND (s.from_state, s.last_event_ms) <> (q.state, q.event_timestamp_ms)),
+taken AS (
+  UPDATE remote_log_partition p SET version = q.version + cardinality(q.segment_ids),
+    highest_leader_epoch = greatest(p.highest_leader_epoch, q.leader_epoch)
+  FROM locked q WHERE p.topic_id = q.topic_id AND p.partition = q.partition
+    AND cardinality(q.segment_ids) = (SELECT count(*) FROM found WHERE number = q.number)
+    AND (q.state = {_GONE} OR NOT EXISTS (
+      SELECT FROM remote_log_segment_epoch WHERE {_OF_Q} AND finished_version IS NOT NULL AND NOT referenced OFFSET 0))
+  RETURNING q.number, q.state, q.leader_epoch, q.event_timestamp_ms, q.reason, q.trace_id, q.now_ms),
+chosen AS MATERIALIZED (SELECT * FROM taken JOIN found USING (number)),
+started AS (
+  UPDATE remote_log_segment s SET state = c.state, broker_id = c.broker_id, event_timestamp_ms = c.event_timestamp_ms,
+    version = c.version, updated_at_ms = c.now_ms, writer_leader_epoch = coalesce(c.leader_epoch, s.writer_leader_epoch)
+  FROM chosen c WHERE c.state = {_DELETING} AND s.segment_id = c.segment_id),
+removed AS (DELETE FROM remote_log_segment s USING chosen c WHERE c.state = {_GONE} AND s.segment_id = c.segment_id),
+ranges AS MATERIALIZED (SELECT topic_id, partition, unnest(leader_epochs) AS leader_epoch, segment_id, state FROM chosen),
+hidden AS (
+  UPDATE remote_log_segment_epoch e SET referenced = false, finished_version = NULL FROM ranges r WHERE r.state = {_DELETING}
+    AND e.topic_id = r.topic_id AND e.partition = r.partition AND e.leader_epoch = r.leader_epoch AND e.segment_id = r.segment_id),
+removed_ranges AS (
+  DELETE FROM remote_log_segment_epoch e USING ranges r WHERE r.state = {_GONE}
+    AND e.topic_id = r.topic_id AND e.partition = r.partition AND e.leader_epoch = r.leader_epoch AND e.segment_id = r.segment_id),
+logged AS (
   INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
-    broker_id, event_timestamp_ms, custom_metadata, reason, trace_id, gone_segment)
-  SELECT topic_id, partition, {_VERSION}, :now_ms, segment_id, state, :state,
-    {_BROKER}, :event_timestamp_ms, custom_metadata, :reason, :trace_id, {gone_segment}
-  FROM remote_log_segment s WHERE {_CHOSEN} ORDER BY 3)
-UPDATE remote_log_partition SET version = :last_version WHERE {_OWN}"""
+    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment)
+  SELECT topic_id, partition, version, now_ms, segment_id, from_state, state,
+    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment
+  FROM chosen ORDER BY number, version)
+SELECT number FROM taken
+""")
+"""Takes a step for all named segments of each partition, unless one is in another state, or some copy there hides another."""
+
+MOVE_PARTITION: Final = DriverStatement(f"""
+WITH locked AS MATERIALIZED (
+  SELECT q.*, p.version + 1 AS version
+  FROM json_to_recordset(%(writes)s::json) AS q (number int, topic text, topic_id uuid, partition int, state smallint,
+    from_state smallint, broker_id int, event_timestamp_ms bigint, trace_id text, now_ms bigint),
+  {_LOCKED} AND p.delete_state = q.from_state),
+taken AS (
+  UPDATE remote_log_partition p SET version = q.version, delete_state = q.state,
+    delete_event_timestamp_ms = q.event_timestamp_ms, delete_broker_id = q.broker_id
+  FROM locked q WHERE p.topic_id = q.topic_id AND p.partition = q.partition AND (q.state <> {_FORGOTTEN}
+    OR NOT EXISTS (SELECT FROM remote_log_segment WHERE {_OF_Q} OFFSET 0)
+      AND NOT EXISTS (SELECT FROM task_pause WHERE topic = q.topic AND {_OF_Q} OFFSET 0))
+  RETURNING q.*),
+forgotten AS (
+  DELETE FROM remote_log_epoch e USING taken q
+  WHERE q.state = {_FORGOTTEN} AND e.topic_id = q.topic_id AND e.partition = q.partition),
+logged AS (
+  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, broker_id, event_timestamp_ms, reason,
+    trace_id, delete_state)
+  SELECT topic_id, partition, version, now_ms, broker_id, event_timestamp_ms, '', trace_id, state FROM taken)
+SELECT number FROM taken
+""")
+"""Starts the deletion of marked partitions, and finishes that of partitions with no segment or pause left."""
+
+_REPORTED_EPOCH: Final = text(
+    "SELECT leader_epoch FROM kafka_partition WHERE topic_id = :topic_id AND partition = :partition"
+)
 
 
-_REPORTED_EPOCH: Final = text(f"SELECT leader_epoch FROM kafka_partition WHERE {_OWN}")
-_FIND: Final = text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE {_CHOSEN}")
-_START: Final = text(f"""
-WITH started AS (
-  UPDATE remote_log_segment s SET state = :state, broker_id = {_BROKER}, event_timestamp_ms = :event_timestamp_ms,
-    version = {_VERSION}, updated_at_ms = :now_ms
-  WHERE {_CHOSEN}),
-hidden AS (UPDATE remote_log_segment_epoch SET referenced = false, finished_version = NULL WHERE {_EPOCH_ROWS}),
-{_logged("CAST(NULL AS jsonb)")}
-""")
-_FINISH: Final = text(f"""
-WITH removed AS (DELETE FROM remote_log_segment WHERE {_CHOSEN}),
-epochs AS (DELETE FROM remote_log_segment_epoch WHERE {_EPOCH_ROWS}),
-{_logged("to_jsonb(s) - 'custom_metadata'")}
-""")
+def step_values(
+    tip: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
+) -> dict[str, Any] | None:
+    """The values of `STEP`, without those of `origin_values`; None if it needs a transaction."""
+    if not ids or step.kafka_leader_epoch is not None or lifecycle.is_roll_back(step.reason):
+        return None
+    is_start = step.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+    from_states = [_FINISHED] if is_start else []
+    if not is_start or step.leader_epoch is not None:
+        from_states.append(_DELETING)
+    return {
+        "topic_id": tip.topic_id.raw.hex(),
+        "partition": tip.partition,
+        "segment_ids": [segment_id.raw.hex() for segment_id in dict.fromkeys(ids)],
+        "state": int(step.state),
+        "from_states": from_states,
+        "needs_mark": is_start and step.reason == lifecycle.PARTITION_DELETED,
+        "broker_id": step.broker_id,
+        "event_timestamp_ms": step.event_timestamp_ms,
+        "reason": step.reason,
+    }
+
+
+def move_values(metadata: RemotePartitionDeleteMetadata) -> dict[str, Any] | None:
+    """The values of `MOVE_PARTITION`, without those of `origin_values`; None if it needs a transaction."""
+    states, tip = RemotePartitionDeleteState, metadata.topic_id_partition
+    before = {
+        states.DELETE_PARTITION_STARTED: states.DELETE_PARTITION_MARKED,
+        states.DELETE_PARTITION_FINISHED: states.DELETE_PARTITION_STARTED,
+    }
+    if metadata.state not in before:
+        return None
+    return {
+        "topic": tip.topic,
+        "topic_id": tip.topic_id.raw.hex(),
+        "partition": tip.partition,
+        "state": int(metadata.state),
+        "from_state": int(before[metadata.state]),
+        "broker_id": metadata.broker_id,
+        "event_timestamp_ms": metadata.event_timestamp_ms,
+    }
 
 
 async def record_step(
@@ -68,7 +164,7 @@ async def record_step(
     origin: Mapping[str, Any],
 ) -> bool:
     """Leaves the rows that an update of each segment would. Returns False, and changes no segment, if one would be refused."""
-    partition = await take_partition(connection, tip, None)
+    partition = await take_partition(connection, tip, step.leader_epoch)
     if step.kafka_leader_epoch is not None:
         # Brokers report only tiered partitions, so a later leader has tiering enabled again, and relies on the segments.
         reported = await connection.scalar(_REPORTED_EPOCH, partition_key(tip).values)
@@ -76,12 +172,12 @@ async def record_step(
     if partition["delete_state"] == RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
         return False
     wanted = [uuid.UUID(bytes=segment_id.raw) for segment_id in dict.fromkeys(ids)]
-    rows = (await connection.execute(_FIND, {"segment_ids": wanted})).mappings()
+    rows = (await connection.execute(statements.FIND_ALL, {"segment_ids": wanted})).mappings()
     found = {row["segment_id"]: segment_from_row(tip, row) for row in rows if tip_of(row, tip)}
     is_start = step.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
     if is_start and len(found) < len(wanted):
         return False
-    due = [found[key] for key in wanted if key in found and found[key].state is not step.state]
+    due = [found[key] for key in wanted if key in found and _is_due(found[key], step)]
     try:
         for segment in due:
             update = step.update_of(segment)
@@ -90,36 +186,14 @@ async def record_step(
                 lifecycle.refuse_late_deletion(update, segment.state)
     except (InvalidStateTransitionError, PreconditionError):
         return False
-    if not due:
-        return True
-    values = {
-        **partition_key(tip).values,
-        **origin,
-        **_spanned_ranges(due),
-        "segment_ids": [segment_uuid(segment.segment_id) for segment in due],
-        "state": int(step.state),
-        "reason": step.reason,
-        "broker_id": step.broker_id,
-        "event_timestamp_ms": step.event_timestamp_ms,
-        "version": partition["version"],
-        "last_version": partition["version"] + len(due) - 1,
-    }
-    await connection.execute(_START if is_start else _FINISH, values)
-    if is_start:
-        await references.reference_uncovered(connection, values)
+    if due:
+        await apply_deletion_step(connection, due, step, origin, partition["version"])
     return True
 
 
-def _spanned_ranges(segments: Sequence[RemoteLogSegmentMetadata]) -> dict[str, list[int]]:
-    """Returns each leader epoch of the segments with their first and last offset in it, as bind parameters."""
-    starts: dict[int, int] = {}
-    ends: dict[int, int] = {}
-    for segment in segments:
-        for epoch, (start, end) in segment.epoch_ranges().items():
-            starts[epoch] = min(start, starts.get(epoch, start))
-            ends[epoch] = max(end, ends.get(epoch, end))
-    return {
-        "epochs": list(starts),
-        "epoch_starts": list(starts.values()),
-        "epoch_ends": list(ends.values()),
-    }
+def _is_due(segment: RemoteLogSegmentMetadata, step: DeletionStep) -> bool:
+    """Whether a step changes a segment. A leader records each of its attempts."""
+    is_new_attempt = (
+        step.leader_epoch is not None and segment.event_timestamp_ms != step.event_timestamp_ms
+    )
+    return segment.state is not step.state or is_new_attempt

@@ -121,9 +121,10 @@ class _PendingWrite:
 
 
 class FastPath:
-    """Runs `WRITE` for concurrent callers, of which no two may write to the same partition."""
+    """Runs a statement like `WRITE` for concurrent callers, of which no two may write to the same partition."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, statement: DriverStatement = WRITE) -> None:
+        self._statement = statement
         self._database = database
         self._batcher: RequestBatcher[_PendingWrite, bool] = RequestBatcher(
             self._run, most_at_once=1, most_together=_MAX_BATCH_SIZE, is_of_one=_is_of_one
@@ -151,7 +152,7 @@ class FastPath:
 
         async def work(connection: AsyncConnection) -> set[int]:
             try:
-                return {number for (number,) in await WRITE.rows(connection, values)}
+                return {number for (number,) in await self._statement.rows(connection, values)}
             except IntegrityError:
                 # Another partition's segment was added under the same id at the same moment.
                 return set()

@@ -64,6 +64,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         watch_poll_s: float = 1.0,
         forget_batch: int = 1000,
         history_ms: int = 90 * _DAY_MS,
+        diskless_history_ms: int = 3 * _DAY_MS,
         prune_batch: int = 1000,
         undelete_grace_ms: int = 0,
     ) -> None:
@@ -76,6 +77,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
             watch_poll_s: interval at which watches poll for missed notifications.
             forget_batch: segments purged per transaction.
             history_ms: retention of the history.
+            diskless_history_ms: the same for deleted segments of diskless topics, if it is less.
             prune_batch: history entries examined per pruning transaction.
             undelete_grace_ms: how long a partition stays marked before its deletion is due.
         """
@@ -94,7 +96,13 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self._watch = RemoteLogWatch(database, poll, page_size=page_size)
         self.watches = SqlSegmentWatches(WatchPages(database, page_size=page_size), poll)
         self.forgetting = RemoteLogPurging(database, clock, batch_size=forget_batch)
-        self.pruning = RemoteLogPruning(database, clock, kept_ms=history_ms, batch_size=prune_batch)
+        self.pruning = RemoteLogPruning(
+            database,
+            clock,
+            kept_ms=history_ms,
+            diskless_kept_ms=diskless_history_ms,
+            batch_size=prune_batch,
+        )
         self.past = RemoteLogHistoryReader(database)
         self._pauses = SqlTaskPauses(database, clock, page_size=page_size)
 
@@ -131,6 +139,8 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self, metadata: RemotePartitionDeleteMetadata
     ) -> None:
         """With DELETE_PARTITION_FINISHED, returns once the rows are gone. A repeated call resumes their removal."""
+        if await self._writes.try_move_deletion(metadata):
+            return
         await self._writes.move_deletion(metadata)
         if metadata.state is RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:
             await self.forgetting.forget(metadata.topic_id_partition)

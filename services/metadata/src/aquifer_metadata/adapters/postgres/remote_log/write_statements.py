@@ -52,8 +52,44 @@ WHERE s.topic_id = :topic_id AND s.partition = :partition AND s.state = {RemoteL
 ORDER BY s.start_offset, s.segment_id
 """)
 
-KEEP = text("""
-UPDATE remote_log_segment SET kept_until = now() + :keep_ms * interval '1 millisecond' WHERE segment_id = :segment_id
+_OWN = "topic_id = :topic_id AND partition = :partition"
+_CHOSEN = "segment_id = ANY (CAST(:segment_ids AS uuid[]))"
+_EPOCH_ROWS = f"{_OWN} AND leader_epoch = ANY (CAST(:epochs AS int[])) AND {_CHOSEN}"
+_BROKER = "coalesce(CAST(:broker_id AS int), s.broker_id)"
+# A watch needs a version for each event.
+_VERSION = (
+    "CAST(:version AS bigint) - 1 + array_position(CAST(:segment_ids AS uuid[]), s.segment_id)"
+)
+
+
+def _logged(gone_segment: str) -> str:
+    """Returns SQL that logs the events and takes their versions. It sees the segments as they were before the statement."""
+    return f"""logged AS (
+  INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, segment_id, from_state, to_state,
+    broker_id, event_timestamp_ms, custom_metadata, leader_epoch, reason, trace_id, gone_segment)
+  SELECT topic_id, partition, {_VERSION}, :now_ms, segment_id, state, :state,
+    {_BROKER}, :event_timestamp_ms, custom_metadata, CAST(:writer_leader_epoch AS int), :reason, :trace_id, {gone_segment}
+  FROM remote_log_segment s WHERE {_CHOSEN} ORDER BY 3)
+UPDATE remote_log_partition SET version = :last_version WHERE {_OWN}"""
+
+
+FIND_ALL = text(f"SELECT {SEGMENT_COLUMNS} FROM remote_log_segment s WHERE {_CHOSEN}")
+
+START_DELETIONS = text(f"""
+WITH started AS (
+  UPDATE remote_log_segment s SET state = :state, broker_id = {_BROKER}, event_timestamp_ms = :event_timestamp_ms,
+    version = {_VERSION}, updated_at_ms = :now_ms,
+    writer_leader_epoch = coalesce(CAST(:writer_leader_epoch AS int), writer_leader_epoch),
+    kept_until = coalesce(now() + CAST(:keep_ms AS bigint) * interval '1 millisecond', kept_until)
+  WHERE {_CHOSEN}),
+hidden AS (UPDATE remote_log_segment_epoch SET referenced = false, finished_version = NULL WHERE {_EPOCH_ROWS}),
+{_logged("CAST(NULL AS jsonb)")}
+""")
+
+FINISH_DELETIONS = text(f"""
+WITH removed AS (DELETE FROM remote_log_segment WHERE {_CHOSEN}),
+epochs AS (DELETE FROM remote_log_segment_epoch WHERE {_EPOCH_ROWS}),
+{_logged("to_jsonb(s) - 'custom_metadata'")}
 """)
 
 LAST_EVENT = text("""

@@ -1,9 +1,9 @@
 """The steps of a transaction that changes a partition's segments."""
 
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 from typing import Any
 
+from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.remote_log import segment_lifecycle as lifecycle
 from aquifer_core.remote_log.replacement import REPLACED, REPLACED_BROKER_ID, outdated_segments
@@ -92,23 +92,62 @@ async def retire_replaced(
     """Starts the deletion of the segments that a rewritten one replaces, once a manager or a rebuild has finished it."""
     if not segment.generation or segment.state is not _State.COPY_SEGMENT_FINISHED:
         return
-    for other in await find_overlapping(connection, segment):
-        if other.segment_id.id in outdated_segments([segment, other]):
-            after = replace(
-                other,
-                state=_State.DELETE_SEGMENT_STARTED,
-                broker_id=REPLACED_BROKER_ID,
-                event_timestamp_ms=origin["now_ms"],
-            )
-            # A watch needs a version for each event.
-            version = (await take_partition(connection, other.topic_id_partition, None))["version"]
-            values = {
-                **segment_values(after),
-                **origin,
-                "reason": f"{REPLACED} by {segment.segment_id.id}",
-                "from_state": int(other.state),
-                "version": version,
-                "keep_ms": keep_ms,
-            }
-            await apply_update(connection, other.state, after.state, values)
-            await connection.execute(statements.KEEP, values)
+    replaced = [
+        other
+        for other in await find_overlapping(connection, segment)
+        if other.segment_id.id in outdated_segments([segment, other])
+    ]
+    if replaced:
+        step = DeletionStep(
+            state=_State.DELETE_SEGMENT_STARTED,
+            reason=f"{REPLACED} by {segment.segment_id.id}",
+            event_timestamp_ms=origin["now_ms"],
+            broker_id=REPLACED_BROKER_ID,
+        )
+        version = (await take_partition(connection, segment.topic_id_partition, None))["version"]
+        await apply_deletion_step(connection, replaced, step, origin, version, keep_ms=keep_ms)
+
+
+async def apply_deletion_step(
+    connection: AsyncConnection,
+    segments: Sequence[RemoteLogSegmentMetadata],
+    step: DeletionStep,
+    origin: Mapping[str, Any],
+    version: int,
+    *,
+    keep_ms: int | None = None,
+) -> None:
+    """Stores a valid step for segments of a locked partition, with versions from `version` on. `keep_ms` puts off their deletion."""
+    values = {
+        **partition_key(segments[0].topic_id_partition).values,
+        **origin,
+        **_spanned_ranges(segments),
+        "segment_ids": [segment_uuid(segment.segment_id) for segment in segments],
+        "state": int(step.state),
+        "reason": step.reason,
+        "broker_id": step.broker_id,
+        "event_timestamp_ms": step.event_timestamp_ms,
+        "version": version,
+        "last_version": version + len(segments) - 1,
+        "keep_ms": keep_ms,
+    }
+    if step.state is _State.DELETE_SEGMENT_STARTED:
+        await connection.execute(statements.START_DELETIONS, values)
+        await references.reference_uncovered(connection, values)
+    else:
+        await connection.execute(statements.FINISH_DELETIONS, values)
+
+
+def _spanned_ranges(segments: Sequence[RemoteLogSegmentMetadata]) -> dict[str, list[int]]:
+    """Returns each leader epoch of the segments with their first and last offset in it, as bind parameters."""
+    starts: dict[int, int] = {}
+    ends: dict[int, int] = {}
+    for segment in segments:
+        for epoch, (start, end) in segment.epoch_ranges().items():
+            starts[epoch] = min(start, starts.get(epoch, start))
+            ends[epoch] = max(end, ends.get(epoch, end))
+    return {
+        "epochs": list(starts),
+        "epoch_starts": list(starts.values()),
+        "epoch_ends": list(ends.values()),
+    }

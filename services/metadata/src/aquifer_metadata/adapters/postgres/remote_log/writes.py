@@ -20,9 +20,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
-from aquifer_metadata.adapters.postgres.remote_log import fast_writes
+from aquifer_metadata.adapters.postgres.remote_log import bulk_deletion, fast_writes
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
-from aquifer_metadata.adapters.postgres.remote_log.bulk_deletion import record_step
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
     PartitionKey,
@@ -53,14 +52,16 @@ class RemoteLogWrites:
         self._signal = signal
         self._clock = clock
         self._trace_id = trace_id
-        self._fast_path = fast_writes.FastPath(database)
+        self._fast_copies = fast_writes.FastPath(database)
+        self._fast_steps = fast_writes.FastPath(database, bulk_deletion.STEP)
+        self._fast_moves = fast_writes.FastPath(database, bulk_deletion.MOVE_PARTITION)
         self._turns: KeyedLocks[PartitionKey] = KeyedLocks()
 
     async def add(self, metadata: RemoteLogSegmentMetadata, leader_epoch: int | None) -> None:
         tip = metadata.topic_id_partition
         lifecycle.check_new_segment(metadata)
         if not metadata.rewrite and await self._try_fast_path(
-            fast_writes.add_values(metadata), tip, leader_epoch
+            self._fast_copies, fast_writes.add_values(metadata), tip, leader_epoch
         ):
             return
         values = segment_values(metadata) | self._origin(leader_epoch) | {"reason": "copy started"}
@@ -84,7 +85,7 @@ class RemoteLogWrites:
         tip = segment_id.topic_id_partition
         lifecycle.check_update_target(update)
         if fast_writes.is_plain_finish(update) and await self._try_fast_path(
-            fast_writes.finish_values(update), tip, leader_epoch
+            self._fast_copies, fast_writes.finish_values(update), tip, leader_epoch
         ):
             return
         origin = self._origin(leader_epoch) | {"reason": update.reason}
@@ -123,9 +124,19 @@ class RemoteLogWrites:
         self, tip: TopicIdPartition, ids: Sequence[KafkaUuid], step: DeletionStep
     ) -> bool:
         """Takes a step for many segments in one transaction; see `BulkDeletion`."""
-        origin = self._origin(None)
+        values = bulk_deletion.step_values(tip, ids, step)
+        if values and await self._try_fast_path(self._fast_steps, values, tip, step.leader_epoch):
+            return True
+        origin = self._origin(step.leader_epoch)
         return await self._write(
-            tip, lambda connection: record_step(connection, tip, ids, step, origin)
+            tip, lambda connection: bulk_deletion.record_step(connection, tip, ids, step, origin)
+        )
+
+    async def try_move_deletion(self, metadata: RemotePartitionDeleteMetadata) -> bool:
+        """Records a step of a partition's deletion if that is simple and leaves nothing to purge. After False, nothing has changed."""
+        values = bulk_deletion.move_values(metadata)
+        return values is not None and await self._try_fast_path(
+            self._fast_moves, values, metadata.topic_id_partition, None
         )
 
     async def move_deletion(self, metadata: RemotePartitionDeleteMetadata) -> None:
@@ -189,13 +200,17 @@ class RemoteLogWrites:
             )
 
     async def _try_fast_path(
-        self, values: dict[str, Any], tip: TopicIdPartition, leader_epoch: int | None
+        self,
+        path: fast_writes.FastPath,
+        values: dict[str, Any],
+        tip: TopicIdPartition,
+        leader_epoch: int | None,
     ) -> bool:
         """Tries the single-statement path; False if it did not apply and changed nothing."""
         values |= fast_writes.origin_values(leader_epoch, self._trace_id(), self._clock.now_ms())
         # A statement takes one write per partition, and concurrent ones would make each other's fast path fail.
         async with self._turns.hold(partition_key(tip)):
-            done = await self._fast_path.has_effect(values)
+            done = await path.has_effect(values)
         if done:
             self._signal.changed(partition_signal(tip))
         return done
