@@ -1,6 +1,7 @@
 """Diskless segments roll by age within a budget, and idle logs cost the sweep nothing."""
 
 from collections import Counter
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -26,7 +27,9 @@ class Broker:
 
     def __init__(self, max_delay_ms=MAX_ROLL_DELAY_MS):
         self.seconds, self.rolls, self.is_cached = 0, [], True
-        budget = RollBudget(PERIOD_S * 1000, max_delay_ms, self)
+        budget = RollBudget(
+            PERIOD_S * 1000, self, max_delay_ms=max_delay_ms, retention_check_ms=300_000
+        )
         self.upkeep = SegmentUpkeep(budget, self, self, self)
 
     def now_ms(self):
@@ -126,6 +129,7 @@ async def test_a_new_home_does_not_begin_the_wait_again():
         ({"segment_ms": 700_000}, 700),
         ({"retention_ms": 1_000_000}, 700),
         ({"remote_log_retention_minutes": 10}, 660),
+        ({"local_retention_ms": 700_000}, 700),
         ({"retention_bytes": 100}, 600),
         ({"cleanup_policy": frozenset({"compact"}), "max_compaction_lag_ms": 3_600_000}, 600),
         ({"batches": 2048}, 600),
@@ -138,6 +142,21 @@ async def test_a_roll_that_is_needed_does_not_wait_for_a_turn(options, latest_s)
     needed = broker.host(2, **options)
     await broker.run(latest_s)
     assert len(broker.rolled(needed)) == 2
+
+
+@pytest.mark.parametrize(
+    ("change", "latest_s"), [({"retention_ms": 1000}, 310), ({"segment_ms": 1000}, 10)]
+)
+async def test_a_changed_setting_ends_the_wait(change, latest_s):
+    broker = Broker()
+    logs = broker.host(200)
+    await broker.run(PERIOD_S, step_s=100)
+    for log in logs:
+        log.update_config(replace(log.config, **change))
+    await broker.run(latest_s, step_s=max(1, latest_s // 31))
+    await broker.run(1, step_s=1)
+    assert len(broker.rolls) == 200
+    assert len(set(broker.rolled(logs))) > 4
 
 
 async def test_deleted_records_and_the_leaders_copy_call_for_a_roll():

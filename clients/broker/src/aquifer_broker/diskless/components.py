@@ -131,7 +131,12 @@ class DisklessComponents:
             self.writers[Sequencer.BATCH_COORDINATOR] = new_writer(
                 store=coordinated.store, committer=self._committer, on_stored=self._remember
             )
-        budget = RollBudget(settings.segment_ms, settings.max_roll_delay_ms, clock)
+        budget = RollBudget(
+            settings.segment_ms,
+            clock,
+            max_delay_ms=settings.max_roll_delay_ms,
+            retention_check_ms=settings.retention_check_ms,
+        )
         self._upkeep = SegmentUpkeep(budget, view, self.cache, clock)
         self._retained_epoch = -1
         self._upkeeps, self._releases = Sweeps(), Sweeps()

@@ -54,10 +54,13 @@ class OpenSegment(NamedTuple):
 class RollBudget:
     """Decides which active segments roll now."""
 
-    def __init__(self, segment_ms: int, max_delay_ms: int, clock: Clock) -> None:
+    def __init__(
+        self, segment_ms: int, clock: Clock, *, max_delay_ms: int, retention_check_ms: int
+    ) -> None:
         """A segment is due at the age of `segment_ms`, and waits for at most `max_delay_ms` more."""
         self._segment_ms = segment_ms
         self._max_delay_ms = max_delay_ms
+        self._retention_check_ms = retention_check_ms
         self._clock = clock
         self._chosen_s = clock.monotonic_s()
         self._turns = dict.fromkeys(_Queue, 0.0)
@@ -75,7 +78,7 @@ class RollBudget:
             for segment in members:
                 log, batches, _ = segment
                 due_ms = self._due_age_ms(log)
-                latest_ms = self._latest_age_ms(log, due_ms) if is_crowded else due_ms
+                latest_ms = self._latest_age_ms(segment, due_ms, now_ms) if is_crowded else due_ms
                 batches.deferred_age_ms = latest_ms if latest_ms > due_ms else None
                 floor = log.diskless.floor
                 if log.is_older_than(batches, floor - due_ms, now_ms - due_ms):
@@ -105,12 +108,25 @@ class RollBudget:
             age_ms -= int(log.topic_id_partition.partition * _GOLDEN_RATIO % 1 * age_ms / 2)
         return min(age_ms, log.config.max_segment_ms)
 
-    def _latest_age_ms(self, log: Log, due_ms: int) -> int:
-        """The age at which a segment stops waiting. Partitions that were written together reach it over the last third of the delay."""
-        config, tip = log.config, log.topic_id_partition
-        delay_ms = min(self._max_delay_ms, _tolerated_delay_ms(config), config.segment_ms - due_ms)
-        phase = (int.from_bytes(tip.topic_id.raw[-2:]) + tip.partition) * _GOLDEN_RATIO % 1
-        return due_ms + delay_ms - int(phase * delay_ms / 3)
+    def _latest_age_ms(self, segment: OpenSegment, due_ms: int, now_ms: int) -> int:
+        """The age at which a segment stops waiting."""
+        log, batches, _ = segment
+        config = log.config
+        has_deadline = config.compact and config.max_compaction_lag_ms < LONG_MAX
+        delay_ms = 0 if has_deadline else min(self._max_delay_ms, config.segment_ms - due_ms)
+        retained_ms = due_ms + _spread(log, min(delay_ms, _retention_delay_ms(config, due_ms)))
+        if (before_ms := batches.deferred_age_ms) is not None:
+            # As in Kafka, a shortened retention applies by the next check. It must not roll a whole topic at once.
+            checked_ms = now_ms - batches.started_ms + _spread(log, self._retention_check_ms)
+            retained_ms = max(retained_ms, min(before_ms, checked_ms))
+        return min(retained_ms, due_ms + _spread(log, delay_ms))
+
+
+def _spread(log: Log, delay_ms: int) -> int:
+    """Shortens a delay by up to a third, so that it ends at different times for partitions that were written together."""
+    tip = log.topic_id_partition
+    phase = (int.from_bytes(tip.topic_id.raw[-2:]) + tip.partition) * _GOLDEN_RATIO % 1
+    return delay_ms - int(phase * delay_ms / 3)
 
 
 def _queue_of(segment: OpenSegment) -> _Queue:
@@ -131,13 +147,16 @@ def _queue_of(segment: OpenSegment) -> _Queue:
     return _Queue.SMALL if is_small else _Queue.ORDINARY
 
 
-def _tolerated_delay_ms(config: LogConfig) -> int:
-    """The delay that a topic's promises allow. A segment expires by its newest record, so a delay keeps the older ones longer."""
-    if config.compact and config.max_compaction_lag_ms < LONG_MAX:
-        return 0
-    minutes = config.remote_log_retention_minutes
+def _retention_delay_ms(config: LogConfig, due_ms: int) -> int:
+    """The delay that retention allows. A segment expires by its newest record, so a delay keeps the older ones longer."""
+    minutes, delay_ms = config.remote_log_retention_minutes, LONG_MAX
     retention_ms = config.retention_ms if minutes is None else minutes * 60_000
-    return retention_ms // _SHARE_OF_RETENTION if config.delete and retention_ms >= 0 else LONG_MAX
+    if config.delete and retention_ms >= 0:
+        delay_ms = retention_ms // _SHARE_OF_RETENTION
+    if config.local_retention_ms >= 0:
+        # Its check would roll all segments of that age together.
+        delay_ms = min(delay_ms, max(0, config.local_retention_ms - due_ms))
+    return delay_ms
 
 
 def _retention_bytes(config: LogConfig) -> int:

@@ -10,7 +10,7 @@ from aquifer_broker.config.diskless_keys import MAX_PUTS_PER_SECOND, PUTS_PER_SE
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DisklessSettings:
-    """The `diskless.*` keys. `max_puts_per_s` is None if an explicit `puts_per_s` is the cap."""
+    """The keys that diskless topics use. `max_puts_per_s` is None if an explicit `puts_per_s` is the cap."""
 
     file_bytes: Annotated[int, "diskless.wal.file.bytes"]
     puts_per_s: Annotated[float, PUTS_PER_SECOND]
@@ -20,6 +20,7 @@ class DisklessSettings:
     cache_bytes: Annotated[int, "diskless.cache.bytes"]
     segment_ms: Annotated[int, "diskless.segment.ms"]
     max_roll_delay_ms: Annotated[int, "diskless.segment.max.delay.ms"] = MAX_ROLL_DELAY_MS
+    retention_check_ms: Annotated[int, "log.retention.check.interval.ms"] = 300_000
     storage_endpoints: Annotated[tuple[str, ...], "diskless.storage.endpoints"]
 
     @property
