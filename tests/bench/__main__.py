@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
@@ -56,6 +56,7 @@ from bench.share import measure as measure_share
 from bench.sign_in import measure as measure_sign_in
 from bench.storage import measure as measure_storage
 from bench.stores import PARTS as STORE_PARTS
+from bench.takeover import measure as measure_takeover
 from bench.tracing import measure as measure_tracing
 from bench.transactions import measure as measure_transactions
 from bench.trash import measure as measure_trash
@@ -82,6 +83,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "diskless": dict(DISKLESS_PARTS),
     "stores": dict(STORE_PARTS),
     "coordinator": {"": measure_coordinator},
+    "takeover": {"": measure_takeover},
     "conversion": {"": measure_conversion},
     "new_broker": {"": measure_new_broker},
     "pauses": {"": measure_pauses},
@@ -107,6 +109,7 @@ LONG = frozenset(
         "console",
         "conversion",
         "coordinator",
+        "takeover",
         "everyday",
         "metadata_topic",
         "new_broker",

@@ -7,15 +7,25 @@ import psycopg
 import pytest
 import pytest_asyncio
 from aquifer_client.journal.store import GrpcJournalStore
-from aquifer_core.errors import ErrorReason, InvalidRequestError, NotLeaderError, UnavailableError
+from aquifer_core.errors import (
+    CorruptIndexError,
+    ErrorReason,
+    InvalidRequestError,
+    NotLeaderError,
+    UnavailableError,
+)
+from aquifer_core.formats.log_dir._producer_rows import join_snapshots
+from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
+from aquifer_core.journal._stubs import stub, stub_size
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.rounds import Head, Round
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, StoredLog
+from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4
 from aquifer_metadata.adapters.postgres.journal import store as sql_store
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
-from fixtures.coordinator.commits import KEYS, TOPIC_ID
+from fixtures.coordinator.commits import KEYS, TOPIC_ID, snapshot_with
 from fixtures.coordinator.journals import MemoryJournal, now_s
 from fixtures.coordinator.services import start_logs
 from fixtures.metadata.metadata_service import metadata_settings
@@ -205,6 +215,76 @@ async def test_a_checkpoint_is_stored_once_and_drops_what_is_needless(store):
     assert [use.is_free(each) for each in (5, 10, 20, 30, 31)] == [True, False, False, True, False]
     with pytest.raises(NotLeaderError):
         await store.checkpoint(lease, saved(5))
+
+
+async def test_changed_producers_are_added_to_the_stored_ones_until_all_are_replaced(store):
+    lease, (key, other, *_) = await own(store), KEYS
+    await write(store, lease, 1, 1, 1, 1, 1)
+    many, first, second = (snapshot_with(ids, 5) for ids in (range(100), [3], [200]))
+
+    def log(producers, key=key):
+        return StoredLog(key, Bounds(1), len(producers), producers)
+
+    await store.checkpoint(lease, saved(1, [log(many)]))
+    assert await store.brief_logs(0, [key]) == [log(many)._replace(producers=stub(len(many)))]
+    for sequence, changed in ((2, first), (2, first), (3, b""), (4, second)):
+        amended = [log(changed), log(changed, other), log(changed, log_key(TOPIC_ID, 99))]
+        await store.checkpoint(lease, replace(saved(sequence), amended=amended))
+
+    assert sorted(await store.logs(0, [key, other])) == [
+        log(second)._replace(producers=join_snapshots([many, first, second])),
+        log(second, other)._replace(producers=join_snapshots([first, second])),
+    ]
+    [short] = await store.brief_logs(0, [key])
+    assert len(many) < stub_size(short.producers) <= len(many + first + second)
+    assert not await store.quiet_logs(0, 3_600_000)
+    await store.checkpoint(lease, saved(5, [log(first), log(b"", other)]))
+    assert await store.logs(0, [key]) == await store.brief_logs(0, [key]) == [log(first)]
+    await asyncio.sleep(0.002)
+    assert await store.quiet_logs(0, 1) == [key]
+
+
+async def test_changed_producers_are_safe_from_a_service_of_release_0_4(postgres):
+    lease, key = await own(postgres), KEYS[0]
+    await write(postgres, lease, 1, 1, 1, 1)
+
+    async def add(sequence, producer):
+        log = StoredLog(key, Bounds(), 1, snapshot_with([producer], 5))
+        await postgres.checkpoint(lease, replace(saved(sequence), amended=[log]))
+
+    def column():
+        with psycopg.connect(postgres.dsn) as connection:
+            query = "SELECT producers, (SELECT count(*) FROM coordinated_producers) FROM coordinated_log WHERE partition = 0"
+            return connection.execute(query).fetchone()
+
+    await add(1, 1)
+    with pytest.raises(CorruptIndexError):
+        decode_producers(column()[0])
+    # It writes whole snapshots, and knows nothing of the other table.
+    whole = snapshot_with([2], 5).hex()
+    postgres.sql(
+        f"UPDATE coordinated_log SET producers = decode('{whole}', 'hex') WHERE partition = 0"
+    )
+    await add(2, 3)
+    assert (await postgres.logs(0, [key]))[0].producers == snapshot_with([2, 3], 5)
+
+    with psycopg.connect(postgres.dsn, autocommit=True) as older:
+        older.execute(LISTEN_OF_0_4)
+        await add(3, 3)
+        older.execute("SELECT 1")
+    assert column() == (snapshot_with([2, 3], 5), 0)
+
+    await add(4, 4)
+    postgres.sql(
+        "DELETE FROM coordinated_log WHERE partition = 0; UPDATE coordinated_log SET partition = 0 WHERE partition = 1"
+    )
+    assert column() == (b"", 0)
+
+
+async def test_a_thread_renews_a_lease_without_the_event_loop(postgres):
+    await asyncio.to_thread(postgres.claim_blocking, "a", "a:1", "", "")
+
+    assert (await shard_of(postgres)).term
 
 
 async def test_a_round_that_the_database_lacks_marks_it_as_outdated(store):

@@ -12,12 +12,20 @@ from aquifer_core.journal.commits import Code, EndRequest
 from aquifer_core.journal.entries import Bounds, Kind, batch_of, split_entries
 from aquifer_core.journal.following import Position
 from aquifer_core.journal.placeholder import coordinates_of, encoded_coordinates
-from fixtures.coordinator.commits import KEYS, commit_of
+from fixtures.coordinator.commits import FIRST_EPOCH, KEYS, commit_of, snapshot_with
 from fixtures.coordinator.world import in_world
 
 SEEDS = range(int(os.environ.get("AQUIFER_TEST_SEEDS", "4")))
 LOGS = KEYS[:2]
-CUTS = ("put", "put response", "checkpoint", "checkpoint response", "append response", "claim")
+CUTS = (
+    "put",
+    "put response",
+    "checkpoint",
+    "checkpoint response",
+    "append response",
+    "claim",
+    "logs",
+)
 
 
 @dataclass
@@ -72,11 +80,28 @@ class Brokers:
             if self.results and self._rng.random() < 0.3:
                 commit = self._rng.choice(list(self.results)[-40:])
             [result] = await call(lambda shard, commit=commit: shard.commit([commit], {}))
-            if result.error_code != Code.REQUEST_TIMED_OUT:
+            if result.error_code not in (Code.REQUEST_TIMED_OUT, Code.EARLY):
                 assert result.error_code == Code.NONE
                 sequence += 2 * (commit not in self.results)
                 assert self.results.setdefault(commit, result.base_offset) == result.base_offset
                 self._note(commit.key, result.base_offset + 2)
+            elif result.error_code == Code.EARLY:
+                await asyncio.sleep(0.05)
+
+    async def retry(self, key, producer):
+        """Sends each batch until it is accepted, and then the last ones again in new files, which must all be duplicates."""
+        call, offsets = self.caller(), []
+        while self.is_busy:
+            await asyncio.sleep(self._rng.uniform(0, 2))
+            sequence = max(0, len(offsets) - self._rng.choice([0, 0, 1, 4]))
+            fields = {"producer": producer, "sequence": sequence}
+            commit = commit_of(key, wal_epoch=self._world.journal.wal_epoch, **fields)
+            [result] = await call(lambda shard, commit=commit: shard.commit([commit], {}))
+            if result.error_code not in (Code.REQUEST_TIMED_OUT, Code.EARLY):
+                assert result.error_code == Code.NONE
+                if sequence == len(offsets):
+                    offsets.append(result.base_offset)
+                assert offsets[sequence] == result.base_offset
 
     async def mark(self):
         call, end = self.caller(), EndRequest(99, 0, 0, 0, True)
@@ -183,6 +208,10 @@ async def cause_fault(world, fault):
 async def test_every_batch_has_one_offset_whoever_owns_the_shard(world, monkeypatch, seed):
     """DL-57, DL-58, DL-64: rules J1 to J6 hold in the code as in the model."""
     monkeypatch.setattr(ownership, "_CHECKPOINT_S", 3.0)
+    # Both logs have so many producers that checkpoints store changes, and that owners load them on demand.
+    for key in LOGS:
+        others = snapshot_with(range(100, 140), FIRST_EPOCH)
+        world.journal.stored[key] = world.journal.stored[key]._replace(producers=others)
     await world.start()
     await world.start()
     brokers, world.loss = Brokers(world), 0.03
@@ -191,6 +220,7 @@ async def test_every_batch_has_one_offset_whoever_owns_the_shard(world, monkeypa
 
     async with asyncio.timeout(2_000), asyncio.TaskGroup() as tasks:
         writers = [brokers.produce(key, producer) for key in LOGS for producer in (-1, 1)]
+        writers += [brokers.retry(key, 2) for key in LOGS]
         writing = [tasks.create_task(each) for each in (*writers, brokers.mark())]
         tasks.create_task(brokers.list_offsets())
         tasks.create_task(brokers.delete())
@@ -205,6 +235,7 @@ async def test_every_batch_has_one_offset_whoever_owns_the_shard(world, monkeypa
     assert not world.journal.is_outdated
     assert len({each.term for each in world.journal.history}) > 3
     assert len(brokers.results) > 40
+    assert any(each.amended for each in world.journal.checkpoints)
     for key in LOGS:
         entries = [entry for entry, _ in brokers.entries(key)]
         batches = list(map(batch_of, entries))
@@ -213,6 +244,8 @@ async def test_every_batch_has_one_offset_whoever_owns_the_shard(world, monkeypa
         assert len(stored) == len(set(stored))
         sequences = [each.base_sequence for each in batches if each.producer_id == 1]
         assert sequences == list(range(0, 2 * len(sequences), 2))
+        retried = [each.base_sequence for each in batches if each.producer_id == 2]
+        assert retried == list(range(len(retried)))
         at = {each.base_offset: each for each in batches}
         for commit, offset in brokers.results.items():
             if commit.key == key:

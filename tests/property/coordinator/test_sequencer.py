@@ -9,6 +9,7 @@ from aquifer_broker.log.values import FetchIsolation
 from aquifer_coordinator.domain.results import RememberedResults
 from aquifer_coordinator.domain.sequencer import Sequencer
 from aquifer_core.formats.batches.record_batch import TimestampType, iter_batches
+from aquifer_core.journal._stubs import brief
 from aquifer_core.journal.commits import Code, EndRequest
 from aquifer_core.journal.entries import Bounds, Kind, batch_of, split_entries
 from aquifer_core.journal.placeholder import append_materialised, parse_placeholder
@@ -17,7 +18,8 @@ from aquifer_core.journal.store import StoredLog
 from aquifer_core.producers.errors import ProducerError
 from aquifer_core.producers.values import AppendOrigin
 from fixtures.broker.logs import end_marker
-from fixtures.coordinator.commits import FIRST_EPOCH, KEYS, commit_of, producer_batch
+from fixtures.coordinator.commits import FIRST_EPOCH, KEYS, commit_of, producer_batch, snapshot_with
+from fixtures.coordinator.journals import amend
 
 KEY = KEYS[0]
 
@@ -25,8 +27,10 @@ KEY = KEYS[0]
 class Journaled:
     """A sequencer that can be replaced by one made from its checkpoint and rounds."""
 
-    def __init__(self, clock):
-        self.stored = StoredLog(KEY, Bounds(), 0, b"")
+    def __init__(self, clock, bystanders):
+        others = snapshot_with(range(100, 100 + bystanders), clock.now_ms())
+        self.stored = StoredLog(KEY, Bounds(), 0, others if bystanders else b"")
+        self.forms = Counter()
         self.chunks = b""
         self.rounds = []
         self._unsaved = []
@@ -38,11 +42,19 @@ class Journaled:
             self.rounds.append(written)
             self._unsaved.append(written)
 
+    def begin_checkpoint(self):
+        self.close_round()
+        self.sequencer.begin_checkpoint()
+
     def checkpoint(self):
+        """Completes the one that has begun, or makes a whole one."""
         self.close_round()
         checkpoint = self.sequencer.checkpoint()
         self.sequencer.checkpoint_stored()
-        self.stored, self._unsaved = [*checkpoint.logs, self.stored][0], []
+        self.forms.update(whole=len(checkpoint.logs), amended=len(checkpoint.amended))
+        amended = [amend(self.stored, each) for each in checkpoint.amended]
+        self.stored = [*checkpoint.logs, *amended, self.stored][0]
+        self._unsaved = [each for each in self._unsaved if each.head.sequence > checkpoint.sequence]
         self.chunks += b"".join(each.entries for each in checkpoint.chunks)
 
     def successor(self):
@@ -53,9 +65,11 @@ class Journaled:
         sequencer = Sequencer(
             1, head, FIRST_EPOCH, results, clock=self._clock, producer_expiration_ms=10**9
         )
-        sequencer.load([self.stored])
+        sequencer.load([self.stored._replace(producers=brief(self.stored.producers))])
         for each in self._unsaved:
             sequencer.replay(each.wal_epoch, each.entries())
+        if not (log := sequencer.logs[KEY]).has_producers:
+            list(log.load_producers(self.stored.producers))
         return sequencer
 
     def commit(self, commit):
@@ -95,11 +109,14 @@ async def classic(log, records, origin):
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_the_same_batches_and_markers_give_the_log_of_a_classic_leader(workshop, seed):
+@pytest.mark.parametrize("bystanders", [0, 60])
+async def test_the_same_batches_and_markers_give_the_log_of_a_classic_leader(
+    workshop, seed, bystanders
+):
     """DL-58, DL-60, DL-61: results, bytes and last stable offset are equal, across checkpoints and owners."""
     rng, is_stamped = random.Random(seed), bool(seed % 2)
     log = await workshop.open(LogConfig(message_timestamp_type=TimestampType(is_stamped)))
-    journaled, sent, codes = Journaled(workshop.clock), [], Counter()
+    journaled, sent, codes = Journaled(workshop.clock, bystanders), [], Counter()
     decided, stored = [], {}
 
     for _ in range(300):
@@ -126,6 +143,8 @@ async def test_the_same_batches_and_markers_give_the_log_of_a_classic_leader(wor
 
         if (chance := rng.random()) < 0.05:
             journaled.checkpoint()
+        elif chance > 0.95 and not journaled.sequencer.is_saving:
+            journaled.begin_checkpoint()
         elif chance < 0.4:
             journaled.close_round()
             if chance < 0.1:
@@ -134,6 +153,8 @@ async def test_the_same_batches_and_markers_give_the_log_of_a_classic_leader(wor
 
     assert codes.keys() >= {0, 45, 47, 48}
     journaled.checkpoint()
+    journaled.checkpoint()
+    assert journaled.forms["amended" if bystanders else "whole"]
     journaled.sequencer = journaled.successor()
     assert [(commit, journaled.commit(commit)) for commit, _ in decided] == decided
     served = bytearray()

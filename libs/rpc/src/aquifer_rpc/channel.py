@@ -10,7 +10,7 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 from aquifer_core.cluster_metadata.identity import USER_AGENT
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import InvalidConfigurationError, UnavailableError
 
 from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
 from aquifer_rpc.client.calls import Method
@@ -21,6 +21,7 @@ from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.settings import GrpcClientSettings
+from aquifer_rpc.tls.credentials import client_credentials
 from aquifer_rpc.tls.files import client_files
 from aquifer_rpc.tls.renewed_channel import ReloadingChannel
 
@@ -94,6 +95,7 @@ class Channel(grpc.aio.Channel):
         identity: ClusterIdentity | None = None,
         is_source: bool = False,
     ) -> None:
+        self._targets = targets
         self._settings = settings
         self._membership = Membership(
             witness=witness,
@@ -149,6 +151,31 @@ class Channel(grpc.aio.Channel):
         with suppress(TimeoutError):
             async with asyncio.timeout(_CONNECTED_S):
                 await self.channel_ready()
+
+    def call_blocking(self, method: str, request: bytes, deadline_s: float) -> bytes:
+        """Makes a unary call from another thread, on a connection of its own, while the event loop may be blocked.
+
+        Each address gets one attempt with this deadline. The response's database position is not recorded.
+
+        Raises:
+            UnavailableError: Every attempt has failed.
+        """
+        settings, failure = self._settings, "no address"
+        headers = [*self._membership.headers(), *([self._token.header()] if self._token else ())]
+        options = _options(settings.model_copy(update={"private_connection": True}))
+        for target in self._targets:
+            if settings.tls is None:
+                channel = grpc.insecure_channel(target, options)
+            else:
+                credentials = client_credentials(client_files(settings.tls).current())
+                channel = grpc.secure_channel(target, credentials, options)
+            with channel:
+                try:
+                    call: Any = channel.unary_unary(method)
+                    return bytes(call(request, timeout=deadline_s, metadata=tuple(headers)))
+                except grpc.RpcError as error:
+                    failure = f"{target}: {error.details()}"
+        raise UnavailableError(f"{method} has failed: {failure}")
 
     def unary_unary(self, method: str, *args: Any, **kwargs: Any) -> Any:
         return self._method("unary_unary", method, args, kwargs)

@@ -21,6 +21,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.transaction_client import GrpcTransactionLog
 
+from aquifer_coordinator.adapters.lease_keeper import LeaseKeeper
 from aquifer_coordinator.adapters.metrics import Gauges
 from aquifer_coordinator.adapters.ownership import Ownership
 from aquifer_coordinator.adapters.storage_probe import StorageProbe
@@ -72,7 +73,12 @@ async def running_server(settings: CoordinatorSettings) -> AsyncIterator[GrpcSer
             await_mirror=settings.await_mirror,
         )
         ownership = Ownership(
-            store, ports_of, lambda: _address(settings, server.port), options, lambda: probe.problem
+            store,
+            ports_of,
+            lambda: _address(settings, server.port),
+            options,
+            lambda: probe.problem,
+            keeper=LeaseKeeper(lambda claim: store.claim_blocking(*claim)),
         )
         server: GrpcServer = GrpcServer(
             settings.grpc,

@@ -11,7 +11,7 @@ from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import (
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.commits import Code, EndRequest, Result, decode_commits, encode_results
-from aquifer_core.journal.following import decode_positions, encode_updates
+from aquifer_core.journal.following import decode_positions
 from aquifer_rpc.convert.journal import keys_from_pb
 from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics
@@ -56,14 +56,14 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
     ) -> pb.FollowLogsResponse:
         positions = decode_positions(request.positions)
         shard = await self._shard_for(request.shard, positions)
-        updates = await shard.follow(
+        updates = await shard.follow_encoded(
             request.session,
             positions,
             keys_from_pb(request.forgotten),
             opens=request.opens,
             max_wait_s=min(request.max_wait_ms, _MAX_WAIT_MS) / 1000,
         )
-        return pb.FollowLogsResponse(updates=encode_updates(updates))
+        return pb.FollowLogsResponse(updates=updates)
 
     async def SyncLogs(self, request: pb.SyncLogsRequest, context: object) -> pb.SyncLogsResponse:
         shard = await self._shard_for(request.shard, request.keys)

@@ -125,27 +125,30 @@ class Log(ABC):
         return self._state.leader_epochs.end_offset_for(epoch, self._state.log_end_offset)
 
     def producer(self, producer_id: int) -> ProducerEntry | None:
-        """The live state of a producer; do not modify it."""
-        return self._state.producers.get(producer_id)
+        """The state of a producer at this moment; do not modify it."""
+        return self._state.producers.peek(producer_id)
 
-    def producers(self) -> Sequence[ProducerEntry]:
-        """The live state of all producers; do not modify it."""
-        return list(self._state.producers.entries())
+    def producer_snapshot(self) -> bytes:
+        """A snapshot of all producers; empty bytes if there is none."""
+        producers = self._state.producers
+        return producers.to_snapshot() if len(producers) else b""
+
+    def open_transactions(self) -> Sequence[tuple[int, int]]:
+        """The producer id and first offset of each open transaction."""
+        return self._state.producers.open_transactions()
 
     def active_producers(self) -> Sequence[ActiveProducer]:
         """The state of all producers, as DescribeProducers reports it."""
         return [
             ActiveProducer(
-                producer_id=entry.producer_id,
-                producer_epoch=entry.epoch,
-                last_sequence=entry.last_sequence,
-                last_timestamp_ms=entry.last_timestamp_ms,
-                coordinator_epoch=entry.coordinator_epoch,
-                current_txn_start_offset=(
-                    -1 if entry.txn_first_offset is None else entry.txn_first_offset
-                ),
+                producer_id=summary.producer_id,
+                producer_epoch=summary.producer_epoch,
+                last_sequence=summary.last_sequence,
+                last_timestamp_ms=summary.timestamp_ms,
+                coordinator_epoch=summary.coordinator_epoch,
+                current_txn_start_offset=summary.current_txn_first_offset,
             )
-            for entry in self._state.producers.entries()
+            for summary in self._state.producers.summaries()
         ]
 
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
@@ -181,7 +184,10 @@ class Log(ABC):
 
     def remove_expired_producers(self, expiration_ms: int) -> int:
         """Removes producers that have been inactive too long, and returns their number."""
-        return self._state.producers.remove_expired(expiry_time_ms(self._clock), expiration_ms)
+        producers = self._state.producers
+        expired = producers.remove_expired(expiry_time_ms(self._clock), expiration_ms)
+        producers.make_room()
+        return expired
 
     @property
     def lacks_leader_epochs(self) -> bool:

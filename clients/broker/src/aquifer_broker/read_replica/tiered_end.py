@@ -6,7 +6,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.errors import AquiferError, CorruptIndexError, UnavailableError
-from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
+from aquifer_core.formats.log_dir._producer_rows import open_transactions
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
@@ -174,17 +174,17 @@ class _Load:
             self._note_loss(segment, error)
             return None
         try:
-            producers = decode_producers(snapshot or b"")
+            transactions = open_transactions(snapshot or b"")
         except CorruptIndexError:
             return None
         # Before a loss, an outcome in the snapshot stands in for the marker; `SegmentOutcomes` hides the aborted records.
         is_before_loss = self.loss is not None and segment.end_offset < self.loss[0]
         begun = (
-            producer.entry.current_txn_first_offset
-            for producer in producers
-            if producer.committed is None or not is_before_loss
+            first_offset
+            for _, _, first_offset, committed in transactions
+            if committed is None or not is_before_loss
         )
-        return min((offset for offset in begun if offset >= 0), default=segment.end_offset + 1)
+        return min(begun, default=segment.end_offset + 1)
 
     def _note_loss(self, segment: RemoteLogSegmentMetadata, error: AquiferError) -> None:
         """Records a segment's loss. Any other error, such as an outage, is raised."""

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Final, Self
 
@@ -12,13 +12,12 @@ from aquifer_core.cluster_metadata._hand_over import HandOver, SealedLog
 from aquifer_core.config.conversion import Conversion, Phase, Wait, conversion_of
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_batch import TimestampType
-from aquifer_core.formats.log_dir.producer_snapshot import encode_fields
+from aquifer_core.formats.log_dir._producer_rows import with_timestamp
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import log_key
 from aquifer_core.journal.store import StoredLog
 from aquifer_core.ports import Clock
-from aquifer_core.producers.entry import ProducerEntry
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.conversion_client import ConversionClient, HandOverClient, Progress
@@ -235,7 +234,7 @@ class Conversions:
             return replace(done, waits_for=Wait.TIERING, tiered_offset=end - 1)
         is_stamped = log.config.message_timestamp_type is TimestampType.LOG_APPEND_TIME
         producers = await asyncio.to_thread(
-            _snapshot, log.producers(), None if is_stamped else self._clock.now_ms()
+            _stamped, log.producer_snapshot(), None if is_stamped else self._clock.now_ms()
         )
         bounds = Bounds(done.leader_epoch, start, end, epoch)
         return replace(done, log=StoredLog(done.key, bounds, end, producers))
@@ -295,8 +294,6 @@ def _progress(task: _Task, waits_for: Wait, tiered_offset: int, target_offset: i
     )
 
 
-def _snapshot(producers: Sequence[ProducerEntry], now_ms: int | None) -> bytes:
-    """Encodes the producers, stamped with `now_ms` if given: the coordinator expires them by append time, which a record's timestamp may not be."""
-    if now_ms is not None:
-        producers = [replace(producer, last_timestamp_ms=now_ms) for producer in producers]
-    return encode_fields(map(ProducerEntry.snapshot_fields, producers)) if producers else b""
+def _stamped(snapshot: bytes, now_ms: int | None) -> bytes:
+    """Stamps the producers with `now_ms` if given: the coordinator expires them by append time, which a record's timestamp may not be."""
+    return with_timestamp(snapshot, now_ms) if snapshot and now_ms is not None else snapshot

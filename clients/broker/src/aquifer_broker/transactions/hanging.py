@@ -179,15 +179,10 @@ class HangingTransactions:
 
     def _open(self) -> dict[OpenTransaction, Partition]:
         return {
-            OpenTransaction(
-                partition.topic_id_partition,
-                producer.producer_id,
-                producer.current_txn_start_offset,
-            ): partition
+            OpenTransaction(partition.topic_id_partition, producer_id, first_offset): partition
             for partition in self._partitions.hosted()
             if is_held_back(partition)
-            for producer in partition.log.active_producers()
-            if producer.current_txn_start_offset >= 0
+            for producer_id, first_offset in partition.log.open_transactions()
         }
 
 

@@ -1,11 +1,17 @@
 """Client of the journal in the metadata service."""
 
-from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
+import asyncio
+from collections.abc import AsyncGenerator, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Final
 
 from aquifer.metadata.v1 import journal_service_pb2 as pb
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
+from aquifer_core.errors import InvalidRequestError, UnavailableError
+from aquifer_core.formats.log_dir._producer_rows import merge_snapshots
+from aquifer_core.journal._packed_checkpoint import pack_checkpoint
+from aquifer_core.journal._stubs import brief, stub_size
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
 from aquifer_core.journal.store import (
@@ -24,13 +30,17 @@ from aquifer_rpc.group_pages import pages
 
 _DEADLINE_S: Final = 5.0
 _CLAIM_DEADLINE_S: Final = LEASE_S / 2
+_BLOCKING_DEADLINE_S: Final = LEASE_S / 3
+_CLAIM_METHOD: Final = "/aquifer.metadata.v1.JournalService/ClaimShards"
 _BULK_DEADLINE_S: Final = 60.0
+_LOGS_PER_READ: Final = 200
 
 
 class GrpcJournalStore:
     """Implements `JournalStore`."""
 
     def __init__(self, channel: Channel) -> None:
+        self._channel = channel
         self._stub = JournalServiceStub(channel)
 
     async def describe(self) -> Shards:
@@ -46,6 +56,15 @@ class GrpcJournalStore:
         )
         response = await call_unary(self._stub.ClaimShards, request, deadline_s=_CLAIM_DEADLINE_S)
         return convert.shards_from_pb(response.shards)
+
+    def claim_blocking(self, owner: str, address: str, problem: str, impediment: str) -> None:
+        """As `claim`, for a thread that must not depend on the event loop."""
+        request = pb.ClaimShardsRequest(
+            owner=owner, address=address, problem=problem, impediment=impediment
+        )
+        self._channel.call_blocking(
+            _CLAIM_METHOD, request.SerializeToString(), _BLOCKING_DEADLINE_S
+        )
 
     async def release(self, lease: Lease) -> None:
         request = pb.ReleaseShardRequest(lease=convert.lease_to_pb(lease))
@@ -74,12 +93,26 @@ class GrpcJournalStore:
                     yield decoded
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
-        request = pb.ListCoordinatedLogsRequest(shard=shard, keys=keys)
-        responses = call_stream(
-            self._stub.ListCoordinatedLogs, request, deadline_s=_BULK_DEADLINE_S
-        )
-        async with aclosing(responses):
-            return convert.logs_from_pb([log async for page in responses for log in page.logs])
+        logs = await self._list_logs(pb.ListCoordinatedLogsRequest(shard=shard, keys=keys))
+        if any(stub_size(log.producers) is not None for log in logs):
+            raise UnavailableError(
+                "a metadata service of release 0.4.0 or earlier cannot read the stored producers; replace it"
+            )
+        return logs
+
+    async def brief_logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
+        request = pb.ListCoordinatedLogsRequest(shard=shard, keys=keys, brief=True)
+        # A service before 0.5.0 sends whole snapshots.
+        return [
+            log
+            if (short := brief(log.producers)) is log.producers
+            else log._replace(producers=short)
+            for log in await self._list_logs(request)
+        ]
+
+    async def quiet_logs(self, shard: int, quiet_ms: int) -> Sequence[LogKey]:
+        request = pb.ListCoordinatedLogsRequest(shard=shard, quiet_ms=quiet_ms)
+        return [log.key for log in await self._list_logs(request)]
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
         request = pb.GetChunksRequest(
@@ -89,24 +122,13 @@ class GrpcJournalStore:
         return [convert.chunk_from_pb(chunk) for chunk in response.chunks]
 
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
-        def part() -> pb.PutCheckpointRequest:
-            return pb.PutCheckpointRequest(
-                lease=convert.lease_to_pb(lease),
-                sequence=checkpoint.sequence,
-                floor=checkpoint.floor,
-                items=len(checkpoint.logs) + len(checkpoint.chunks),
-            )
-
-        async def parts() -> AsyncGenerator[pb.PutCheckpointRequest, None]:
-            for logs in pages(convert.logs_to_pb(checkpoint.logs)):
-                (message := part()).logs.extend(logs)
-                yield message
-            for chunks in pages(map(convert.chunk_to_pb, checkpoint.chunks)):
-                (message := part()).chunks.extend(chunks)
-                yield message
-
-        async with aclosing(parts()) as messages:
-            await call_upload(self._stub.PutCheckpoint, messages, deadline_s=_BULK_DEADLINE_S)
+        try:
+            await self._put(lease, checkpoint, _packed_parts(checkpoint))
+        except InvalidRequestError:
+            # A service before 0.5.0 runs, which knows only whole snapshots.
+            logs = [*checkpoint.logs, *await self._completed(lease.shard, checkpoint.amended)]
+            whole = replace(checkpoint, logs=logs, amended=())
+            await self._put(lease, whole, _released_parts(whole))
 
     async def epoch_use(self) -> EpochUse | None:
         response = await call_unary(self._stub.DescribeEpochUse, pb.DescribeEpochUseRequest())
@@ -114,3 +136,53 @@ class GrpcJournalStore:
             return None
         used = frozenset((span.first, span.last) for span in response.used)
         return EpochUse(cluster_id=response.cluster_id, floor=response.floor, used=used)
+
+    async def _list_logs(self, request: pb.ListCoordinatedLogsRequest) -> list[StoredLog]:
+        responses = call_stream(
+            self._stub.ListCoordinatedLogs, request, deadline_s=_BULK_DEADLINE_S
+        )
+        async with aclosing(responses):
+            return convert.logs_from_pb([log async for page in responses for log in page.logs])
+
+    async def _completed(self, shard: int, amended: Sequence[StoredLog]) -> list[StoredLog]:
+        """Adds the stored producers to the changed ones."""
+        logs = []
+        for start in range(0, len(amended), _LOGS_PER_READ):
+            page = {log.key: log for log in amended[start : start + _LOGS_PER_READ]}
+            for stored in await self.logs(shard, page.keys()):
+                log = page[stored.key]
+                logs.append(
+                    log._replace(producers=merge_snapshots(stored.producers, log.producers))
+                )
+                await asyncio.sleep(0)
+        return logs
+
+    async def _put(
+        self, lease: Lease, checkpoint: Checkpoint, parts: Iterable[pb.PutCheckpointRequest]
+    ) -> None:
+        common = pb.PutCheckpointRequest(
+            lease=convert.lease_to_pb(lease),
+            sequence=checkpoint.sequence,
+            floor=checkpoint.floor,
+            items=len(checkpoint.logs) + len(checkpoint.amended) + len(checkpoint.chunks),
+        )
+
+        async def completed() -> AsyncGenerator[pb.PutCheckpointRequest, None]:
+            for part in parts:
+                part.MergeFrom(common)
+                yield part
+
+        async with aclosing(completed()) as messages:
+            await call_upload(self._stub.PutCheckpoint, messages, deadline_s=_BULK_DEADLINE_S)
+
+
+def _packed_parts(checkpoint: Checkpoint) -> Iterator[pb.PutCheckpointRequest]:
+    for piece in pack_checkpoint(checkpoint):
+        yield pb.PutCheckpointRequest(packed=piece)
+
+
+def _released_parts(checkpoint: Checkpoint) -> Iterator[pb.PutCheckpointRequest]:
+    for logs in pages(convert.logs_to_pb(checkpoint.logs)):
+        yield pb.PutCheckpointRequest(logs=logs)
+    for chunks in pages(map(convert.chunk_to_pb, checkpoint.chunks)):
+        yield pb.PutCheckpointRequest(chunks=chunks)

@@ -139,7 +139,10 @@ COORDINATOR_TEXT: Final = Bound(
     "Length of a coordinator's id, address or problem", 600, "characters", _SHORTEN
 )
 CHECKPOINT: Final = Bound(
-    "Size of a checkpoint of the journal", 512 << 20, "bytes", "Use fewer producer ids."
+    "Size of a checkpoint of the journal",
+    512 << 20,
+    "bytes",
+    "Upgrade the coordinators and the metadata service.",
 )
 
 

@@ -12,6 +12,7 @@ from aquifer_core.journal.logs import KEY_BYTES, LogKey
 # Packed, because there is one of each for almost every batch.
 _POSITION: Final = struct.Struct(f">{KEY_BYTES}sqq?iqqi")
 _BOUNDS: Final = struct.Struct(">iqqi")
+_POSITION_AND_BYTES: Final = struct.Struct(f">{KEY_BYTES}sqq?{_BOUNDS.size}s")
 _UPDATE: Final = struct.Struct(f">{KEY_BYTES}sqqI{_BOUNDS.size}s")
 _NO_BOUNDS: Final = Bounds()
 
@@ -63,19 +64,21 @@ def decode_positions(data: bytes) -> list[Position]:
             f"positions take {_POSITION.size} bytes each; got {len(data)} bytes"
         )
     return [
-        Position(key, offset, version, Bounds._make(bounds) if has_bounds else None)
-        for key, offset, version, has_bounds, *bounds in _POSITION.iter_unpack(data)
+        tuple.__new__(Position, (key, offset, version, _bounds(bounds) if has_bounds else None))
+        for key, offset, version, has_bounds, bounds in _POSITION_AND_BYTES.iter_unpack(data)
     ]
+
+
+def encode_update(
+    key: LogKey, version: int, bounds: Bounds, end_offset: int, entries: bytes
+) -> bytes:
+    """Packs the fields of one `Update`. The results, joined, are those of `encode_updates`."""
+    return _UPDATE.pack(key, version, end_offset, len(entries), _BOUNDS.pack(*bounds)) + entries
 
 
 def encode_updates(updates: Iterable[Update]) -> bytes:
     """Packs updates into the bytes field of a `FollowLogs` response."""
-    return b"".join(
-        [
-            _UPDATE.pack(key, version, end_offset, len(entries), _BOUNDS.pack(*bounds)) + entries
-            for key, version, bounds, end_offset, entries in updates
-        ]
-    )
+    return b"".join([encode_update(*update) for update in updates])
 
 
 def decode_updates(data: bytes) -> list[Update]:

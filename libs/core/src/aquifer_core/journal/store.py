@@ -73,12 +73,18 @@ class Chunk(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Checkpoint:
-    """The changes that the rounds up to `sequence` made since the last checkpoint. All of those rounds are mirrored."""
+    """The changes that the rounds up to `sequence` made since the last checkpoint. All of those rounds are mirrored.
+
+    Attributes:
+        logs: Changed logs with all their producers.
+        amended: The other changed logs. They have only the producers that changed, which are added to the stored ones.
+    """
 
     sequence: int
     floor: int
     logs: Sequence[StoredLog]
     chunks: Sequence[Chunk]
+    amended: Sequence[StoredLog] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,7 +130,16 @@ class JournalStore(Protocol):
         """The rounds after a sequence that are not checkpointed, or whose files can still be committed, in order."""
 
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
-        """Reads the checkpointed state of the given logs, and leaves out those that do not exist."""
+        """Reads the checkpointed state of the given logs, and leaves out those that do not exist.
+
+        A snapshot may have a producer several times; the last entry counts.
+        """
+
+    async def brief_logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
+        """As `logs`, but a snapshot of over a kilobyte is replaced by a stub that states its size."""
+
+    async def quiet_logs(self, shard: int, quiet_ms: int) -> Sequence[LogKey]:
+        """Names some logs that have producers, none of which was stored in the last `quiet_ms`."""
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
         """Reads, for one log after the other, the first chunks that end after its offset, until a size limit is reached."""

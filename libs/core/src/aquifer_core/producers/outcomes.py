@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
+from aquifer_core.formats.log_dir._producer_rows import open_transactions
 
 
 class OpenAtEnd(NamedTuple):
@@ -29,16 +29,15 @@ def open_at_end(snapshot: bytes, end_offset: int) -> OpenAtEnd:
         CorruptIndexError: The snapshot is corrupt.
     """
     found = defaultdict(list)
-    for producer in decode_producers(snapshot):
-        if (first := producer.entry.current_txn_first_offset) >= 0:
-            found[producer.committed].append(
-                AbortedTransaction(
-                    producer_id=producer.entry.producer_id,
-                    first_offset=first,
-                    last_offset=end_offset + 1,
-                    last_stable_offset=-1,
-                )
+    for _, producer_id, first_offset, committed in open_transactions(snapshot):
+        found[committed].append(
+            AbortedTransaction(
+                producer_id=producer_id,
+                first_offset=first_offset,
+                last_offset=end_offset + 1,
+                last_stable_offset=-1,
             )
+        )
     return OpenAtEnd(tuple(found[False]), tuple(found[None]))
 
 

@@ -1,5 +1,6 @@
 """Producers of one log: duplicates, sequences, epochs, open transactions (Kafka's `ProducerStateManager`)."""
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -8,11 +9,9 @@ from aquifer_core.formats.batches.batch_layout import CONTROL_MASK, TRANSACTIONA
 from aquifer_core.formats.batches.control_records import ControlRecordType, EndTxnMarker
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.formats.log_dir.producer_snapshot import (
-    StoredProducer,
-    decode_producers,
-    encode_fields,
-)
+from aquifer_core.formats.log_dir._producer_rows import snapshot_of
+from aquifer_core.formats.log_dir.producer_snapshot import StoredProducer, encode_producers
+from aquifer_core.producers._table import ProducerTable
 from aquifer_core.producers.entry import BatchMetadata, ProducerEntry, is_next_sequence
 from aquifer_core.producers.errors import (
     InvalidProducerEpochError,
@@ -23,6 +22,20 @@ from aquifer_core.producers.errors import (
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 
 _SEQUENCES: Final = 2**31 - 1
+_ATTRIBUTES: Final = int(Field.ATTRIBUTES)
+
+
+class ProducerSummary(NamedTuple):
+    """The fields of a `ProducerSnapshotEntry`."""
+
+    producer_id: int
+    producer_epoch: int
+    last_sequence: int
+    last_offset: int
+    offset_delta: int
+    timestamp_ms: int
+    coordinator_epoch: int
+    current_txn_first_offset: int
 
 
 class CompletedTransaction(NamedTuple):
@@ -35,21 +48,20 @@ class CompletedTransaction(NamedTuple):
 
 
 class ProducerState:
-    """State of all producers of a log for all records below `map_end_offset`."""
+    """State of all producers of a log for all records below `map_end_offset`.
+
+    Producers are kept packed. `get` and `entries` unpack them for good, so code that may meet many uses `peek` and `summaries`.
+    """
 
     def __init__(self, map_end_offset: int = 0, entries: Iterable[StoredProducer] = ()) -> None:
-        self._entries = {
-            stored.entry.producer_id: ProducerEntry.from_snapshot(stored) for stored in entries
-        }
+        self._table = ProducerTable()
         # first offset -> producer id, for transactions without a marker
-        self._ongoing = {
-            entry.txn_first_offset: entry.producer_id
-            for entry in self._entries.values()
-            if entry.txn_first_offset is not None
-        }
+        self._ongoing: dict[int, int] = {}
         # first offset -> marker's offset, for transactions whose marker is not below the high watermark
         self._unreplicated: dict[int, int] = {}
         self.map_end_offset = map_end_offset
+        if entries:
+            deque(self.load(encode_producers(entries)), maxlen=0)
 
     @classmethod
     def from_snapshot(cls, offset: int, data: bytes) -> "ProducerState":
@@ -58,22 +70,89 @@ class ProducerState:
         Raises:
             CorruptIndexError: The snapshot is corrupt.
         """
-        return cls(offset, decode_producers(data))
+        state = cls(offset)
+        deque(state.load(data), maxlen=0)
+        return state
+
+    def load(self, snapshot: bytes) -> Iterator[None]:
+        """Fills an empty state as `from_snapshot` does, and yields after every few milliseconds of work."""
+        opened: dict[int, int] = {}
+        yield from self._table.load(bytes(snapshot), opened)
+        self._ongoing = {first_offset: producer_id for producer_id, first_offset in opened.items()}
 
     def to_snapshot(self) -> bytes:
         """The snapshot file for `map_end_offset`."""
-        return encode_fields(map(ProducerEntry.snapshot_fields, self._entries.values()))
+        return self._table.snapshot()
+
+    def forget_changes(self) -> None:
+        """Starts to record changed producers, from none."""
+        self._table.forget_changes()
+
+    @property
+    def changed_bytes(self) -> int:
+        """The size of the entries that `take_changes` would return."""
+        return self._table.changed_bytes
+
+    def take_changes(self) -> bytes:
+        """Returns a snapshot of the producers that have changed since the last call or `forget_changes`, or empty bytes.
+
+        Removals are not recorded: the snapshots together give the last state of every producer, also of an expired one.
+        """
+        return snapshot_of([rows]) if (rows := self._table.take_changes()) else b""
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self._table)
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the entries in a snapshot."""
+        return self._table.size_bytes
+
+    @property
+    def oldest_ms(self) -> int:
+        """A time at or before the timestamp of every producer that can expire."""
+        return self._table.oldest_ms
 
     def get(self, producer_id: int) -> ProducerEntry | None:
-        """The state of one producer."""
-        return self._entries.get(producer_id)
+        """The live state of one producer."""
+        return self._table.pin(producer_id)
+
+    def peek(self, producer_id: int) -> ProducerEntry | None:
+        """The state of one producer at this moment; do not modify it."""
+        return self._table.read(producer_id)
 
     def entries(self) -> Iterator[ProducerEntry]:
-        """Every producer known."""
-        return iter(self._entries.values())
+        """The live state of every producer."""
+        return filter(None, map(self._table.pin, self._table))
+
+    def summary(self, producer_id: int) -> ProducerSummary | None:
+        """One producer, without its earlier batches."""
+        row = self._table.own_row(producer_id)
+        return None if row is None else ProducerSummary._make(row)
+
+    def summaries(self) -> Iterator[ProducerSummary]:
+        """Every producer, without its earlier batches."""
+        return map(ProducerSummary._make, self._table.own_rows())
+
+    def open_transactions(self) -> list[tuple[int, int]]:
+        """The producer id and first offset of each open transaction."""
+        return [(producer_id, first_offset) for first_offset, producer_id in self._ongoing.items()]
+
+    def is_continued_by(self, batch: RecordBatch) -> bool:
+        """Whether a client's batch is plainly its producer's next one, or the first of a new producer.
+
+        No check can refuse such a batch, and it begins no transaction.
+        """
+        attributes, _, _, _, producer_id, epoch, sequence, _ = batch.header[_ATTRIBUTES:]
+        if (row := self._table.own_row(producer_id)) is None:
+            return sequence == 0 and producer_id >= 0 and not attributes & TRANSACTIONAL_MASK
+        _, own_epoch, last_sequence, last_offset, _, _, _, begun = row
+        return (
+            last_sequence + 1 == sequence
+            and own_epoch == epoch
+            and last_offset >= 0
+            and bool(attributes & TRANSACTIONAL_MASK) is (begun >= 0)
+        )
 
     def check(
         self, batch: RecordBatch, origin: AppendOrigin, marker: EndTxnMarker | None = None
@@ -86,12 +165,13 @@ class ProducerState:
         Raises:
             OutOfOrderSequenceError, InvalidProducerEpochError, InvalidTxnStateError, TransactionCoordinatorFencedError.
         """
-        entry = self._entries.get(batch.producer_id)
-        if entry is None or batch.producer_id < 0 or origin is AppendOrigin.REPLICATION:
+        if batch.producer_id < 0 or origin is AppendOrigin.REPLICATION:
+            return None
+        if origin is AppendOrigin.CLIENT and marker is None and self.is_continued_by(batch):
+            return None
+        if (entry := self._table.read(batch.producer_id)) is None:
             return None
         if origin is AppendOrigin.CLIENT:
-            if marker is None and entry.is_continued_by(batch):
-                return None
             duplicate = entry.find_duplicate(
                 batch.producer_epoch, batch.base_sequence, batch.last_sequence
             )
@@ -130,7 +210,9 @@ class ProducerState:
         entry = self._entry_in(producer_id, epoch)
         entry.last_timestamp_ms = timestamp_ms
         # Kafka's cleaner may have removed the marker, and kept its batch for the producer epoch.
-        return None if marker is None else self._end_transaction(entry, marker, last_offset)
+        completed = None if marker is None else self._end_transaction(entry, marker, last_offset)
+        self._table.write(entry)
+        return completed
 
     def apply_records(
         self,
@@ -143,11 +225,26 @@ class ProducerState:
         is_transactional: bool,
     ) -> None:
         """As `apply`, for the header fields of a data batch that has a producer id."""
-        entry = self._entries.get(producer_id)
-        if entry is None or entry.epoch != epoch:
-            entry = self._entry_in(producer_id, epoch)
-        first_offset, last_offset = offsets.start, offsets.stop - 1
-        self.map_end_offset, entry.last_timestamp_ms = last_offset + 1, timestamp_ms
+        table, first_offset, last_offset = self._table, offsets.start, offsets.stop - 1
+        self.map_end_offset = last_offset + 1
+        # The general path below makes room for a new producer, and clamps a negative epoch.
+        if (
+            epoch >= 0
+            and (len(table) < PRODUCERS_PER_PARTITION.most or producer_id in table)
+            and table.add_batch(
+                producer_id,
+                epoch,
+                sequence,
+                offsets,
+                timestamp_ms,
+                is_transactional=is_transactional,
+            )
+        ):
+            if is_transactional and (row := table.own_row(producer_id)) and row[-1] == first_offset:
+                self._ongoing[first_offset] = producer_id
+            return
+        entry = self._entry_in(producer_id, epoch)
+        entry.last_timestamp_ms = timestamp_ms
         last_sequence = -1 if sequence < 0 else (sequence + last_offset - first_offset) & _SEQUENCES
         entry.batches.append(
             BatchMetadata(sequence, last_sequence, first_offset, last_offset, timestamp_ms)
@@ -155,6 +252,7 @@ class ProducerState:
         if is_transactional and entry.txn_first_offset is None:
             entry.txn_first_offset = first_offset
             self._ongoing[first_offset] = producer_id
+        table.write(entry)
 
     @property
     def first_unstable_offset(self) -> int | None:
@@ -189,14 +287,16 @@ class ProducerState:
 
     def remove_expired(self, now_ms: int, expiration_ms: int) -> int:
         """Remove inactive producers without an open transaction; return the count."""
-        expired = [
-            entry.producer_id
-            for entry in self._entries.values()
-            if entry.txn_first_offset is None and now_ms - entry.last_timestamp_ms >= expiration_ms
-        ]
-        for producer_id in expired:
-            del self._entries[producer_id]
-        return len(expired)
+        return self._table.remove_until(now_ms - expiration_ms)
+
+    def make_room(self) -> bool:
+        """Expires the oldest producers if the limit is near, and returns whether it was. Call it in the background.
+
+        An append at the limit does the same, but one producer's batches may then scan many logs at once.
+        """
+        if is_near := len(self._table) > PRODUCERS_PER_PARTITION.most * 24 // 25:
+            self._expire_oldest()
+        return is_near
 
     def truncate_start(self, log_start_offset: int) -> None:
         """Forgets ended transactions that are below the start of the log."""
@@ -205,10 +305,10 @@ class ProducerState:
         }
 
     def _entry_in(self, producer_id: int, epoch: int) -> ProducerEntry:
-        if (entry := self._entries.get(producer_id)) is None:
-            if len(self._entries) >= PRODUCERS_PER_PARTITION.most:
+        if (entry := self._table.read(producer_id)) is None:
+            if len(self._table) >= PRODUCERS_PER_PARTITION.most:
                 self._expire_oldest()
-            entry = self._entries[producer_id] = ProducerEntry(producer_id=producer_id)
+            entry = ProducerEntry(producer_id=producer_id)
         if epoch >= entry.epoch:
             entry.move_to_epoch(epoch)
         return entry
@@ -218,10 +318,23 @@ class ProducerState:
 
         Goes by offset, which a client cannot choose. Transactional producers, whose epochs fence, go last.
         """
-        idle = [entry for entry in self._entries.values() if entry.txn_first_offset is None]
-        idle.sort(key=lambda entry: (entry.coordinator_epoch >= 0, entry.last_offset))
-        for entry in idle[: len(self._entries) - PRODUCERS_PER_PARTITION.most * 9 // 10]:
-            del self._entries[entry.producer_id]
+        idle = [
+            (coordinator_epoch >= 0, last_offset, place, producer_id)
+            for place, (
+                producer_id,
+                _,
+                _,
+                last_offset,
+                _,
+                _,
+                coordinator_epoch,
+                begun,
+            ) in enumerate(self._table.own_rows())
+            if begun < 0
+        ]
+        idle.sort()
+        excess = len(self._table) - PRODUCERS_PER_PARTITION.most * 9 // 10
+        self._table.remove([producer_id for *_, producer_id in idle[:excess]])
 
     def _end_transaction(
         self, entry: ProducerEntry, marker: EndTxnMarker, marker_offset: int

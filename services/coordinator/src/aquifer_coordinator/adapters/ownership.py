@@ -10,6 +10,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.store import LEASE_S, JournalStore, ShardInfo, Shards
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_coordinator.adapters.lease_keeper import Claim, LeaseKeeper
 from aquifer_coordinator.adapters.term import Term
 from aquifer_coordinator.domain.shard import Shard, ShardOptions, ShardPorts
 from aquifer_coordinator.domain.tail import JournalTail
@@ -32,9 +33,12 @@ class Ownership:
         address: Callable[[], str],
         options: ShardOptions,
         storage_problem: Callable[[], str] = str,
+        *,
+        keeper: LeaseKeeper | None = None,
     ) -> None:
         """`ports_of` takes the cluster id. `storage_problem` is empty while the storage service can be used."""
         self._storage_problem = storage_problem
+        self._keeper = keeper
         self._last_failure = ("", 0.0)
         self._store = store
         self._ports_of = ports_of
@@ -57,6 +61,8 @@ class Ownership:
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
+        if self._keeper is not None:
+            await self._running.enter_async_context(self._keeper)
         for loop in (self._claims, self._standby):
             await self._running.enter_async_context(loop)
         return self
@@ -143,13 +149,15 @@ class Ownership:
         written = {number: term.written_sequence for number, term in self._terms.items()}
         problem = max((term.problem for term in self._terms.values()), default="")
         asked_s = self._now_s()
-        shards = await self._store.claim(
+        claim = Claim(
             self._id,
             self._address(),
             problem[:_PROBLEM_CHARACTERS],
             self._impediment()[:_PROBLEM_CHARACTERS],
         )
+        shards = await self._store.claim(*claim)
         self._claimed_s = asked_s
+        self._keep(claim if any(info.owner == self._id for info in shards.shards) else None)
         infos = {info.shard: info for info in shards.shards}
         self._followed = {
             number: self._followed[number] for number in infos.keys() & self._followed
@@ -168,6 +176,10 @@ class Ownership:
                 await self._begin(info, tail, shards)
             else:
                 self._followed[info.shard] = info, tail
+
+    def _keep(self, claim: Claim | None) -> None:
+        if self._keeper is not None:
+            self._keeper.note(claim)
 
     def _impediment(self) -> str:
         """Returns why this process should leave the leases to another coordinator; usually empty."""
@@ -193,6 +205,7 @@ class Ownership:
         """Releases the leases of ended terms. A term is kept until then, so that it is never resumed with fresh state."""
         for number, term in tuple(self._terms.items()):
             if term.is_over:
+                self._keep(None)
                 await self._store.require_round(number, term.written_sequence)
                 await self._store.release(term.lease)
                 await term.stop()

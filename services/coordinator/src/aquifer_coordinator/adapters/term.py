@@ -21,6 +21,7 @@ logger = structlog.get_logger(__name__)
 _TRACER: Final = trace.get_tracer("aquifer_coordinator")
 _MIRROR_S: Final = 1.0
 _IDLE_S: Final = 10.0
+_SWEEP_S: Final = 60.0
 _WRITE_RETRY_S: Final = 0.5
 _RETRY_S: Final = 2.0
 _HANDOVER_STEP_S: Final = 2.0
@@ -60,6 +61,8 @@ class Term:
         self._takeover = self._loop("takeover", self._take_over, _IDLE_S, _RETRY_S)
         self._writer = self._loop("journal", self._write, _IDLE_S, _WRITE_RETRY_S)
         self._checkpoints = self._loop("checkpoints", self._checkpoint, checkpoint_s, _RETRY_S)
+        sweep_s = min(_SWEEP_S, max(_RETRY_S, options.producer_id_expiration_ms / 1000))
+        self._expiry = self._loop("producer expiry", self._expire, sweep_s, _SWEEP_S)
         self._mirror = SupervisedLoop(
             "coordinator mirror", self._write_mirror, interval_s=_MIRROR_S, backoff_max_s=_RETRY_S
         )
@@ -77,7 +80,7 @@ class Term:
 
     async def start(self) -> None:
         """Starts the loops."""
-        for loop in (self._takeover, self._writer, self._checkpoints, self._mirror):
+        for loop in (self._takeover, self._writer, self._checkpoints, self._expiry, self._mirror):
             await self._running.enter_async_context(loop)
 
     def end(self) -> None:
@@ -114,6 +117,8 @@ class Term:
         self.end()
         await _handover_step("mirror", self._write_mirror)
         await self._running.aclose()
+        if self.shard is not None:
+            await self.shard.loader.close()
 
     async def _take_over(self) -> None:
         if (tail := self._tail) is None:
@@ -130,7 +135,11 @@ class Term:
                     write_soon=self._writer.wake,
                     checkpoint_soon=self._checkpoints.wake,
                 )
-                await shard.take_over(tail)
+                try:
+                    await shard.take_over(tail)
+                except BaseException:
+                    await shard.loader.close()
+                    raise
         except Exception as error:
             self.failure = f"the takeover has failed: {error}"
             raise
@@ -150,6 +159,10 @@ class Term:
         if self.shard is not None and self.shard.journal.has_changes:
             with _TRACER.start_as_current_span(semconv.COORDINATOR_CHECKPOINT_SPAN.name):
                 await self.shard.journal.checkpoint()
+
+    async def _expire(self) -> None:
+        if self.shard is not None:
+            await self.shard.expire_quiet_producers()
 
     async def _write_mirror(self) -> None:
         if self.shard is not None:

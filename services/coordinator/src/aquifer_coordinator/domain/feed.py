@@ -11,7 +11,7 @@ import structlog
 from aquifer_core.bounds.services import COORDINATOR_SESSIONS
 from aquifer_core.errors import AquiferError, ConcurrentUpdateError, UnavailableError
 from aquifer_core.journal.entries import Marker, batch_of, split_entries
-from aquifer_core.journal.following import Position, Update
+from aquifer_core.journal.following import Position
 from aquifer_core.journal.logs import LogKey, log_name
 from aquifer_core.journal.store import Chunk, JournalStore
 from aquifer_core.ports import Clock
@@ -22,8 +22,6 @@ logger = structlog.get_logger(__name__)
 
 # With the last update and a read of chunks, a response stays below gRPC's 4 MiB.
 _RESPONSE_BYTES: Final = 1 << 20
-_UPDATE_BYTES: Final = 64
-_UPDATE_ENTRIES: Final = 8_000
 _LOGS_PER_READ: Final = 256
 _SESSION_S: Final = 60.0
 _PAUSE_S: Final = 2.0
@@ -99,8 +97,8 @@ class Feed:
             if version != log.published.version:
                 behind[key] = None
 
-    async def updates(self, session_id: int, max_wait_s: float) -> list[Update]:
-        """Returns the updates that a session lacks, waiting up to `max_wait_s` for one."""
+    async def updates(self, session_id: int, max_wait_s: float) -> bytes:
+        """Returns the encoded updates that a session lacks, waiting up to `max_wait_s` for one."""
         session = self._session(session_id)
         session.changed.clear()
         if (updates := await self._collect(session)) or max_wait_s <= 0:
@@ -130,16 +128,16 @@ class Feed:
             key: until_s for key, until_s in self._paused_until_s.items() if until_s > now_s
         }
 
-    async def _collect(self, session: _Session) -> list[Update]:
+    async def _collect(self, session: _Session) -> bytes:
         updates = []
         in_chunks: dict[CoordinatedLog, int] = {}
         room, now_s = _RESPONSE_BYTES, self._clock.monotonic_s()
         for key in session.behind:
             log, offset = self._logs[key], session.offsets[key]
             if offset >= log.tail_offset:
-                entries, reached = log.read(offset, _UPDATE_ENTRIES)
+                update = log.update_from(offset)
             elif offset < log.published.bounds.released_offset:
-                entries, reached = b"", -1
+                update = log.update_with(b"", -1)
             else:
                 if (
                     len(in_chunks) < _LOGS_PER_READ
@@ -147,8 +145,8 @@ class Feed:
                 ):
                     in_chunks[log] = offset
                 continue
-            updates.append(_update(log, entries, reached))
-            if (room := room - _UPDATE_BYTES - len(entries)) <= 0:
+            updates.append(update)
+            if (room := room - len(update)) <= 0:
                 break
         if in_chunks:
             try:
@@ -156,9 +154,9 @@ class Feed:
             except AquiferError as error:
                 logger.warning("chunks_not_read", logs=len(in_chunks), error=error.message)
                 self._pause(log.key for log in in_chunks)
-        return updates
+        return b"".join(updates)
 
-    async def _from_chunks(self, offsets: Mapping[CoordinatedLog, int]) -> list[Update]:
+    async def _from_chunks(self, offsets: Mapping[CoordinatedLog, int]) -> list[bytes]:
         chunks = await self._store.chunks({log.key: offset for log, offset in offsets.items()})
         by_log = {key: list(group) for key, group in groupby(chunks, lambda chunk: chunk.key)}
         updates, lacking = [], []
@@ -167,7 +165,7 @@ class Feed:
             if entries:
                 self.incomplete.discard(log.key)
             if entries or offset < log.published.bounds.released_offset:
-                updates.append(_update(log, entries, reached if entries else -1))
+                updates.append(log.update_with(entries, reached if entries else -1))
             else:
                 lacking.append(log.key)
             # The read may have stopped at its size limit. The remaining logs come first in the next read.
@@ -176,7 +174,7 @@ class Feed:
         if lacking:
             self._pause(lacking)
             # The log of a deleted topic is gone with its chunks.
-            for stored in await self._store.logs(self._shard, set(lacking) - self.incomplete):
+            for stored in await self._store.brief_logs(self._shard, set(lacking) - self.incomplete):
                 logger.error("journal_entries_missing", log=log_name(stored.key))
                 self.incomplete.add(stored.key)
         return updates
@@ -219,8 +217,3 @@ def _entries_from(chunks: Sequence[Chunk], offset: int) -> tuple[bytes, int]:
 
 def _skip_to(entries: bytes, offset: int) -> Iterable[bytes]:
     return dropwhile(lambda entry: batch_of(entry).last_offset < offset, split_entries(entries))
-
-
-def _update(log: CoordinatedLog, entries: bytes, reached: int) -> Update:
-    version, bounds, end_offset = log.published
-    return Update(log.key, version if reached >= end_offset else -1, bounds, end_offset, entries)

@@ -2,14 +2,15 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 from typing import Final
 
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.journal.rounds import Round
-from aquifer_core.journal.store import Checkpoint, JournalMirror, JournalStore, Lease, MirrorObject
+from aquifer_core.journal.store import JournalMirror, JournalStore, Lease, MirrorObject
 
+from aquifer_coordinator.domain.loading import in_steps
 from aquifer_coordinator.domain.log import CoordinatedLog
 from aquifer_coordinator.domain.sequencer import ClosedRound, Sequencer
 
@@ -48,6 +49,7 @@ class ShardJournal:
         awaits_mirror: bool,
         on_work: Callable[[], None],
         on_published: Callable[[Collection[CoordinatedLog]], None],
+        load_producers: Callable[[Collection[CoordinatedLog]], Awaitable[None]],
     ) -> None:
         self.unsaved_bytes = 0
         self.written = sequencer.head
@@ -64,12 +66,13 @@ class ShardJournal:
         self._unmirrored: deque[tuple[Round, float]] = deque()
         self._mirroring = asyncio.Lock()
         self._checkpointing = asyncio.Lock()
-        self._checkpoint: tuple[Checkpoint, int] | None = None
+        self._load_producers = load_producers
+        self._saving_bytes = 0
 
     @property
     def is_checkpointing(self) -> bool:
         """Whether a checkpoint is being stored, or waits for another attempt."""
-        return self._checkpoint is not None
+        return self._sequencer.is_saving or self._checkpointing.locked()
 
     @property
     def has_changes(self) -> bool:
@@ -144,19 +147,22 @@ class ShardJournal:
     async def checkpoint(self) -> None:
         """Stores the changed logs. Their rounds are mirrored first, because the checkpoint's floor allows WAL files to be deleted."""
         async with self._checkpointing:
-            if self._checkpoint is None:
+            sequencer = self._sequencer
+            if not sequencer.is_saving:
                 if not self.has_changes:
                     return
-                if self._sequencer.open_bytes:
+                await self._load_producers(sequencer.unapplied())
+                await in_steps(sequencer.expire_producers())
+                if sequencer.open_bytes:
                     self._close(self._next_write())
-                self._checkpoint = self._sequencer.checkpoint(), self.unsaved_bytes
-            checkpoint, size_bytes = self._checkpoint
+                sequencer.begin_checkpoint()
+                self._saving_bytes = self.unsaved_bytes
+            await in_steps(sequencer.save_logs())
             await self.flush()
             await self.mirror()
-            await self._store.checkpoint(self._lease, checkpoint)
-            self._checkpoint = None
-            self.unsaved_bytes -= size_bytes
-            self._sequencer.checkpoint_stored()
+            await self._store.checkpoint(self._lease, sequencer.checkpoint())
+            self.unsaved_bytes -= self._saving_bytes
+            sequencer.checkpoint_stored()
 
     def _next_write(self) -> _RoundWrite:
         if not self._writes or self._writes[-1].closed is not None:

@@ -2,17 +2,27 @@
 
 from array import array
 from bisect import bisect_right
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK, Field
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal.entries import Bounds, Kind, Marker
+from aquifer_core.journal._stubs import SMALL_SNAPSHOT_BYTES, stub_size
+from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of
+from aquifer_core.journal.following import encode_update
 from aquifer_core.journal.store import Chunk, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.producers.values import AppendedBatch
 
 _CHUNK_ENTRIES: Final = 8_000
+_UPDATE_ENTRIES: Final = 8_000
+_ENTRIES_PER_STEP: Final = 1_000
+# Twice this, and the chunks and changed producers of the largest backlog, stay below the limit of a checkpoint.
+_BUDGET_BYTES: Final = 64 << 20
 _MARKER: Final = int(Kind.MARKER)
+_ATTRIBUTES: Final = int(Field.ATTRIBUTES)
+_LAST_OFFSET_DELTA: Final = int(Field.LAST_OFFSET_DELTA)
+_PRODUCER_ID: Final = int(Field.PRODUCER_ID)
 
 
 class PublishedState(NamedTuple):
@@ -23,11 +33,34 @@ class PublishedState(NamedTuple):
     end_offset: int
 
 
+class SnapshotBudget:
+    """Limits the whole snapshots in one checkpoint. A log that gets none stores only its changed producers.
+
+    Small and large snapshots have separate budgets, so that the many small ones cannot put off the large ones for ever.
+    """
+
+    def __init__(self) -> None:
+        self._left_bytes = [_BUDGET_BYTES, _BUDGET_BYTES]
+
+    def take(self, size_bytes: int) -> bool:
+        """Returns whether a snapshot may be stored, and if so counts it."""
+        is_large = size_bytes > SMALL_SNAPSHOT_BYTES
+        if self._left_bytes[is_large] <= 0:
+            return False
+        self._left_bytes[is_large] -= size_bytes
+        return True
+
+
 class CoordinatedLog:
     """A partition's end offset, producer state and recent entries. It is ahead of the journal, so brokers see only `published`.
 
     Attributes:
         tail_offset: Entries from this offset on are in memory, earlier ones in chunks.
+        producers: Empty, and not to be used, unless `has_producers`.
+        has_producers: Whether they are loaded. A large snapshot is loaded only when a producer writes to the log.
+        stored_bytes: The size of the stored producers, including their outdated entries.
+        is_due_whole: The next checkpoint should replace the stored producers.
+        patient_until_ms: Until then a batch may wait for its predecessor, which has waited for the producers too.
     """
 
     __slots__ = (
@@ -35,20 +68,37 @@ class CoordinatedLog:
         "_entries",
         "_first_wal_epoch",
         "_saved",
+        "_unapplied",
+        "_update",
+        "_update_offset",
+        "_update_version",
         "bounds",
         "end_offset",
+        "has_producers",
+        "is_due_whole",
         "key",
         "last_wal_epoch",
+        "patient_until_ms",
         "producers",
         "published",
+        "stored_bytes",
         "tail_offset",
     )
 
     def __init__(self, stored: StoredLog, version: int) -> None:
+        """`stored` may have a stub for its producers."""
         self.key, self.bounds, self.end_offset, snapshot = stored
+        omitted_bytes = stub_size(snapshot)
+        self.has_producers = omitted_bytes is None
+        self.stored_bytes = len(snapshot) if omitted_bytes is None else omitted_bytes
         self.producers = (
-            ProducerState.from_snapshot(self.end_offset, snapshot) if snapshot else ProducerState()
+            ProducerState.from_snapshot(self.end_offset, snapshot)
+            if snapshot and self.has_producers
+            else ProducerState()
         )
+        self.producers.forget_changes()
+        self.is_due_whole = False
+        self.patient_until_ms = 0
         self.published = PublishedState(version, self.bounds, self.end_offset)
         self.tail_offset = self.end_offset
         self.last_wal_epoch = 0
@@ -56,6 +106,32 @@ class CoordinatedLog:
         self._entries: list[bytes] = []
         self._ends = array("q")
         self._saved = 0
+        # Replayed entries with their times, which wait for the producers.
+        self._unapplied: list[tuple[bytes, int]] | None = None
+        self._update, self._update_offset, self._update_version = b"", -1, -1
+
+    @property
+    def has_unapplied(self) -> bool:
+        """Whether the producers must be loaded before the log can be saved."""
+        return self._unapplied is not None
+
+    def load_producers(self, snapshot: bytes) -> Iterator[None]:
+        """Loads the stored producers and applies the entries since. It yields between short steps, and changes the log only in the last.
+
+        Raises:
+            CorruptIndexError: The snapshot is corrupt.
+        """
+        producers = ProducerState()
+        if snapshot:
+            yield from producers.load(snapshot)
+        producers.forget_changes()
+        for count, (entry, timestamp_ms) in enumerate(self._unapplied or (), 1):
+            batch = batch_of(entry)
+            _apply(producers, entry, batch, batch.base_offset, timestamp_ms)
+            if not count % _ENTRIES_PER_STEP:
+                yield
+        self.producers, self.has_producers, self._unapplied = producers, True, None
+        self.stored_bytes = len(snapshot)
 
     def append(self, entry: bytes, batch: RecordBatch, timestamp_ms: int, wal_epoch: int) -> None:
         """Appends a batch or marker at the end offset. The base offset in `batch` is ignored.
@@ -63,25 +139,30 @@ class CoordinatedLog:
         Producers expire by `timestamp_ms`, the time of the append, so that old records do not cost their producer its state.
         """
         header = batch.header
-        first, last = self.end_offset, self.end_offset + header[Field.LAST_OFFSET_DELTA]
-        if entry[0] == _MARKER:
-            appended = AppendedBatch(first, last, 0, timestamp_ms)
-            self.producers.apply(batch, appended, Marker.decode(entry).record)
-            self.producers.on_high_watermark(last + 1)
-        elif header[Field.PRODUCER_ID] >= 0:
-            self.producers.apply_records(
-                header[Field.PRODUCER_ID],
-                header[Field.PRODUCER_EPOCH],
-                header[Field.BASE_SEQUENCE],
-                range(first, last + 1),
-                timestamp_ms,
-                is_transactional=bool(header[Field.ATTRIBUTES] & TRANSACTIONAL_MASK),
-            )
+        if self.has_producers:
+            _apply(self.producers, entry, batch, self.end_offset, timestamp_ms)
+        elif header[_PRODUCER_ID] >= 0:
+            self._unapplied = self._unapplied or []
+            self._unapplied.append((entry, timestamp_ms))
         if len(self._entries) == self._saved or wal_epoch < self._first_wal_epoch:
             self._first_wal_epoch = wal_epoch
-        self.end_offset = last + 1
+        self.end_offset += header[_LAST_OFFSET_DELTA] + 1
         self._entries.append(entry)
-        self._ends.append(last + 1)
+        self._ends.append(self.end_offset)
+
+    def update_from(self, offset: int) -> bytes:
+        """Returns the encoded `Update` for a follower at an offset that is in memory. Followers at the same offset share it."""
+        if offset != self._update_offset or self.published.version != self._update_version:
+            entries, reached = self.read(offset, _UPDATE_ENTRIES)
+            self._update = self.update_with(entries, reached)
+            self._update_offset, self._update_version = offset, self.published.version
+        return self._update
+
+    def update_with(self, entries: bytes, reached: int) -> bytes:
+        """Returns the encoded `Update` with these entries, which end before `reached`."""
+        version, bounds, end_offset = self.published
+        version = version if reached >= end_offset else -1
+        return encode_update(self.key, version, bounds, end_offset, entries)
 
     def read(self, offset: int, max_entries: int) -> tuple[bytes, int]:
         """Returns published entries from the one that holds `offset`, which must be in memory, and the offset after them."""
@@ -91,8 +172,9 @@ class CoordinatedLog:
             return b"", offset
         return b"".join(self._entries[start:stop]), self._ends[stop - 1]
 
-    def save(self) -> tuple[StoredLog, list[Chunk]]:
-        """Returns the state for a checkpoint, and the entries since the last one."""
+    def save(self, budget: SnapshotBudget) -> tuple[StoredLog, bool, list[Chunk]]:
+        """Returns the state for a checkpoint, whether it has all producers or only the changed ones, and the entries since the last one."""
+        assert self._unapplied is None
         chunks = []
         for start in range(self._saved, len(self._entries), _CHUNK_ENTRIES):
             entries = self._entries[start : start + _CHUNK_ENTRIES]
@@ -107,8 +189,8 @@ class CoordinatedLog:
                 )
             )
         self._saved = len(self._entries)
-        snapshot = self.producers.to_snapshot() if len(self.producers) else b""
-        return StoredLog(self.key, self.bounds, self.end_offset, snapshot), chunks
+        snapshot, is_whole = self._save_producers(budget) if self.has_producers else (b"", False)
+        return StoredLog(self.key, self.bounds, self.end_offset, snapshot), is_whole, chunks
 
     def drop_saved(self) -> None:
         """Frees the entries that `save` returned. Call it once they are stored."""
@@ -116,3 +198,42 @@ class CoordinatedLog:
             self.tail_offset = self._ends[self._saved - 1]
             del self._entries[: self._saved], self._ends[: self._saved]
             self._saved = 0
+            self._update, self._update_offset = b"", -1
+
+    def _save_producers(self, budget: SnapshotBudget) -> tuple[bytes, bool]:
+        """A large snapshot is replaced once half of what is stored is outdated, so its cost is shared by that many changes."""
+        producers = self.producers
+        size_bytes = producers.size_bytes
+        is_wanted = (
+            size_bytes < SMALL_SNAPSHOT_BYTES
+            or self.is_due_whole
+            or self.stored_bytes > 2 * size_bytes
+            or 2 * producers.changed_bytes > size_bytes
+        )
+        if is_whole := not size_bytes or (is_wanted and budget.take(size_bytes)):
+            producers.forget_changes()
+            snapshot = producers.to_snapshot() if size_bytes else b""
+            self.stored_bytes, self.is_due_whole = 0, False
+        else:
+            snapshot = producers.take_changes()
+        self.stored_bytes += len(snapshot)
+        return snapshot, is_whole
+
+
+def _apply(
+    producers: ProducerState, entry: bytes, batch: RecordBatch, offset: int, timestamp_ms: int
+) -> None:
+    attributes, delta, _, _, producer_id, epoch, sequence, _ = batch.header[_ATTRIBUTES:]
+    if entry[0] == _MARKER:
+        appended = AppendedBatch(offset, offset + delta, 0, timestamp_ms)
+        producers.apply(batch, appended, Marker.decode(entry).record)
+        producers.on_high_watermark(offset + delta + 1)
+    elif producer_id >= 0:
+        producers.apply_records(
+            producer_id,
+            epoch,
+            sequence,
+            range(offset, offset + delta + 1),
+            timestamp_ms,
+            is_transactional=bool(attributes & TRANSACTIONAL_MASK),
+        )

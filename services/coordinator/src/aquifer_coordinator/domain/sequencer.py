@@ -2,7 +2,9 @@
 
 import itertools
 import secrets
-from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from collections import deque
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptDataError
@@ -24,13 +26,17 @@ from aquifer_core.producers.gaps import UnknownProducers, has_sequence_gap
 from aquifer_core.producers.values import AppendOrigin
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 
-from aquifer_coordinator.domain.log import CoordinatedLog, PublishedState
+from aquifer_coordinator.domain.log import CoordinatedLog, PublishedState, SnapshotBudget
 from aquifer_coordinator.domain.results import RememberedResult, RememberedResults, wal_epoch_of
 
 _BATCH: Final = bytes((Kind.BATCH,))
 # An idle shard raises its floor only this often. Each rise costs a round, a mirror object, a checkpoint and a manager's
 # listings, and without commits it frees only uncommitted files.
 _IDLE_FLOOR_MS: Final = 180_000
+# Work is counted in scans of one producer. A step takes a few milliseconds.
+_STEP_WORK: Final = 20_000
+_LOG_WORK: Final = 40
+_PATIENCE_MS: Final = 1_000
 _NONE: Final = int(Code.NONE)
 _EARLY: Final = Result(Code.EARLY)
 _UNKNOWN: Final = Result(Code.UNKNOWN_TOPIC_OR_PARTITION)
@@ -48,6 +54,18 @@ class ClosedRound(NamedTuple):
     previous: Head
     round: Round | None
     published: Sequence[tuple[CoordinatedLog, PublishedState]]
+
+
+@dataclass(slots=True)
+class _Draft:
+    """A checkpoint to which logs are still being added."""
+
+    sequence: int
+    floor: int
+    logs: list[StoredLog] = field(default_factory=list)
+    amended: list[StoredLog] = field(default_factory=list)
+    chunks: list[Chunk] = field(default_factory=list)
+    budget: SnapshotBudget = field(default_factory=SnapshotBudget)
 
 
 class Sequencer:
@@ -85,6 +103,9 @@ class Sequencer:
         self._touched: dict[CoordinatedLog, None] = {}
         self._unsaved: dict[CoordinatedLog, None] = {}
         self._saving: Collection[CoordinatedLog] = ()
+        self._to_save: dict[CoordinatedLog, None] = {}
+        self._draft: _Draft | None = None
+        self._replayed: dict[CoordinatedLog, None] = {}
         # The last epoch with a commit. Files may also have been written while the shard had no owner.
         self._busy_epoch = wal_epoch
 
@@ -110,6 +131,7 @@ class Sequencer:
         """Appends or refuses each commit, in order, and returns the results.
 
         `batches` are the commits' parsed placeholders. Commits to an `unreadable` log get NOT_ENOUGH_REPLICAS.
+        A producer's batch is EARLY while its log's producers are not loaded, also on its last try.
         """
         now_ms = self._clock.now_ms()
         self._busy_epoch = self.wal_epoch
@@ -123,16 +145,17 @@ class Sequencer:
     def is_open(self, key: LogKey, batch: RecordBatch) -> bool:
         """Whether the log has an open transaction of the batch's producer and epoch."""
         log = self.logs.get(key)
-        entry = None if log is None else log.producers.get(batch.producer_id)
-        if entry is None or entry.txn_first_offset is None:
+        producer = None if log is None else log.producers.summary(batch.producer_id)
+        if producer is None or producer.current_txn_first_offset < 0:
             return False
-        return entry.epoch == batch.producer_epoch
+        return producer.producer_epoch == batch.producer_epoch
 
     def end_transaction(self, key: LogKey, request: EndRequest) -> Result:
-        """Appends a marker, unless it would decide an earlier transaction whose own marker is lost."""
+        """Appends a marker, unless it would decide an earlier transaction whose own marker is lost. Load the log's producers first."""
         if (log := self.logs.get(key)) is None:
             return _UNKNOWN
-        entry = log.producers.get(request.producer_id)
+        assert log.has_producers
+        entry = log.producers.peek(request.producer_id)
         if entry and entry.txn_first_offset is not None and entry.epoch < request.batch_epoch:
             return Result(Code.INVALID_PRODUCER_EPOCH)
         marker = Marker(
@@ -149,6 +172,7 @@ class Sequencer:
             log.producers.check(batch, AppendOrigin.COORDINATOR, marker.record)
         except ProducerError as error:
             return Result(error.kafka_error_code)
+        self._before_change(log)
         log.append(marker.encode(), batch, marker.timestamp_ms, self.wal_epoch)
         self._add_log_entry(log, marker.encode())
         return Result(Code.NONE, marker.offset)
@@ -166,6 +190,7 @@ class Sequencer:
             log_start_offset=max(before.log_start_offset, proposed.log_start_offset),
         )
         if bounds != before:
+            self._before_change(log)
             log.bounds = bounds
             self._add_log_entry(log, bounds.encode())
 
@@ -200,31 +225,98 @@ class Sequencer:
                 log.bounds = Bounds.decode(entry)
             else:
                 _replay_append(log, entry, wal_epoch, now_ms)
+                if not log.has_producers:
+                    self._replayed[log] = None
             self._touched[log] = None
         for log, published in self._states_to_publish(wal_epoch):
             log.published = published
 
-    def checkpoint(self) -> Checkpoint:
-        """Returns the changes since the last checkpoint. The open round must be empty, and `checkpoint_stored` must follow."""
+    def unapplied(self) -> list[CoordinatedLog]:
+        """Returns the logs whose producers must be loaded before the next checkpoint."""
+        self._replayed = {log: None for log in self._replayed if log.has_unapplied}
+        return list(self._replayed)
+
+    def expire_producers(self, logs: Iterable[CoordinatedLog] | None = None) -> Iterator[None]:
+        """Removes expired producers from these logs, or from the changed ones. It yields between short steps."""
+        now_ms, expiration_ms = expiry_time_ms(self._clock), self._producer_expiration_ms
+        # Waiting a little lets one scan of a log remove many producers.
+        overdue_ms = now_ms - expiration_ms - (expiration_ms // 100 if logs is None else 0)
+        work = 0
+        for log in [*self._unsaved, *self._touched] if logs is None else logs:
+            producers = log.producers
+            if producers.oldest_ms <= overdue_ms:
+                work += len(producers)
+                producers.remove_expired(now_ms, expiration_ms)
+            work += _STEP_WORK if producers.make_room() else 2
+            if work >= _STEP_WORK:
+                work = 0
+                yield
+
+    def replace_producers(self, logs: Collection[CoordinatedLog]) -> None:
+        """Makes the next checkpoint replace the stored producers of these logs."""
+        for log in logs:
+            log.is_due_whole = True
+            self._unsaved[log] = None
+        if logs:
+            # A checkpoint needs a new round, and this entry changes nothing.
+            self._add_entry(NO_LOG, encode_floor(self.results.floor))
+
+    @property
+    def is_saving(self) -> bool:
+        """Whether a checkpoint has begun, and is not yet stored."""
+        return self._draft is not None
+
+    def begin_checkpoint(self) -> None:
+        """Fixes the state that the next checkpoint has. The open round must be empty, and no log may be `unapplied`."""
         assert not self._body
-        assert not self._saving
+        assert self._draft is None
         self._saving, self._unsaved = self._unsaved, {}
-        now_ms = expiry_time_ms(self._clock)
-        logs: list[StoredLog] = []
-        chunks: list[Chunk] = []
-        for log in self._saving:
-            log.producers.remove_expired(now_ms, self._producer_expiration_ms)
-            stored, added = log.save()
-            logs.append(stored)
-            chunks += added
-        floor = self.results.floor
-        return Checkpoint(sequence=self.head.sequence, floor=floor, logs=logs, chunks=chunks)
+        self._to_save = dict(self._saving)
+        self._draft = _Draft(self.head.sequence, self.results.floor)
+
+    def save_logs(self) -> Iterator[None]:
+        """Adds the logs to the checkpoint that has begun. It yields between short steps, in which a log that changes is added first."""
+        work = 0
+        while self._to_save:
+            work += self._save(self._to_save.popitem()[0])
+            if work >= _STEP_WORK:
+                work = 0
+                yield
+
+    def checkpoint(self) -> Checkpoint:
+        """Completes the checkpoint that has begun, or makes one at once, and returns it. `checkpoint_stored` must follow."""
+        if self._draft is None:
+            self.begin_checkpoint()
+        deque(self.save_logs(), maxlen=0)
+        draft = self._draft
+        assert draft is not None
+        return Checkpoint(
+            sequence=draft.sequence,
+            floor=draft.floor,
+            logs=draft.logs,
+            chunks=draft.chunks,
+            amended=draft.amended,
+        )
 
     def checkpoint_stored(self) -> None:
         """Frees the entries that the database now has in chunks."""
         for log in self._saving:
             log.drop_saved()
-        self._saving = ()
+        self._saving, self._draft = (), None
+
+    def _save(self, log: CoordinatedLog) -> int:
+        """Adds a log to the checkpoint, and returns a measure of the work."""
+        draft = self._draft
+        assert draft is not None
+        stored, is_whole, chunks = log.save(draft.budget)
+        (draft.logs if is_whole else draft.amended).append(stored)
+        draft.chunks += chunks
+        return _LOG_WORK + len(stored.producers) // 100
+
+    def _before_change(self, log: CoordinatedLog) -> None:
+        if log in self._to_save:
+            del self._to_save[log]
+            self._save(log)
 
     def _commit(
         self, commit: Commit, batch: RecordBatch, verify: TransactionCheck, now_ms: int
@@ -235,8 +327,12 @@ class Sequencer:
         if not results.floor < (wal_epoch := wal_epoch_of(coordinates)) <= self.wal_epoch:
             return _WRONG_EPOCH
         if (result := results.find(coordinates)) is None:
-            producer = log.producers.get(batch.producer_id)
-            if producer is None or not producer.is_continued_by(batch):
+            if not log.has_producers and batch.producer_id >= 0:
+                log.patient_until_ms = now_ms + _PATIENCE_MS
+                return _EARLY
+            if not log.producers.is_continued_by(batch):
+                if commit.is_last_try and now_ms < log.patient_until_ms:
+                    commit = commit._replace(is_last_try=False)
                 result = self._result_without_append(log, commit, batch, verify)
             if result is None:
                 result = self._append(log, commit, batch, wal_epoch, now_ms)
@@ -270,7 +366,7 @@ class Sequencer:
         if batch.producer_id < 0:
             before = self.results.find(commit.predecessor) if commit.has_predecessor else None
             return commit.has_predecessor and (before is None or before[0] != Code.NONE)
-        entry = log.producers.get(batch.producer_id)
+        entry = log.producers.peek(batch.producer_id)
         if not has_sequence_gap(entry, batch):
             return False
         if commit.has_predecessor or not commit.is_last_try:
@@ -286,6 +382,8 @@ class Sequencer:
         patch_header(entry, 1, offset, log.bounds.leader_epoch)
         if commit.log_append_time:
             patch_max_timestamp_and_type(entry, 1, now_ms)
+        if self._to_save:
+            self._before_change(log)
         log.append(frozen := bytes(entry), batch, now_ms, wal_epoch)
         self._add_log_entry(log, frozen)
         return _NONE, offset, now_ms if commit.log_append_time else -1

@@ -1,9 +1,10 @@
 """Serves the requests of a shard while this process owns it."""
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from aquifer_core.bounds.services import (
@@ -11,16 +12,19 @@ from aquifer_core.bounds.services import (
     COORDINATOR_RESULTS,
     COORDINATOR_WAITING,
 )
-from aquifer_core.errors import CorruptDataError, NotLeaderError, UnavailableError
+from aquifer_core.errors import AquiferError, CorruptDataError, NotLeaderError, UnavailableError
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.commits import Commit, EndRequest, Result
-from aquifer_core.journal.following import Position, Update
-from aquifer_core.journal.logs import NO_LOG, LogKey, log_name
+from aquifer_core.journal.following import Position, Update, decode_updates
+from aquifer_core.journal.logs import LogKey, log_name
 from aquifer_core.journal.placeholder import encoded_coordinates, parse_placeholder
 from aquifer_core.journal.store import JournalMirror, JournalStore, Lease, ShardInfo
 from aquifer_core.ports import Clock
 
 from aquifer_coordinator.domain.feed import Feed
 from aquifer_coordinator.domain.journal import ShardJournal
+from aquifer_coordinator.domain.loading import LogLoader, damage_of, in_steps
+from aquifer_coordinator.domain.log import CoordinatedLog
 from aquifer_coordinator.domain.results import wal_epoch_of
 from aquifer_coordinator.domain.sequencer import Sequencer
 from aquifer_coordinator.domain.tail import JournalTail
@@ -28,7 +32,10 @@ from aquifer_coordinator.domain.verification import GetTransaction, Verification
 
 _CHECKPOINT_BYTES: Final = 16 << 20
 _IDLE_LOG_S: Final = 120.0
-_LOGS_PER_LOAD: Final = 1_000
+# How long a commit waits for the producers that it is the first to need: if it has batches for other logs too, and if not.
+_SHARED_WAIT_S: Final = 0.1
+_SOLE_WAIT_S: Final = 1.0
+_SWEEP_BYTES: Final = 64 << 20
 # What a request counts towards `COORDINATOR_WAITING` besides its batches.
 _REQUEST_WEIGHT: Final = 8
 
@@ -79,6 +86,7 @@ class Shard:
             producer_expiration_ms=options.producer_id_expiration_ms,
         )
         self.feed: Final = Feed(info.shard, self.sequencer.logs, ports.store, ports.clock)
+        self.loader: Final = LogLoader(info.shard, self.sequencer, ports.store)
         self.journal: Final = ShardJournal(
             self.lease,
             self.sequencer,
@@ -87,34 +95,41 @@ class Shard:
             awaits_mirror=options.await_mirror,
             on_work=write_soon,
             on_published=self.feed.on_published,
+            load_producers=partial(self.loader.load_producers, is_urgent=False),
         )
         self._ports = ports
         self._checkpoint_soon = checkpoint_soon
         self._verifications = Verifications()
         self._waiting = 0
-        self._loading = asyncio.Lock()
+        self._expiration_ms = options.producer_id_expiration_ms
         self._used: set[LogKey] = set()
+        self._held: dict[object, Collection[LogKey]] = {}
         self._swept_s = ports.clock.monotonic_s()
 
     async def take_over(self, tail: JournalTail) -> None:
-        """Replays the rounds since the checkpoint.
+        """Replays the rounds since the checkpoint. Large producer snapshots are loaded afterwards, in the background.
 
         Raises:
             CorruptDataError: The rounds do not continue the checkpoint.
         """
+        keys: set[LogKey] = set()
         for written in tail.rounds:
-            entries = list(written.entries())
-            await self._load({key for key, _ in entries})
-            self.sequencer.replay(written.wal_epoch, entries)
+            keys.update(key for key, _ in written.entries())
+            await asyncio.sleep(0)
+        await self._load(keys)
+        for written in tail.rounds:
+            self.sequencer.replay(written.wal_epoch, written.entries())
             self.journal.inherit(written)
-            # Let the lease be renewed during a long replay.
             await asyncio.sleep(0)
         if self.journal.awaits_mirror:
             await self.journal.mirror()
+        self.loader.request_producers(self.sequencer.unapplied(), is_urgent=False)
 
     @property
     def problem(self) -> str:
         """The damage that an operator must repair; usually empty."""
+        if self.loader.damaged:
+            return damage_of(self.loader.damaged)
         if not (keys := self.feed.incomplete):
             return ""
         return (
@@ -131,10 +146,33 @@ class Shard:
             self._checkpoint_soon()
         self.feed.end_sessions()
         now_s = self._ports.clock.monotonic_s()
-        # A load that is under way could bring back an older state of a dropped log.
-        if now_s - self._swept_s >= _IDLE_LOG_S and not self._loading.locked():
+        if now_s - self._swept_s >= _IDLE_LOG_S:
             used, self._used, self._swept_s = self._used, set(), now_s
-            self.sequencer.unload(lambda key: key not in used and not self.feed.is_followed(key))
+            used.update(*self._held.values())
+            self.sequencer.unload(
+                lambda key: (
+                    not (
+                        key in used
+                        or self.feed.is_followed(key)
+                        or self.loader.is_loading_producers(key)
+                    )
+                )
+            )
+
+    async def expire_quiet_producers(self) -> None:
+        """Removes the expired producers of logs that get no batches, whether loaded or not. Call it periodically."""
+        keys = await self._ports.store.quiet_logs(self.lease.shard, self._expiration_ms)
+        room = _SWEEP_BYTES
+        with self._holding(keys):
+            await self._load(keys)
+            for log in self._loaded(key for key in keys if key not in self.loader.damaged):
+                await self.loader.load_producers([log], is_urgent=False)
+                room -= log.stored_bytes
+                await in_steps(self.sequencer.expire_producers([log]))
+                self.sequencer.replace_producers([log])
+                if room <= 0:
+                    break
+        self._write_soon()
 
     def close(self) -> None:
         """Ends all requests."""
@@ -148,10 +186,11 @@ class Shard:
             InvalidRequestError: A placeholder is malformed. No batch was ordered.
         """
         sequencer, keys = self.sequencer, [commit.key for commit in commits]
-        with self._admit(len(commits)):
+        with self._admit(len(commits)), self._holding(keys):
             batches = [parse_placeholder(commit.placeholder) for commit in commits]
             await self._learn_epoch(commits)
             await self._load(keys)
+            await self._await_producers(keys, batches)
             begun = {
                 (key, batch.producer_id)
                 for key, batch in zip(keys, batches, strict=True)
@@ -160,18 +199,17 @@ class Shard:
             with self._verifications.track(begun) as verification:
                 if begun:
                     await verification.read(ids, self._ports.get_transaction)
-                    await self._load(keys)
                 self._check_capacity()
-                results = sequencer.commit(
-                    commits, batches, verification.verify, self.feed.incomplete
-                )
+                unreadable = self.feed.incomplete | self.loader.damaged
+                results = sequencer.commit(commits, batches, verification.verify, unreadable)
             await self.journal.flush()
         return results
 
     async def end_transaction(self, keys: Sequence[LogKey], request: EndRequest) -> list[Result]:
         """Appends a transaction's marker to each log, and returns the results once those are durable."""
-        with self._admit(len(keys)):
+        with self._admit(len(keys)), self._holding(keys):
             await self._load(keys)
+            await self.loader.load_producers(self._loaded(keys))
             self._check_capacity()
             results = []
             for key in keys:
@@ -189,8 +227,25 @@ class Shard:
         opens: bool,
         max_wait_s: float,
     ) -> list[Update]:
+        """As `follow_encoded`, with the updates decoded."""
+        return decode_updates(
+            await self.follow_encoded(
+                session, positions, forgotten, opens=opens, max_wait_s=max_wait_s
+            )
+        )
+
+    async def follow_encoded(
+        self,
+        session: int,
+        positions: Sequence[Position],
+        forgotten: Collection[LogKey],
+        *,
+        opens: bool,
+        max_wait_s: float,
+    ) -> bytes:
         """Records a broker's positions and the log bounds that it proposes, and returns the updates that its session lacks."""
-        await self._load([position.key for position in positions])
+        with self._holding(keys := [position[0] for position in positions]):
+            await self._load(keys)
         self._check_open()
         self.feed.update_session(session, positions, forgotten, opens)
         for key, _, _, bounds in positions:
@@ -201,7 +256,7 @@ class Shard:
 
     async def sync(self, keys: Sequence[LogKey], *, mirrored: bool) -> list[int]:
         """Returns end offsets that are no lower than any acknowledged one; -1 for an unknown log."""
-        with self._admit(len(keys)):
+        with self._admit(len(keys)), self._holding(keys):
             await self._load(keys)
             logs = list(map(self.sequencer.logs.get, keys))
             await self.journal.flush()
@@ -219,15 +274,41 @@ class Shard:
 
     async def _load(self, keys: Collection[LogKey]) -> None:
         self._used.update(keys)
-        logs = self.sequencer.logs
-        if not (missing := {key for key in keys if key not in logs and key != NO_LOG}):
+        await self.loader.load(keys)
+
+    def _loaded(self, keys: Iterable[LogKey]) -> list[CoordinatedLog]:
+        return list(filter(None, map(self.sequencer.logs.get, keys)))
+
+    async def _await_producers(
+        self, keys: Sequence[LogKey], batches: Sequence[RecordBatch]
+    ) -> None:
+        """Loads the producers that batches need, but waits only briefly: a broker has one commit under way for all its partitions.
+
+        A batch whose producers are still missing gets EARLY, and its broker sends it again.
+        """
+        logs, loader = self.sequencer.logs, self.loader
+        lacking = [
+            log
+            for key, batch in zip(keys, batches, strict=True)
+            if (log := logs.get(key)) and not log.has_producers and batch.producer_id >= 0
+        ]
+        if not lacking:
             return
-        # After a takeover every broker asks for the same logs.
-        async with self._loading:
-            wanted = [key for key in missing if key not in logs]
-            for start in range(0, len(wanted), _LOGS_PER_LOAD):
-                page = wanted[start : start + _LOGS_PER_LOAD]
-                self.sequencer.load(await self._ports.store.logs(self.lease.shard, page))
+        # Batches that were deferred before have had their wait.
+        new = [log for log in lacking if not log.patient_until_ms]
+        loader.request_producers(lacking)
+        with suppress(TimeoutError, AquiferError):
+            async with asyncio.timeout(_SOLE_WAIT_S if len(new) == len(keys) else _SHARED_WAIT_S):
+                await loader.load_producers(new)
+
+    @contextmanager
+    def _holding(self, keys: Collection[LogKey]) -> Iterator[None]:
+        """Keeps logs in memory, however long a request waits."""
+        self._held[request := object()] = keys
+        try:
+            yield
+        finally:
+            del self._held[request]
 
     @contextmanager
     def _admit(self, count: int) -> Iterator[None]:

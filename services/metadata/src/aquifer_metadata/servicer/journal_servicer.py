@@ -6,8 +6,9 @@ from aquifer.metadata.v1 import journal_service_pb2 as pb
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceServicer
 from aquifer_core.bounds.services import CHECKPOINT, COORDINATOR_REQUEST, COORDINATOR_TEXT
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
+from aquifer_core.journal._packed_checkpoint import CheckpointUnpacker
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
-from aquifer_core.journal.store import Checkpoint, Chunk, JournalStore
+from aquifer_core.journal.store import Checkpoint, JournalStore
 from aquifer_rpc.convert import journal as convert
 from aquifer_rpc.group_pages import pages
 
@@ -69,7 +70,11 @@ class JournalServicer(JournalServiceServicer):
     async def ListCoordinatedLogs(
         self, request: pb.ListCoordinatedLogsRequest, context: object
     ) -> AsyncIterator[pb.ListCoordinatedLogsResponse]:
-        logs = await self._store.logs(request.shard, set(convert.keys_from_pb(request.keys)))
+        store, keys = self._store, set(convert.keys_from_pb(request.keys))
+        if request.quiet_ms > 0:
+            keys = set(await store.quiet_logs(request.shard, request.quiet_ms))
+        read = store.brief_logs if request.brief or request.quiet_ms > 0 else store.logs
+        logs = await read(request.shard, keys)
         for page in pages(convert.logs_to_pb(logs)):
             yield pb.ListCoordinatedLogsResponse(logs=page)
 
@@ -85,16 +90,24 @@ class JournalServicer(JournalServiceServicer):
         self, request_iterator: AsyncIterator[pb.PutCheckpointRequest], context: object
     ) -> pb.PutCheckpointResponse:
         parts: list[pb.CoordinatedLog] = []
-        chunks: list[Chunk] = []
+        packed = CheckpointUnpacker()
         last, size_bytes = None, 0
         async for last in request_iterator:
             CHECKPOINT.check(size_bytes := size_bytes + last.ByteSize())
             parts += last.logs
-            chunks += map(convert.chunk_from_pb, last.chunks)
-        logs = convert.logs_from_pb(parts)
-        if last is None or last.items != len(logs) + len(chunks):
+            packed.chunks += map(convert.chunk_from_pb, last.chunks)
+            packed.add(last.packed)
+        logs, amended, chunks = (
+            packed.logs + convert.logs_from_pb(parts),
+            packed.amended,
+            packed.chunks,
+        )
+        items = len(logs) + len(amended) + len(chunks)
+        if last is None or last.items != items or not packed.is_complete:
             raise InvalidRequestError("the checkpoint is incomplete; send all its logs and chunks")
-        checkpoint = Checkpoint(sequence=last.sequence, floor=last.floor, logs=logs, chunks=chunks)
+        checkpoint = Checkpoint(
+            sequence=last.sequence, floor=last.floor, logs=logs, chunks=chunks, amended=amended
+        )
         await self._store.checkpoint(convert.lease_from_pb(last.lease), checkpoint)
         return pb.PutCheckpointResponse()
 

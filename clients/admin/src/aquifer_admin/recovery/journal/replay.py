@@ -14,6 +14,7 @@ from aquifer_core.formats.batches.record_batch import (
     patch_header,
     patch_max_timestamp_and_type,
 )
+from aquifer_core.formats.log_dir._producer_rows import with_timestamp
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.producers.entry import ProducerEntry
@@ -165,8 +166,9 @@ class LogReplay:
             # A broker's view of the log ends with its last entry, so a final gap needs one.
             yield Marker.padding(self.end_offset - 1, epoch).encode()
         # The coordinator expires a producer by the time of its last append, which a record's own timestamp does not tell.
-        for producer in () if self._has_append_time else self.producers.entries():
-            producer.last_timestamp_ms = now_ms
+        if not self._has_append_time:
+            stamped = with_timestamp(self.producers.to_snapshot(), now_ms)
+            self.producers = ProducerState.from_snapshot(self.producers.map_end_offset, stamped)
         if missing := self._missing_files:
             file, offset = next(iter(missing.items()))
             self.damage.append(
@@ -181,11 +183,8 @@ class LogReplay:
                 self.overwriting.append(offsets)
 
     def _open_producers(self) -> list[ProducerEntry]:
-        return [
-            producer
-            for producer in self.producers.entries()
-            if producer.txn_first_offset is not None
-        ]
+        ids = [producer_id for producer_id, _ in self.producers.open_transactions()]
+        return list(filter(None, map(self.producers.get, ids)))
 
     def _outcome(self, producer: ProducerEntry) -> bool | None:
         """Whether a transaction that is open at the mirror's end committed; None if neither the last segment nor the manifest says so."""
@@ -234,7 +233,7 @@ class LogReplay:
     def _safe_marker(self, entry: bytes) -> bytes:
         """Returns a marker, with a commit turned into an abort if it would also commit records whose own marker is lost."""
         marker = Marker.decode(entry)
-        producer = self.producers.get(marker.producer_id)
+        producer = self.producers.peek(marker.producer_id)
         first = None if producer is None else producer.txn_first_offset
         aborts = self._evidence.displaced_aborts.get(marker.producer_id, [])
         maybe_aborted = marker.producer_id in self._maybe_aborted or (

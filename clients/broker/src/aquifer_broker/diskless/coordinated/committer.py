@@ -42,7 +42,7 @@ _MESSAGES: Final[dict[int, str]] = {
     ErrorCode.unknown_topic_or_partition: "the batch coordinator has no log of this partition",
     ErrorCode.request_timed_out: "the WAL file is too old to commit; the batch may or may not be in the log",
     ErrorCode.kafka_storage_error: "an earlier batch of this producer was not committed; retry",
-    ErrorCode.not_enough_replicas: "the database lacks a part of this partition's journal, so no broker can load it; see `aquifer status`",
+    ErrorCode.not_enough_replicas: "the database lacks a part of this partition's journal or producers; see `aquifer status`",
     ErrorCode.out_of_order_sequence_number: "the batch does not continue the producer's sequence",
     ErrorCode.invalid_producer_epoch: "the transaction has ended or timed out, or a newer producer has its id",
     ErrorCode.invalid_producer_id_mapping: "the producer does not hold this transactional id",

@@ -195,8 +195,8 @@ class LogCompactor:
                 entry for segment in state.segments for entry in segment.transaction_index.entries
             ),
             producers={
-                producer.producer_id: (producer.epoch, producer.last_offset)
-                for producer in state.producers.entries()
+                producer.producer_id: (producer.producer_epoch, producer.last_offset)
+                for producer in state.producers.summaries()
             },
             now_ms=now_ms,
             # A new delete horizon is a timestamp, so it counts from the later of two differing clocks.

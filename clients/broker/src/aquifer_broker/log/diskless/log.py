@@ -41,11 +41,14 @@ class DisklessLog(WalRecords):
 
     def knows_producer(self, producer_id: int) -> bool:
         """Whether the log can check the producer's sequences."""
-        return self._state.producers.get(producer_id) is not None
+        return self._state.producers.peek(producer_id) is not None
 
     def has_sequence_gap(self, batch: RecordBatch) -> bool:
         """Whether earlier batches of an idempotent producer are missing."""
-        return has_sequence_gap(self._state.producers.get(batch.producer_id), batch)
+        producers = self._state.producers
+        if producers.is_continued_by(batch):
+            return False
+        return has_sequence_gap(producers.peek(batch.producer_id), batch)
 
     def locate(self, offset: int, isolation: FetchIsolation) -> Located | None:
         state = self._state

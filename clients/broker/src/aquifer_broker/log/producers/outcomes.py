@@ -1,12 +1,11 @@
 """Adds the outcomes of open transactions to a snapshot that is tiered, because their markers may be lost before they are copied."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 
 import structlog
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.formats.log_dir.producer_snapshot import decode_producers, encode_producers
+from aquifer_core.formats.log_dir._producer_rows import add_outcomes, open_transactions
 
 from aquifer_broker.log.base_state import BaseState
 
@@ -21,8 +20,7 @@ def with_outcomes(
 ) -> bytes:
     """Returns the producer snapshot `data`, taken before `offset`, with the outcome of each open transaction that has since been decided."""
     try:
-        producers = decode_producers(data)
-        starts = {producer.entry.current_txn_first_offset for producer in producers} - {-1}
+        starts = [first_offset for _, _, first_offset, _ in open_transactions(data)]
         decided = set(filter(state.producers.is_decided, starts))
         if not decided:
             return data
@@ -35,9 +33,4 @@ def with_outcomes(
             error=str(error),
         )
         return data
-    return encode_producers(
-        replace(producer, committed=start not in aborted)
-        if (start := producer.entry.current_txn_first_offset) in decided
-        else producer
-        for producer in producers
-    )
+    return add_outcomes(data, {start: start not in aborted for start in decided})

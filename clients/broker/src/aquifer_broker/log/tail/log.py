@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
-from typing import Protocol
+from typing import Final, Protocol
 
 import structlog
 from aquifer_core.errors import (
@@ -42,6 +42,8 @@ from aquifer_broker.log.tail.usage import TailUsage
 from aquifer_broker.log.values import FetchIsolation, LogRead, TimestampAndOffset
 
 logger = structlog.get_logger(__name__)
+
+_KEPT_SNAPSHOT_BYTES: Final = 1024
 
 
 class Journal(Protocol):
@@ -247,6 +249,7 @@ class Tail(Log):
         state, segment = self._state, await self._unfolded(base_offset)
         if (
             base_offset >= self.active_base_offset
+            or not segment.snapshot
             or segment.offsets[segment.number_of(base_offset)] != base_offset
         ):
             raise RemoteResourceNotFoundError(
@@ -290,10 +293,11 @@ class Tail(Log):
         producer_snapshot: bytes | None,
         admit: Callable[[], None] = admit_always,
     ) -> None:
-        admit()
         producers = ProducerState(offset)
         if producer_snapshot is not None:
-            producers = ProducerState.from_snapshot(offset, producer_snapshot)
+            for _ in producers.load(producer_snapshot):
+                await asyncio.sleep(0)
+        admit()
         self._restart(offset, log_start_offset, producers, epochs)
 
     async def roll_active(self) -> int:
@@ -326,6 +330,7 @@ class Tail(Log):
         if active.files:
             active.rolled_ms, active.snapshot = self._clock.now_ms(), state.producers.to_snapshot()
             self._segments.append(TailSegment(active.end_offset, active.rolled_ms, state.config))
+            self._drop_released_snapshots()
             self._on_rolled(state.topic_id_partition)
             logger.info(
                 "log_rolled",
@@ -334,6 +339,12 @@ class Tail(Log):
                 finished_base_offset=active.base_offset,
                 finished_size_bytes=active.logical_bytes,
             )
+
+    def _drop_released_snapshots(self) -> None:
+        """Frees the large snapshots of tiered segments, which stay listed for the whole local retention."""
+        for segment in self._segments[: self.diskless.index_of(self._state.wal_released_offset)]:
+            if len(segment.snapshot) > _KEPT_SNAPSHOT_BYTES:
+                segment.snapshot = b""
 
     def _restart(
         self,

@@ -29,7 +29,7 @@ class TailSegment(WalBatches):
         max_timestamp_ms: The largest timestamp, or -1 when no record has one.
         first_timestamp_ms: The timestamp of the first batch that has one, from which `segment.ms` counts.
         rolled_ms: When it was rolled; 0 before.
-        snapshot: The producer snapshot at its end, once it is rolled.
+        snapshot: The producer snapshot at its end, once it is rolled. A large one is dropped when the segment is released.
         has_fillers: It has batches that fill gaps. The journal lacks those, so the segment cannot be folded.
         is_folded: Its batches were dropped to save memory. It appears as one batch, which cannot be read.
     """

@@ -5,15 +5,21 @@ producer's own entry. Kafka loads entries into a map by producer id, so the last
 epoch tells their kind.
 """
 
-import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
 from itertools import zip_longest
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from aquifer_core.errors import CorruptIndexError
-from aquifer_core.formats.batches.checksum import Buffer, crc32c
+from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.formats.log_dir._producer_rows import (
+    ABORTED,
+    COMMITTED,
+    EARLIER_BATCH,
+    ROW,
+    rows_of,
+    snapshot_of,
+)
 
 __all__ = [
     "ProducerFields",
@@ -26,13 +32,6 @@ __all__ = [
     "encode_producers",
     "encode_snapshot",
 ]
-
-_VERSION: Final = 1
-_HEADER: Final = struct.Struct(">hIi")
-_COUNT: Final = struct.Struct(">i")
-_ENTRY: Final = struct.Struct(">qhiqiqiq")
-_CRC_END: Final = 6
-_EARLIER_BATCH, _COMMITTED, _ABORTED = range(-1_000_001, -1_000_004, -1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,14 +111,14 @@ def decode_producers(data: Buffer) -> list[StoredProducer]:
     for entry, following in zip_longest(entries, entries[1:]):
         is_last = following is None or following.producer_id != entry.producer_id
         kind = None if is_last else entry.coordinator_epoch
-        if kind == _EARLIER_BATCH:
+        if kind == EARLIER_BATCH:
             earlier.append(
                 StoredBatch(
                     entry.last_sequence, entry.last_offset, entry.offset_delta, entry.timestamp_ms
                 )
             )
-        elif kind in (_COMMITTED, _ABORTED):
-            committed = kind == _COMMITTED
+        elif kind in (COMMITTED, ABORTED):
+            committed = kind == COMMITTED
         else:
             producers.append(
                 StoredProducer(entry=entry, earlier_batches=tuple(earlier), committed=committed)
@@ -138,46 +137,26 @@ def encode_producers(producers: Iterable[StoredProducer]) -> bytes:
 
 def encode_fields(producers: Iterable[ProducerFields]) -> bytes:
     """As `encode_producers`, at a third of the cost."""
-    packed, pack = [], _ENTRY.pack
+    packed, pack = [], ROW.pack
     for own, earlier_batches, committed in producers:
         producer_id, epoch, _, _, _, own_ms, _, _ = own
         # Kafka drops expired entries one by one, so a supplement must not outlive the producer's own entry.
         for sequence, offset, delta, time_ms in earlier_batches:
             capped_ms = time_ms if time_ms < own_ms else own_ms
             packed.append(
-                pack(producer_id, epoch, sequence, offset, delta, capped_ms, _EARLIER_BATCH, -1)
+                pack(producer_id, epoch, sequence, offset, delta, capped_ms, EARLIER_BATCH, -1)
             )
         if committed is not None:
-            kind = _COMMITTED if committed else _ABORTED
+            kind = COMMITTED if committed else ABORTED
             packed.append(pack(producer_id, epoch, -1, -1, 0, own_ms, kind, -1))
         packed.append(pack(*own))
-    return _encode(packed)
+    return snapshot_of(packed)
 
 
 def _decode_entries(data: Buffer) -> list[ProducerSnapshotEntry]:
-    if len(data) < _HEADER.size:
-        raise CorruptIndexError(f"producer snapshot of {len(data)} bytes is truncated")
-    version, stored_crc, count = _HEADER.unpack_from(data)
-    if version != _VERSION:
-        raise CorruptIndexError(f"producer snapshot: version {version} is not supported")
-    computed_crc = crc32c(memoryview(data)[_CRC_END:])
-    if computed_crc != stored_crc:
-        raise CorruptIndexError(
-            f"producer snapshot: stored crc {stored_crc:#010x}, computed {computed_crc:#010x}"
-        )
-    if len(data) != _HEADER.size + count * _ENTRY.size:
-        raise CorruptIndexError(
-            f"producer snapshot of {len(data)} bytes does not match its {count} entries"
-        )
-    entries = memoryview(data)[_HEADER.size :]
-    return [ProducerSnapshotEntry(*values) for values in _ENTRY.iter_unpack(entries)]
+    return [ProducerSnapshotEntry(*values) for values in ROW.iter_unpack(rows_of(data))]
 
 
 def encode_snapshot(entries: Iterable[ProducerSnapshotEntry]) -> bytes:
     """Encode a snapshot; no entries give a valid snapshot of 10 bytes."""
-    return _encode([_ENTRY.pack(*_VALUES(entry)) for entry in entries])
-
-
-def _encode(packed: list[bytes]) -> bytes:
-    body = _COUNT.pack(len(packed)) + b"".join(packed)
-    return struct.pack(">hI", _VERSION, crc32c(body)) + body
+    return snapshot_of([ROW.pack(*_VALUES(entry)) for entry in entries])

@@ -176,7 +176,9 @@ class CoordinatedLog(_message.Message):
     end_offset: _builtins.int
     """End offset."""
     producers: _builtins.bytes
-    """A producer snapshot, or empty. A large one continues in the next messages, which have the same key."""
+    """A producer snapshot, or empty. A large one continues in the next messages, which have the same key. If it has a producer several
+    times, the last entry counts.
+    """
     @_builtins.property
     def bounds(self) -> _journal_pb2.LogBounds:
         """Bounds."""
@@ -576,8 +578,16 @@ class ListCoordinatedLogsRequest(_message.Message):
 
     SHARD_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
+    BRIEF_FIELD_NUMBER: _builtins.int
+    QUIET_MS_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     """Shard."""
+    brief: _builtins.bool
+    """Replaces each producer snapshot of over 1,024 bytes by a stub: two bytes 0xFF, and its size in eight. Ignored before 0.5.0."""
+    quiet_ms: _builtins.int
+    """If positive, `keys` is ignored. The response is brief, and has up to 2,000 logs with producers of which none was stored in this
+    many milliseconds. Ignored before 0.5.0.
+    """
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Logs."""
@@ -587,10 +597,12 @@ class ListCoordinatedLogsRequest(_message.Message):
         *,
         shard: _builtins.int = ...,
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        brief: _builtins.bool = ...,
+        quiet_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "shard", b"shard"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brief", b"brief", "keys", b"keys", "quiet_ms", b"quiet_ms", "shard", b"shard"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -706,12 +718,17 @@ class PutCheckpointRequest(_message.Message):
     ITEMS_FIELD_NUMBER: _builtins.int
     LOGS_FIELD_NUMBER: _builtins.int
     CHUNKS_FIELD_NUMBER: _builtins.int
+    PACKED_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """The last round that it covers, which must be mirrored."""
     floor: _builtins.int
     """Floor after that round."""
     items: _builtins.int
     """Logs and chunks in all messages, so that an incomplete checkpoint is refused."""
+    packed: _builtins.bytes
+    """The next piece of further logs and chunks, as in `aquifer_core.journal._packed_checkpoint`. Such a log may have only the producers that
+    changed. A service before 0.5.0 refuses the checkpoint as incomplete.
+    """
     @_builtins.property
     def lease(self) -> Global___ShardLease:
         """Lease."""
@@ -733,10 +750,11 @@ class PutCheckpointRequest(_message.Message):
         items: _builtins.int = ...,
         logs: _abc.Iterable[Global___CoordinatedLog] | None = ...,
         chunks: _abc.Iterable[Global___JournalChunk] | None = ...,
+        packed: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lease", b"lease"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "floor", b"floor", "items", b"items", "lease", b"lease", "logs", b"logs", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "floor", b"floor", "items", b"items", "lease", b"lease", "logs", b"logs", "packed", b"packed", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

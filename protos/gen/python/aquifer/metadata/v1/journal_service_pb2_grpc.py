@@ -197,6 +197,7 @@ class JournalServiceServicer:
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended.
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): also if a log has only its changed producers while a replica before 0.5.0 runs. Send all of them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -93,6 +93,7 @@ class JournalServiceStub:
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): also if a log has only its changed producers while a replica before 0.5.0 runs. Send all of them.
     """
     DescribeEpochUse: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.DescribeEpochUseRequest, _journal_service_pb2.DescribeEpochUseResponse]
     """Says which WAL epochs are needed, from one snapshot.
@@ -165,6 +166,7 @@ class JournalServiceAsyncStub(JournalServiceStub):
 
     Errors:
     * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended.
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): also if a log has only its changed producers while a replica before 0.5.0 runs. Send all of them.
     """
     DescribeEpochUse: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.DescribeEpochUseRequest, _journal_service_pb2.DescribeEpochUseResponse]  # type: ignore[assignment]
     """Says which WAL epochs are needed, from one snapshot.
@@ -294,6 +296,7 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended.
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): also if a log has only its changed producers while a replica before 0.5.0 runs. Send all of them.
         """
 
     @_abc_1.abstractmethod

@@ -6,6 +6,7 @@ from sqlalchemy import (
     Column,
     DateTime,
     Double,
+    ForeignKeyConstraint,
     Identity,
     Index,
     Integer,
@@ -626,6 +627,23 @@ coordinated_log = Table(
     Column("released_epoch", Integer, nullable=False, server_default="-1"),
     Column("end_offset", BigInteger, nullable=False, server_default="0"),
     Column("producers", LargeBinary, nullable=False, server_default=""),
+    Column("producers_stored_at", DateTime(timezone=True)),
+)
+
+# The rows of a log count only while its `producers` is a stub. See `journal/producers.py`.
+coordinated_producers = Table(
+    "coordinated_producers",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("sequence", BigInteger, primary_key=True, autoincrement=False),
+    Column("snapshot", LargeBinary, nullable=False),
+    ForeignKeyConstraint(
+        ["topic_id", "partition"],
+        ["coordinated_log.topic_id", "coordinated_log.partition"],
+        name="coordinated_producers_log",
+        ondelete="CASCADE",
+    ),
 )
 
 coordinated_chunk = Table(

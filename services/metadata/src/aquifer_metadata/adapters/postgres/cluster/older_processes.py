@@ -6,7 +6,7 @@ from typing import Final
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.engine.change_signal import OLDER_LISTEN
+from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4, OLDER_LISTEN
 from aquifer_metadata.adapters.postgres.engine.database import Database
 
 # Bounded on both sides, because the clock may have been set back since.
@@ -22,6 +22,9 @@ UNION ALL
 SELECT 'a metadata service' FROM pg_stat_activity WHERE datname = current_database() AND query = :listen
 LIMIT 1
 """)
+_FIND_METADATA: Final = text("""
+SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND query IN (:older, :newer))
+""")
 
 
 async def record_older_processes(database: Database, callers: Collection[str]) -> None:
@@ -33,3 +36,9 @@ async def older_process(connection: AsyncConnection) -> str | None:
     """Describes an older process that has run in the last minute. A metadata service behind a transaction pooler goes unnoticed."""
     caller: str | None = await connection.scalar(_FIND, {"listen": OLDER_LISTEN})
     return caller
+
+
+async def runs_older_metadata(connection: AsyncConnection) -> bool:
+    """Whether a metadata service of release 0.4.0 or earlier runs. One behind a transaction pooler goes unnoticed."""
+    listens = {"older": OLDER_LISTEN, "newer": LISTEN_OF_0_4}
+    return bool(await connection.scalar(_FIND_METADATA, listens))

@@ -25,13 +25,15 @@ from aquifer_core.journal.store import (
     Shards,
     StoredLog,
 )
-from sqlalchemy import Row, func, select, text, update
+from sqlalchemy import func, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.older_processes import runs_older_metadata
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS, at_least
+from aquifer_metadata.adapters.postgres.journal import producers
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, unconfirmed_epochs
 from aquifer_metadata.adapters.postgres.recovery.state import load_state
 from aquifer_metadata.adapters.postgres.tables import coordinated_chunk, journal_shard
@@ -41,6 +43,10 @@ T = TypeVar("T", Chunk, StoredLog)
 
 _CHECKPOINTS: Final = 0x4A524E4C
 _STATEMENT_BYTES: Final = 8 << 20
+# Encoding the rows of a statement holds up the service's other requests.
+_ROWS_PER_STATEMENT: Final = 4_000
+# The first change of a log also moves its snapshot, which may have megabytes.
+_AMENDED_PER_STATEMENT: Final = 100
 _SHARD: Final = journal_shard.c
 _IS_LEASED: Final = _SHARD.lease_expires_at > func.clock_timestamp()
 # The rows of `journal_shard`, each found by one descent of its index.
@@ -119,25 +125,48 @@ SELECT * FROM (
     ORDER BY end_offset LIMIT 32) page
 ) sized WHERE before < 500000 ORDER BY place, end_offset
 """)
-_LOGS: Final = text(f"""
-SELECT * FROM coordinated_log JOIN unnest({_KEYS}) k (topic_id, partition) USING (topic_id, partition)
-WHERE shard = :shard
-""")
 # Encoding these arrays as text would take most of a checkpoint's time.
 _BINARY_KEYS: Final = "CAST(%(topic_id)b AS uuid[]), CAST(%(partition)b AS int[])"
-_SAVE_LOGS: Final = DriverStatement(f"""
+_NAMED: Final = f"unnest({_BINARY_KEYS}) n (topic_id, partition)"
+_READ_LOGS: Final = f"""
+SELECT topic_id, partition, end_offset, {{}}, {", ".join(Bounds._fields)}
+FROM coordinated_log l JOIN {_NAMED} USING (topic_id, partition) WHERE shard = %(shard)s
+"""
+_LOGS: Final = DriverStatement(_READ_LOGS.format(producers.PARTS))
+_BRIEF_LOGS: Final = DriverStatement(_READ_LOGS.format(producers.BRIEF))
+_QUIET_LOGS: Final = text("""
+SELECT topic_id, partition FROM coordinated_log WHERE shard = :shard AND length(producers) > 0
+  AND (producers_stored_at IS NULL OR extract(epoch FROM now() - producers_stored_at) >= CAST(:quiet_s AS float8))
+ORDER BY producers_stored_at NULLS FIRST LIMIT 2000
+""")
+_SAVE: Final = f"""
 WITH saved AS (
   UPDATE coordinated_log l SET leader_epoch = n.leader_epoch, log_start_offset = n.log_start_offset,
-    released_offset = n.released_offset, released_epoch = n.released_epoch, end_offset = n.end_offset, producers = n.producers
+    released_offset = n.released_offset, released_epoch = n.released_epoch, end_offset = n.end_offset,
+    producers = {{}}, producers_stored_at = {{}}
   FROM unnest({_BINARY_KEYS}, CAST(%(leader_epoch)b AS int[]), CAST(%(log_start_offset)b AS bigint[]), CAST(%(released_offset)b AS bigint[]),
     CAST(%(released_epoch)b AS int[]), CAST(%(end_offset)b AS bigint[]), CAST(%(producers)b AS bytea[])
   ) n (topic_id, partition, leader_epoch, log_start_offset, released_offset, released_epoch, end_offset, producers)
-  WHERE (l.topic_id, l.partition) = (n.topic_id, n.partition) AND shard = %(shard)s RETURNING l.*)
+  WHERE (l.topic_id, l.partition) = (n.topic_id, n.partition) AND shard = %(shard)s
+  RETURNING l.topic_id, l.partition, l.released_offset)
 DELETE FROM coordinated_chunk c USING saved
 WHERE (c.topic_id, c.partition) = (saved.topic_id, saved.partition) AND c.end_offset <= released_offset
   AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = c.topic_id AND {TOPIC_PAUSED})
 RETURNING NULL
-""")
+"""
+_SAVE_LOGS: Final = DriverStatement(_SAVE.format("n.producers", "now()"))
+_SAVE_AMENDED: Final = DriverStatement(
+    _SAVE.format(
+        producers.AMENDED, "CASE WHEN n.producers = '' THEN l.producers_stored_at ELSE now() END"
+    )
+)
+_DROP_PARTS: Final = DriverStatement(producers.drop_parts(_NAMED, only_void=False))
+_DROP_VOID_PARTS: Final = DriverStatement(producers.drop_parts(_NAMED, only_void=True))
+_ADD_PARTS: Final = DriverStatement(
+    producers.add_parts(
+        f"unnest({_BINARY_KEYS}, CAST(%(producers)b AS bytea[])) n (topic_id, partition, producers)"
+    )
+)
 _SAVE_CHUNKS: Final = DriverStatement(f"""
 INSERT INTO coordinated_chunk (topic_id, partition, start_offset, end_offset, first_wal_epoch, last_wal_epoch, entries)
 SELECT n.* FROM unnest({_BINARY_KEYS}, CAST(%(start_offset)b AS bigint[]), CAST(%(end_offset)b AS bigint[]),
@@ -215,13 +244,22 @@ class SqlJournalStore:
     async def logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
         return [
             StoredLog(
-                _key(row),
-                Bounds(*(getattr(row, name) for name in Bounds._fields)),
-                row.end_offset,
-                row.producers,
+                _key(topic_id, partition), Bounds(*bounds), end, producers.snapshot_from(parts)
             )
-            for row in await self._database.rows(_LOGS, {"shard": shard, **_key_columns(keys)})
+            for topic_id, partition, end, parts, *bounds in await self._read(_LOGS, shard, keys)
         ]
+
+    async def brief_logs(self, shard: int, keys: Collection[LogKey]) -> Sequence[StoredLog]:
+        return [
+            StoredLog(_key(topic_id, partition), Bounds(*bounds), end, brief)
+            for topic_id, partition, end, brief, *bounds in await self._read(
+                _BRIEF_LOGS, shard, keys
+            )
+        ]
+
+    async def quiet_logs(self, shard: int, quiet_ms: int) -> Sequence[LogKey]:
+        rows = await self._database.rows(_QUIET_LOGS, {"shard": shard, "quiet_s": quiet_ms / 1000})
+        return [_key(*row) for row in rows]
 
     async def chunks(self, offsets: Mapping[LogKey, int]) -> Sequence[Chunk]:
         keys = list(offsets)
@@ -245,15 +283,21 @@ class SqlJournalStore:
             if stored is None:
                 raise _deposed(lease)
             if stored.checkpoint_sequence < checkpoint.sequence:
+                is_amending = any(log.producers for log in checkpoint.amended)
+                if is_amending and await runs_older_metadata(connection):
+                    raise InvalidRequestError(
+                        "a metadata service of release 0.4.0 or earlier is running; send all producers of each log"
+                    )
                 for chunks in _in_statements(checkpoint.chunks):
                     values = shard | _key_columns([chunk.key for chunk in chunks])
                     values |= _columns(chunks, Chunk._fields[1:])
                     await _SAVE_CHUNKS.rows(connection, values)
                 for logs in _in_statements(checkpoint.logs):
-                    values = shard | _key_columns([log.key for log in logs])
-                    values |= _columns([log.bounds for log in logs], Bounds._fields)
-                    values |= _columns(logs, ("end_offset", "producers"))
+                    values = shard | _log_columns(logs)
                     await _SAVE_LOGS.rows(connection, values)
+                    await _DROP_PARTS.rows(connection, values)
+                for logs in _in_statements(checkpoint.amended, max_rows=_AMENDED_PER_STATEMENT):
+                    await _amend(connection, shard | {"sequence": checkpoint.sequence}, logs)
                 trimmed = {"sequence": checkpoint.sequence, "floor": checkpoint.floor}
                 await connection.execute(_TRIM, shard | trimmed)
                 if not (await connection.execute(advance)).rowcount:
@@ -276,6 +320,22 @@ class SqlJournalStore:
             return EpochUse(cluster_id=shards.cluster_id, floor=floor, used=used)
 
         return await self._database.snapshot(work)
+
+    async def _read(
+        self, statement: DriverStatement, shard: int, keys: Collection[LogKey]
+    ) -> Sequence[Sequence[Any]]:
+        values = {"shard": shard, **_key_columns(keys)}
+        return await self._database.read(lambda connection: statement.rows(connection, values))
+
+
+async def _amend(
+    connection: AsyncConnection, common: dict[str, Any], logs: Sequence[StoredLog]
+) -> None:
+    if changed := [log for log in logs if log.producers]:
+        values = common | _log_columns(changed)
+        await _DROP_VOID_PARTS.rows(connection, values)
+        await _ADD_PARTS.rows(connection, values)
+    await _SAVE_AMENDED.rows(connection, common | _log_columns(logs))
 
 
 async def _shards(connection: AsyncConnection) -> Shards:
@@ -300,12 +360,14 @@ def _shard(row: Sequence[Any]) -> ShardInfo:
     )
 
 
-def _in_statements(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def _in_statements(
+    items: Sequence[T], max_rows: int = _ROWS_PER_STATEMENT
+) -> Iterator[Sequence[T]]:
     """Splits rows by the size of their last field, so that each part is stored within the statement timeout."""
     start = size_bytes = 0
     for end, element in enumerate(items, 1):
         size_bytes += 200 + len(element[-1])
-        if size_bytes >= _STATEMENT_BYTES or end == len(items):
+        if size_bytes >= _STATEMENT_BYTES or end - start == max_rows or end == len(items):
             yield items[start:end]
             start, size_bytes = end, 0
 
@@ -316,8 +378,14 @@ def _deposed(lease: Lease) -> NotLeaderError:
     )
 
 
-def _key(row: Row[Any]) -> LogKey:
-    return log_key(KafkaUuid(row.topic_id.bytes), row.partition)
+def _key(topic_id: uuid.UUID, partition: int) -> LogKey:
+    return log_key(KafkaUuid(topic_id.bytes), partition)
+
+
+def _log_columns(logs: Sequence[StoredLog]) -> dict[str, Any]:
+    values = _key_columns([log.key for log in logs])
+    values |= _columns([log.bounds for log in logs], Bounds._fields)
+    return values | _columns(logs, ("end_offset", "producers"))
 
 
 def _key_columns(keys: Collection[LogKey]) -> dict[str, Any]:

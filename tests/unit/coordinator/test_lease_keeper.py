@@ -1,0 +1,31 @@
+"""When the lease keeper stands in for the event loop."""
+
+from aquifer_coordinator.adapters.lease_keeper import STUCK_S, Claim, LeaseKeeper
+from aquifer_core.journal.store import LEASE_S
+
+CLAIM = Claim("a", "a:1", "", "")
+
+
+def renewals(seconds, note):
+    """The times of the keeper's renewals, if the event loop calls `note` with the keeper and the time."""
+    now_s, renewed = 0.0, []
+    keeper = LeaseKeeper(lambda _: renewed.append(now_s), lambda: now_s)
+    while now_s < seconds:
+        note(keeper, now_s)
+        keeper.check()
+        now_s += 0.5
+    return renewed
+
+
+def test_a_loop_that_renews_in_time_and_a_standby_get_no_help():
+    assert not renewals(60, lambda keeper, now_s: now_s % 1 or keeper.note(CLAIM))
+    assert not renewals(60, lambda keeper, now_s: now_s or keeper.note(None))
+
+
+def test_a_busy_loop_keeps_its_lease_and_a_stuck_one_loses_it():
+    renewed = renewals(60, lambda keeper, now_s: now_s or keeper.note(CLAIM))
+
+    assert all(
+        later - each < LEASE_S / 2 for each, later in zip([0, *renewed], renewed, strict=False)
+    )
+    assert LEASE_S < renewed[-1] < STUCK_S
