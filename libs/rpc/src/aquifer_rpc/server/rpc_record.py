@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import time
 from collections.abc import Mapping
 from functools import cache
@@ -38,7 +39,12 @@ _METER: Final = metrics.get_meter("aquifer_rpc")
 _DURATION: Final = _METER.create_histogram(**semconv.SERVER_DURATION.arguments)
 _IN_FLIGHT: Final = _METER.create_up_down_counter(**semconv.SERVER_IN_FLIGHT.arguments)
 
-_QUIET_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
+_EVENT: Final = re.compile(
+    r"(?!.*(Wal|Mirror|HandOvers|AlterPartition))"
+    r"(Accept|Activate|Alter|Copy|Create|Delete|Discard|Elect|Empty|Forget|Pause|Reassign"
+    r"|Register|Remove|Reset|Restore|Resume|Rewrap|Roll|Run|Stop|Unregister)[A-Z]"
+)
+"""The RPCs whose success is logged at level info. Heartbeats, polls, reads and the steps of diskless writes would flood the log."""
 _LEVELS: Final = {
     StatusCode.INTERNAL: logging.ERROR,
     StatusCode.UNKNOWN: logging.ERROR,
@@ -72,7 +78,7 @@ def _names(method: str) -> _Names:
             semconv.RPC_METHOD.key: name,
         },
         dimension={semconv.RPC_METHOD.key: method},
-        quiet=method.startswith(_QUIET_PREFIXES),
+        quiet=not _EVENT.match(name),
     )
 
 
