@@ -15,11 +15,12 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc import convert
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.convert.broker_log import log_changes_to_pb
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_standalone.stack import Stack
 from fixtures.manager.service import BrokerLogServicer
-from fixtures.manager.world import SimulatedBroker, SimulatedLog
+from fixtures.manager.world import ListingBroker, SimulatedLog
 
 if TYPE_CHECKING:
     from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
@@ -46,6 +47,10 @@ class _CountedBroker(BrokerLogServicer):
     async def DescribeLogs(self, request: Any, context: Any) -> Any:
         self.describes += 1
         return await super().DescribeLogs(request, context)
+
+    async def ListLogChanges(self, request: Any, context: Any) -> Any:
+        self.describes += 1
+        return log_changes_to_pb(await self._broker.log_changes(request.cursor))
 
 
 async def measure_idle(suite: Stack, *, partitions: int, seconds: float) -> Mapping[str, float]:
@@ -86,7 +91,7 @@ async def measure_idle(suite: Stack, *, partitions: int, seconds: float) -> Mapp
 async def _broker(
     partitions: int,
 ) -> AsyncIterator[tuple[_CountedBroker, int, list[TopicIdPartition]]]:
-    broker, topic_id = SimulatedBroker(), KafkaUuid.random()
+    broker, topic_id = ListingBroker(), KafkaUuid.random()
     tips = [TopicIdPartition(topic_id, _TOPIC, number) for number in range(partitions)]
     for tip in tips:
         broker.add(SimulatedLog(tip))

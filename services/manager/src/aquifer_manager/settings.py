@@ -61,7 +61,7 @@ class ManagerSettings(ServiceSettings):
     thread_pool_size: int = Field(default=10, ge=1, le=1000)
     """`remote.log.manager.thread.pool.size`: maximum concurrent runs per task type; four times as many for partition deletions."""
     task_interval_ms: int = Field(default=30_000, ge=1, le=_INT32_MAX)
-    """`remote.log.manager.task.interval.ms`: delay after a successful run."""
+    """`remote.log.manager.task.interval.ms`: delay after a successful run. A task with nothing to do waits for a change instead, and runs at least every 120 intervals."""
     task_retry_backoff_ms: int = Field(default=500, ge=1)
     """`remote.log.manager.task.retry.backoff.ms`: initial backoff after a failed run."""
     task_retry_backoff_max_ms: int = Field(default=30_000, ge=1)
@@ -145,7 +145,7 @@ class ManagerSettings(ServiceSettings):
     lease_ms: int = Field(default=30_000, ge=100)
     """A broker is unregistered after this long without a heartbeat."""
     observe_interval_ms: int = Field(default=5000, ge=1)
-    """Interval between polls of the brokers' logs for copy lag."""
+    """Interval at which each broker is asked which of its logs have changed."""
     broker_call_timeout_ms: int = Field(default=10_000, ge=1)
     """Timeout of calls to a broker, except uploads."""
     stop_grace_ms: int = Field(default=10_000, ge=0)

@@ -85,6 +85,7 @@ async def test_the_age_of_the_lag_rises_whatever_times_the_records_have(timestam
     broker = SimulatedBroker()
     log = broker.add(SimulatedLog(TIP))
     observer = LogObserver(registry, SimulatedBrokers(leader=broker), clock=clock)
+    observer.add([TIP])
     log.roll(1, timestamp_ms=timestamp_ms)
     for _ in range(3):
         await observer.observe()
@@ -112,6 +113,7 @@ async def test_full_lag_is_reported_before_metadata_is_reachable(
     log.roll(2500, size_bytes=10)
     log.highest_remote_offset = told
     observer = LogObserver(registry, SimulatedBrokers(leader=broker), clock=clock)
+    observer.add([TIP])
     partition_ = registry.require(TIP)
 
     await observer.observe()
@@ -137,6 +139,7 @@ async def test_unresponsive_broker_keeps_state_and_blocks_no_other() -> None:
         )
         registry.lead(broker_id, [role])
     observer = LogObserver(registry, SimulatedBrokers(**brokers), clock=clock)
+    observer.add(tips)
     await observer.observe()
     for broker in brokers.values():
         next(iter(broker.logs.values())).roll(1)

@@ -24,10 +24,6 @@ def plans(world: TaskWorld) -> int:
     return world.faults.calls.count("list_retention_candidates")
 
 
-def summaries(world: TaskWorld) -> int:
-    return world.faults.calls.count("partition_summaries")
-
-
 async def make_idle(world: TaskWorld, count: int = 3, **config: int) -> SimulatedLog:
     """A partition with remote segments of which an expiration found nothing to delete."""
     log = world.leading(config=TopicConfig(**config))
@@ -38,14 +34,14 @@ async def make_idle(world: TaskWorld, count: int = 3, **config: int) -> Simulate
     return log
 
 
-async def test_a_partition_with_nothing_to_delete_is_not_asked_about_again(
+async def test_a_partition_with_nothing_to_delete_is_not_planned_again(
     world: TaskWorld,
 ) -> None:
     await make_idle(world, retention_ms=DAY_MS)
-    before = plans(world), summaries(world)
+    before = plans(world)
     for _ in range(5):
         assert not (await world.expire()).actions
-    assert (plans(world), summaries(world)) == before
+    assert plans(world) == before
 
 
 async def test_without_any_segment_metadata_is_not_asked_for_a_plan(world: TaskWorld) -> None:
@@ -56,10 +52,9 @@ async def test_without_any_segment_metadata_is_not_asked_for_a_plan(world: TaskW
 
 
 async def test_idle_partition_expires_by_time(world: TaskWorld) -> None:
-    """SR-10: the oldest segment is deleted as soon as its newest record is old enough, confirmed or not."""
+    """SR-10: the oldest segment is deleted as soon as its newest record is old enough."""
     await make_idle(world, retention_ms=DAY_MS)
     await world.clock.sleep((START_MS + DAY_MS - world.clock.now_ms()) / 1000 - 1)
-    await world.idle_partitions.confirm()
     assert not (await world.expire()).actions
     await world.clock.sleep(2)
     assert len((await world.expire()).actions) == 3
@@ -100,7 +95,7 @@ async def test_own_copies_are_seen_at_once(world: TaskWorld) -> None:
     assert len((await world.expire()).actions) == 2
 
 
-async def test_external_change_is_seen_after_confirmation(world: TaskWorld) -> None:
+async def test_external_change_is_seen_by_the_next_run(world: TaskWorld) -> None:
     """A deletion that another manager began is finished by this one."""
     await make_idle(world)
     other = await put(Segment(tip=TIP, batches=[batch(300)]), world.storage, world.metadata)
@@ -108,33 +103,15 @@ async def test_external_change_is_seen_after_confirmation(world: TaskWorld) -> N
         segment_id=other.segment_id, event_timestamp_ms=START_MS, state=DELETING, broker_id=1
     )
     await world.metadata.update_remote_log_segment_metadata(deleting)
-    assert not (await world.expire()).actions
-    await world.idle_partitions.confirm()
     assert [each.reason for each in (await world.expire()).actions] == ["DELETE_UNFINISHED"]
 
 
-async def test_unconfirmed_version_expires(world: TaskWorld) -> None:
-    """While metadata cannot be reached runs fail, and so are seen."""
+async def test_a_run_fails_while_metadata_is_unavailable(world: TaskWorld) -> None:
     await make_idle(world)
-    asked = plans(world)
-    world.faults.inject("partition_summaries", Fault(times=2))
-    with pytest.raises(RemoteStorageUnavailableError):
-        await world.idle_partitions.confirm()
-    await world.clock.sleep(100)
+    world.faults.inject("partition_summaries", Fault())
     with pytest.raises(RemoteStorageUnavailableError):
         await world.expire()
     assert not (await world.expire()).actions
-    assert plans(world) == asked + 1
-
-
-async def test_one_confirmation_keeps_it_quiet(world: TaskWorld) -> None:
-    await make_idle(world)
-    asked = plans(world)
-    for _ in range(5):
-        await world.clock.sleep(60)
-        await world.idle_partitions.confirm()
-        assert not (await world.expire()).actions
-    assert plans(world) == asked
 
 
 async def test_a_plugin_without_summaries_is_asked_each_time(world: TaskWorld) -> None:

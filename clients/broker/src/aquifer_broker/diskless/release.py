@@ -42,6 +42,7 @@ async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
                 start = max(shared, log.log_start_offset)
             log.diskless.recorded_start = start
             log.diskless.release(start)
+            log.waiters.note_change()
             await log.increase_log_start_offset(
                 min(start, log.high_watermark), reason="recorded log start"
             )
@@ -69,5 +70,6 @@ async def _release_next_segment(log: Log, metadata: RemoteLogMetadataManager) ->
         *(start for later, start in segment.segment_leader_epochs.items() if later > epoch),
     )
     log.diskless.release(end)
+    log.waiters.note_change()
     log.update_highest_offset_in_remote_storage(end - 1)
     return end > offset

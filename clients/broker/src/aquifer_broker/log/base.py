@@ -159,8 +159,14 @@ class Log(ABC):
 
     def update_highest_offset_in_remote_storage(self, offset: int) -> None:
         """Records the highest copied offset; never decreases."""
-        state = self._state
-        state.highest_offset_in_remote_storage = max(state.highest_offset_in_remote_storage, offset)
+        if offset > self._state.highest_offset_in_remote_storage:
+            self._state.highest_offset_in_remote_storage = offset
+            self.waiters.note_change()
+
+    @property
+    def copyable_below(self) -> int:
+        """The offset after the last of the `copyable_segments`, or a higher one in the next rolled segment."""
+        return self.active_base_offset
 
     @property
     def rewritable_below(self) -> int:
@@ -235,6 +241,7 @@ class Log(ABC):
     def update_config(self, config: LogConfig) -> None:
         """Applies a changed topic configuration at once."""
         self._state.config = config
+        self.waiters.note_change()
 
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
         """Raises the log start (DeleteRecords, retention); a lower value does nothing. Idempotent.

@@ -235,6 +235,10 @@ class PartitionLog(Log):
         with self._guard:
             return describe_rolled_segments(self._state, from_offset, limit)
 
+    @property
+    def copyable_below(self) -> int:
+        return min(self.active_base_offset, self._state.recovery_point)
+
     def copyable_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
@@ -440,6 +444,7 @@ class PartitionLog(Log):
         """Stops local retention until the manager reports the highest remote offset again, as after a restart."""
         if not self.config.diskless_enable:  # Diskless topics cannot leave tiering.
             self._state.highest_offset_in_remote_storage = -1
+            self.waiters.note_change()
 
     def update_config(self, config: LogConfig) -> None:
         """Applies a changed configuration at once. When tiering ends, the log keeps only its local part (KIP-405)."""
@@ -449,6 +454,7 @@ class PartitionLog(Log):
             state.highest_offset_in_remote_storage = -1
         state.config = config
         state.segments.active.update_config(config)
+        self.waiters.note_change()
 
     async def close(self) -> None:
         """Flushes, takes a producer snapshot and releases every descriptor. Nothing may be called afterwards."""

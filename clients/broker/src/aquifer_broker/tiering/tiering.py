@@ -222,19 +222,26 @@ class TieringComponents:
     def _listen(self, announcer: Announcer) -> None:
         """Subscribes to the hosted partitions. After closing, the callbacks only set flags."""
         leaders: dict[TopicIdPartition, bool] = {}
+        changes = self.broker_logs.changes
 
         def hosted(partition: Partition) -> None:
+            changes.watch(partition)
             if partition.log.tiering_enabled:
                 leaders[partition.topic_id_partition] = partition.is_leader
             announcer.changed(partition.topic_id_partition)
 
         def stopped(topic_id_partition: TopicIdPartition, deleted: bool) -> None:
+            changes.forget(topic_id_partition)
             # Only the last leader has the remote data deleted, once.
             if leaders.pop(topic_id_partition, False) and deleted:
                 announcer.delete_remote(topic_id_partition)
             announcer.changed(topic_id_partition)
 
         self._partitions.add_listener(LeadershipListener(on_hosted=hosted, on_stopped=stopped))
+        self._partitions.on_role_changed(
+            lambda partition: changes.mark(partition.topic_id_partition)
+        )
+        self._logs.on_rolled(changes.mark)
         self._logs.on_rolled(announcer.rolled)
         self._logs.on_config_changed(lambda _: announcer.changed())
 

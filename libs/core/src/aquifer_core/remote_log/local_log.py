@@ -80,6 +80,8 @@ class LogDescription:
         retention_preview: None unless the query asked for it.
         active_segment: None if it is empty, the query asked for no segments, or the broker is older than 0.3.0.
         released_offset: no replica of a diskless partition starts from a remote segment below it; 0 from a broker before 0.4.0.
+        layout: a hash of the role, the segments and the offsets that tiering depends on, which appends to the active segment do not
+            change. None from a broker before 0.5.0, which does not list its changes.
     """
 
     topic_id_partition: TopicIdPartition
@@ -99,6 +101,7 @@ class LogDescription:
     retention_preview: RetentionPreview | None = None
     active_segment: ActiveSegment | None = None
     released_offset: int = 0
+    layout: int | None = None
 
     def epoch_cache(self) -> LeaderEpochCache:
         """The lineage as a queryable cache."""
@@ -107,3 +110,23 @@ class LogDescription:
     def lineage(self) -> dict[int, int]:
         """Leader epoch -> start offset, ascending."""
         return {entry.epoch: entry.start_offset for entry in self.leader_epochs}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogChange:
+    """The present state of a log that has changed. The fields are those of `LogDescription`."""
+
+    topic_id_partition: TopicIdPartition
+    layout: int
+    last_stable_offset: int
+    log_end_offset: int
+    local_only_bytes: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogChanges:
+    """A page of a broker's changed logs, with the cursor from which to continue."""
+
+    changes: tuple[LogChange, ...]
+    cursor: str
+    has_more: bool = False

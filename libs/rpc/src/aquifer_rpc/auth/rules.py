@@ -329,6 +329,7 @@ _SERVICES: Final = {
     },
     "aquifer.broker.v1.BrokerLogService": {
         "DescribeLogs": Rule(_MANAGER | _OPERATOR | _VIEWER),
+        "ListLogChanges": Rule(_MANAGER),
         "ListLogUsage": Rule(_OPERATOR | _VIEWER),
         "CopySegment": Rule(_MANAGER),
         "UpdateRemoteLogOffsets": Rule(_MANAGER, audited=True),

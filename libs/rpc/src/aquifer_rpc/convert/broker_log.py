@@ -3,7 +3,14 @@
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
-from aquifer_core.remote_log.local_log import ActiveSegment, LogDescription, LogQuery, RolledSegment
+from aquifer_core.remote_log.local_log import (
+    ActiveSegment,
+    LogChange,
+    LogChanges,
+    LogDescription,
+    LogQuery,
+    RolledSegment,
+)
 
 from aquifer_rpc.convert._partition import lineage_to_pb, tip_from_pb, tip_to_pb
 
@@ -60,6 +67,7 @@ def log_description_to_pb(tip: TopicIdPartition, log: LogDescription | None) -> 
         retention_preview=None if preview is None else pb.RetentionPreview(**preview._asdict()),
         active_segment=_active_to_pb(log.active_segment) if log.active_segment else None,
         released_offset=log.released_offset,
+        layout=log.layout,
     )
 
 
@@ -70,6 +78,7 @@ def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
     return LogDescription(
         topic_id_partition=tip_from_pb(log.topic_id_partition),
         released_offset=log.released_offset,
+        layout=log.layout if log.HasField("layout") else None,
         leader=log.leader,
         leader_epoch=log.leader_epoch,
         log_start_offset=log.log_start_offset,
@@ -98,6 +107,34 @@ def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
             _active_from_pb(log.active_segment) if log.HasField("active_segment") else None
         ),
     )
+
+
+def log_changes_to_pb(page: LogChanges) -> pb.ListLogChangesResponse:
+    changes = [
+        pb.LogChange(
+            topic_id_partition=tip_to_pb(change.topic_id_partition),
+            layout=change.layout,
+            last_stable_offset=change.last_stable_offset,
+            log_end_offset=change.log_end_offset,
+            local_only_bytes=change.local_only_bytes,
+        )
+        for change in page.changes
+    ]
+    return pb.ListLogChangesResponse(changes=changes, cursor=page.cursor, has_more=page.has_more)
+
+
+def log_changes_from_pb(page: pb.ListLogChangesResponse) -> LogChanges:
+    changes = tuple(
+        LogChange(
+            topic_id_partition=tip_from_pb(change.topic_id_partition),
+            layout=change.layout,
+            last_stable_offset=change.last_stable_offset,
+            log_end_offset=change.log_end_offset,
+            local_only_bytes=change.local_only_bytes,
+        )
+        for change in page.changes
+    )
+    return LogChanges(changes=changes, cursor=page.cursor, has_more=page.has_more)
 
 
 def _active_to_pb(active: ActiveSegment) -> pb.ActiveSegment:

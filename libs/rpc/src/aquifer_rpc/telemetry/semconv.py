@@ -383,7 +383,7 @@ TASK_SINCE_SUCCESS: Final = Metric(
     name="aquifer.task.since_success",
     unit="ms",
     kind=InstrumentKind.GAUGE,
-    doc="Longest time since the last success among tasks of this type.",
+    doc="Longest time without a success among the tasks of this type that are not idle.",
     attributes=(TASK,),
 )
 TASKS_FAILING: Final = Metric(

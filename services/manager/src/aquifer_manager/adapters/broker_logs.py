@@ -9,9 +9,15 @@ from typing import TYPE_CHECKING, Final
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer_core.cluster_metadata.wal import WalReport
-from aquifer_core.errors import DeadlineExceededError, ErrorReason, InternalError, UnavailableError
+from aquifer_core.errors import (
+    AquiferError,
+    DeadlineExceededError,
+    ErrorReason,
+    InternalError,
+    UnavailableError,
+)
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+from aquifer_core.remote_log.local_log import LogChanges, LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel, check_credentials, connect
@@ -19,7 +25,12 @@ from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.convert import wal as wal_convert
-from aquifer_rpc.convert.broker_log import log_description_from_pb, log_query_to_pb
+from aquifer_rpc.convert.broker_log import (
+    log_changes_from_pb,
+    log_description_from_pb,
+    log_query_to_pb,
+)
+from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings
 
 if TYPE_CHECKING:
@@ -60,6 +71,19 @@ class GrpcBrokerLogs:
         if len(answer.logs) != len(queries):
             raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
         return [log_description_from_pb(log) for log in answer.logs]
+
+    async def log_changes(self, cursor: str) -> LogChanges | None:
+        request = pb.ListLogChangesRequest(cursor=cursor)
+        try:
+            with self._unresponsive.watched():
+                page = await call_unary(
+                    self._stub.ListLogChanges, request, deadline_s=self._call_timeout_s
+                )
+        except AquiferError as error:
+            if is_unimplemented(error):
+                return None
+            raise
+        return log_changes_from_pb(page)
 
     async def copy_segment(
         self,

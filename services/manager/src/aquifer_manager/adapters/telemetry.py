@@ -15,7 +15,7 @@ from opentelemetry import metrics, trace
 from opentelemetry.metrics import CallbackOptions, Observation
 
 from aquifer_manager.domain.partitions.view import CopyLag
-from aquifer_manager.domain.scheduling.tasks import TaskState
+from aquifer_manager.domain.scheduling.tasks import TaskHealth, TaskType
 
 _TRACER: Final = trace.get_tracer("aquifer_manager")
 _METER: Final = metrics.get_meter("aquifer_manager")
@@ -70,7 +70,7 @@ class GaugeSource(Protocol):
         """Total lag per topic, with the maximum age."""
         ...
 
-    def task_states(self) -> list[TaskState]: ...
+    def task_health(self) -> dict[TaskType, TaskHealth]: ...
 
     def readers(self) -> tuple[int, int]:
         """Remote reads in progress, and waiting."""
@@ -105,16 +105,10 @@ def _by_topic(source: GaugeSource, value: Callable[[CopyLag], int]) -> list[Obse
     ]
 
 
-def _by_kind(
-    source: GaugeSource,
-    value: Callable[[TaskState], int],
-    combine: Callable[[list[int]], int],
-) -> list[Observation]:
-    by_kind: dict[str, list[int]] = {}
-    for task in source.task_states():
-        by_kind.setdefault(task.key.type.name.lower(), []).append(value(task))
+def _by_kind(source: GaugeSource, value: Callable[[TaskHealth], int]) -> list[Observation]:
     return [
-        Observation(combine(values), {semconv.TASK.key: kind}) for kind, values in by_kind.items()
+        Observation(value(health), {semconv.TASK.key: kind.name.lower()})
+        for kind, health in source.task_health().items()
     ]
 
 
@@ -123,11 +117,11 @@ _gauge(semconv.COPY_LAG_SEGMENTS, lambda source: _by_topic(source, lambda lag: l
 _gauge(semconv.COPY_LAG_AGE, lambda source: _by_topic(source, lambda lag: lag.age_ms))
 _gauge(
     semconv.TASK_SINCE_SUCCESS,
-    lambda source: _by_kind(source, lambda task: task.without_success_ms, max),
+    lambda source: _by_kind(source, lambda health: health.without_success_ms),
 )
 _gauge(
     semconv.TASKS_FAILING,
-    lambda source: _by_kind(source, lambda task: int(task.consecutive_failures > 0), sum),
+    lambda source: _by_kind(source, lambda health: health.failing),
 )
 _gauge(semconv.READER_ACTIVE, lambda source: [Observation(source.readers()[0])])
 _gauge(semconv.READER_PENDING, lambda source: [Observation(source.readers()[1])])

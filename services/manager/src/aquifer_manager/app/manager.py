@@ -64,7 +64,7 @@ from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_log_manager import RemoteLogManager
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
-from aquifer_manager.domain.scheduling.tasks import TaskState
+from aquifer_manager.domain.scheduling.tasks import TaskHealth, TaskState, TaskType
 from aquifer_manager.domain.wal_epochs import EpochCollector
 from aquifer_manager.domain.wal_file_manager import WalFileManager
 from aquifer_manager.servicer import RemoteLogManagerServicer
@@ -131,6 +131,9 @@ class Manager:
 
     def task_states(self) -> list[TaskState]:
         return self.manager.task_states()
+
+    def task_health(self) -> dict[TaskType, TaskHealth]:
+        return self.manager.task_health()
 
     def readers(self) -> tuple[int, int]:
         return self.pool.active, self.pool.pending
@@ -216,7 +219,7 @@ class Manager:
             ("leases", self.manager.expire_leases, 1.0),
             ("deletion failures", failures.flush, 1.0),
             ("partition deletions", parts.deletions.schedule_marked, task_interval_s),
-            ("retention", parts.idle_partitions.confirm, task_interval_s),
+            ("idle tasks", parts.scheduler.sweep, task_interval_s),
             # Refresh before the cached pauses become too stale for runs to start.
             ("pauses", parts.pauses.refresh, task_interval_s * _BEFORE_PAUSES_AGE),
             ("remote indexes", remote_indexes.update, 1.0),

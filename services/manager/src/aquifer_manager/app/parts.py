@@ -3,6 +3,7 @@
 import tempfile
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import IO
 
 from aquifer_core.capabilities.segment_replacement import SegmentReplacement
@@ -22,6 +23,7 @@ from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
 from aquifer_manager.domain.partitions.expected_describes import ExpectedDescribes
 from aquifer_manager.domain.partitions.leader_log import DeclareStarts, LeaderLogs
 from aquifer_manager.domain.partitions.log_observer import LogObserver
+from aquifer_manager.domain.partitions.new_leaders import NewLeaders
 from aquifer_manager.domain.partitions.raised_starts import RaisedStarts
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
@@ -33,7 +35,6 @@ from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
 from aquifer_manager.domain.remote_log_manager import ManagerParts
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
 from aquifer_manager.domain.retention.expiration_task import ExpirationTask
-from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.partition_deletion_task import PartitionDeletionTask
 from aquifer_manager.domain.retention.partition_deletions import PartitionDeletions
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
@@ -42,17 +43,15 @@ from aquifer_manager.domain.rewrite.replacer import Replacer
 from aquifer_manager.domain.rewrite.run import RewriteParts
 from aquifer_manager.domain.rewrite.successors import Successors
 from aquifer_manager.domain.rewrite.task import RewriteTask
-from aquifer_manager.domain.scheduling.lane import LaneSettings
+from aquifer_manager.domain.scheduling.lane import LaneSettings, TaskRunner
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
-from aquifer_manager.domain.scheduling.tasks import TaskType
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskType
 from aquifer_manager.domain.scrub.repair import ScrubRepair
 from aquifer_manager.domain.scrub.task import ScrubTask
 from aquifer_manager.settings import ManagerSettings
 
 _LOOK_AHEAD_S = 1.0
-_CONFIRMED_INTERVALS = 3
-_CONFIRMED_FOR_S = 10.0
 _PAUSES_FRESH_S = 1.0
 _DELETIONS_PER_THREAD = 4
 """Partitions with few segments each fill the store's bulk requests only if many are deleted at once."""
@@ -94,22 +93,22 @@ class PartsFactory:
             minutes=settings.retention_minutes, size_bytes=settings.retention_bytes
         )
         self._registry = Registry(lease_ms=settings.lease_ms, clock=clock)
-        self._logs = LeaderLogs(
-            self._registry, brokers, metadata, summaries, indexes, declare_starts=declare_starts
-        )
-        self._idle_partitions = IdlePartitions(
-            self._registry,
-            summaries,
-            clock=clock,
-            confirmed_for_s=max(
-                _CONFIRMED_INTERVALS * settings.task_interval_ms / 1000, _CONFIRMED_FOR_S
-            ),
-        )
         self._pauses = PausedTasks(
             metadata,
             clock=clock,
             fresh_for_s=max(settings.task_interval_ms / 1000, _PAUSES_FRESH_S),
         )
+        self._new_leaders = NewLeaders(self._registry, self._pauses.is_paused)
+        self._logs = LeaderLogs(
+            self._registry,
+            brokers,
+            metadata,
+            summaries,
+            indexes,
+            declare_starts=declare_starts,
+            new_leaders=self._new_leaders,
+        )
+        self._observer = LogObserver(self._registry, brokers, clock=clock)
         self._deletion = SegmentDeletion(
             storage,
             metadata,
@@ -146,7 +145,7 @@ class PartsFactory:
             brokers=self._brokers,
             deletions=PartitionDeletions(self._metadata, scheduler.add, clock=self._clock),
             expiration=expiration,
-            idle_partitions=self._idle_partitions,
+            new_leaders=self._new_leaders,
             copy_limits=self._copy_limits,
             scrub=self._scrub(),
             repairs=LeaderRepairs(
@@ -157,7 +156,7 @@ class PartsFactory:
                 limits=self._copy_limits,
                 clock=self._clock,
             ),
-            observer=LogObserver(self._registry, self._brokers, clock=self._clock),
+            observer=self._observer,
             raised_starts=RaisedStarts(self._metadata),
             explainer=Explainer(
                 self._registry,
@@ -183,7 +182,7 @@ class PartsFactory:
             self._metadata,
             self._deletion,
             self._copies,
-            idle_partitions=self._idle_partitions,
+            summaries=self._summaries,
             successors=Successors(self._storage, self._metadata),
             clock=self._clock,
             telemetry=self._telemetry,
@@ -242,7 +241,7 @@ class PartsFactory:
                 _lane(self._settings), run_timeout_s=_REWRITE_TIMEOUT_S
             )
         scheduler = Scheduler(
-            runners,
+            {kind: partial(self._observed, runner) for kind, runner in runners.items()},
             lanes,
             clock=self._clock,
             stop_grace_s=self._settings.stop_grace_ms / 1000,
@@ -250,6 +249,8 @@ class PartsFactory:
             on_asked=self._brokers.forget_answers,
             gate=self._pauses,
         )
+        self._observer.on_change = scheduler.activate
+        self._logs.activate = lambda key: scheduler.activate([key])
         self._uploads.watch(
             on_free=lambda key: scheduler.due_now([key]),
             on_lent=lambda: scheduler.wake(TaskType.COPY),
@@ -264,6 +265,13 @@ class PartsFactory:
         )
         self._brokers.expect(expected.at)
         return scheduler
+
+    async def _observed(self, runner: TaskRunner, key: TaskKey) -> TaskOutcome:
+        """Runs a task, and has the observer follow the log on which it becomes idle."""
+        outcome = await runner(key)
+        if outcome.idle and outcome.idle.layout is not None:
+            self._observer.note_idle(key, outcome.idle.layout)
+        return outcome
 
     def _scrub(self) -> ScrubTask:
         repair = ScrubRepair(

@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager
 from typing import Protocol
 
 from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+from aquifer_core.remote_log.local_log import LogChanges, LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, IndexType, RemoteLogSegmentMetadata
 
 
@@ -17,6 +17,10 @@ class BrokerLogs(Protocol):
 
     async def describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
         """State of many logs, in request order; None for a partition that the broker does not host."""
+        ...
+
+    async def log_changes(self, cursor: str) -> LogChanges | None:
+        """The logs that have changed since a cursor, which is empty at first; None from a broker before 0.5.0."""
         ...
 
     async def copy_segment(

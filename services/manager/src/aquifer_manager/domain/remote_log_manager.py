@@ -19,16 +19,22 @@ from aquifer_manager.domain.explain.explainer import Explainer
 from aquifer_manager.domain.explain.reasons import Explanation
 from aquifer_manager.domain.partitions.assignment import RegisteredPartition
 from aquifer_manager.domain.partitions.log_observer import LogObserver
+from aquifer_manager.domain.partitions.new_leaders import NewLeaders
 from aquifer_manager.domain.partitions.raised_starts import RaisedStarts
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.view import CopyLag, PartitionView, lag_of, view_of
 from aquifer_manager.domain.ports import BrokerConnections
 from aquifer_manager.domain.retention.expiration_task import ExpirationTask
-from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
 from aquifer_manager.domain.retention.partition_deletions import PartitionDeletions
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
-from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState, TaskType
+from aquifer_manager.domain.scheduling.tasks import (
+    TaskHealth,
+    TaskKey,
+    TaskOutcome,
+    TaskState,
+    TaskType,
+)
 from aquifer_manager.domain.scrub.task import ScrubTask
 
 logger = structlog.get_logger(__name__)
@@ -46,7 +52,7 @@ class ManagerParts:
     brokers: BrokerConnections
     deletions: PartitionDeletions
     expiration: ExpirationTask
-    idle_partitions: IdlePartitions
+    new_leaders: NewLeaders
     copy_limits: CopyRateLimits
     scrub: ScrubTask
     repairs: LeaderRepairs
@@ -72,7 +78,9 @@ class RemoteLogManager:
         self._copy_limits = parts.copy_limits
         self._scrub = parts.scrub
         self.repairs = parts.repairs
+        self.repairs.on_changed = self._scheduler.activate_partition
         self._observer = parts.observer
+        self._new_leaders = parts.new_leaders
         self._raised_starts = parts.raised_starts
         self._explainer = parts.explainer
         self._pauses = parts.pauses
@@ -122,6 +130,8 @@ class RemoteLogManager:
         led = self._registry.lead(broker_id, leaders)
         changed |= led
         self._reschedule(changed)
+        self._new_leaders.add(broker_id, (tip for tip in changed if tip in led))
+        self._observer.add(led)
         # Reset the backoff left by a previous or fenced leader.
         self._scheduler.due_now(
             TaskKey(tip, kind) for tip in led for kind in (TaskType.COPY, TaskType.EXPIRATION)
@@ -180,9 +190,14 @@ class RemoteLogManager:
         gaps: Sequence[range] = (),
     ) -> TaskOutcome:
         """Compares metadata, listing and content of any partition, even a deleted one. See `ScrubTask.run`."""
-        return await self._scrub.run(
-            TaskKey(tip, TaskType.SCRUB), deep=deep, heal=heal, discard_lost=discard_lost, gaps=gaps
-        )
+        key = TaskKey(tip, TaskType.SCRUB)
+        try:
+            return await self._scrub.run(
+                key, deep=deep, heal=heal, discard_lost=discard_lost, gaps=gaps
+            )
+        finally:
+            if heal or discard_lost:
+                self._scheduler.activate_partition(tip)
 
     async def run_task(
         self, tip: TopicIdPartition, kind: TaskType, *, dry_run: bool
@@ -195,6 +210,7 @@ class RemoteLogManager:
             AquiferError: the run failed.
         """
         self._registry.require(tip).work.rewrite_wait = None
+        self._scheduler.activate([TaskKey(tip, TaskType.REWRITE)])
         if dry_run and kind is not TaskType.EXPIRATION:
             raise InvalidRequestError("only expiration and scrub support a dry run")
         if dry_run:
@@ -271,16 +287,14 @@ class RemoteLogManager:
 
     def lag_by_topic(self) -> dict[str, CopyLag]:
         """Total lag of the leader partitions per topic, with the maximum age."""
-        now_ms = self._clock.now_ms()
-        lags: dict[str, CopyLag] = {}
-        for partition in self._registry.partitions():
-            if partition.leader_broker_id is not None:
-                topic = partition.topic_id_partition.topic
-                lags[topic] = lags.get(topic, CopyLag()) + lag_of(partition, now_ms)
-        return lags
+        return self._observer.lag_by_topic()
 
     def task_states(self) -> list[TaskState]:
         return self._scheduler.all_states()
+
+    def task_health(self) -> dict[TaskType, TaskHealth]:
+        """See `Scheduler.health`."""
+        return self._scheduler.health()
 
     async def watch_partitions(self, topic: str = "") -> AsyncGenerator[list[PartitionView], None]:
         """Yield all partitions (or one topic's), then each state change. Elapsed time alone is not a change."""
@@ -305,6 +319,7 @@ class RemoteLogManager:
         self._reschedule(changed)
         for broker in gone:
             self.limit_copies(broker.broker_id, None)
+            self._new_leaders.forget(broker.broker_id)
             logger.warning("broker_lease_expired", broker_id=broker.broker_id)
         for address in self._registry.take_left_addresses():
             await self._brokers.forget(address)
@@ -312,6 +327,7 @@ class RemoteLogManager:
     def _reschedule(self, changed: Collection[TopicIdPartition]) -> None:
         for tip in changed:
             self._scheduler.set_tasks(tip, self._registry.tasks(tip))
+            self._scheduler.activate_partition(tip)
 
     def _resumed(self, targets: Collection[PauseTarget]) -> None:
         registered = (partition.topic_id_partition for partition in self._registry.partitions())

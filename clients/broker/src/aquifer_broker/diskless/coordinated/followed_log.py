@@ -120,6 +120,7 @@ class FollowedLog:
             if bounds.released_offset > bounds.log_start_offset:
                 log.update_highest_offset_in_remote_storage(bounds.released_offset - 1)
             log.journal_released_offset = bounds.released_offset
+            log.waiters.note_change()
         log.hide_compactable()
         is_complete = own_end == end_offset and not self._is_unverified
         self._version = version if is_complete else -1

@@ -22,6 +22,7 @@ from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 from aquifer_broker.diskless.windows import ProducerBehind
 from aquifer_broker.log.resources import DeclareStarts, declare_nothing
 from aquifer_broker.replication.partition import Partition
+from aquifer_broker.tiering.copy.log_changes import LogChangeFeed, layout_of
 from aquifer_broker.tiering.copy.segment_upload import upload_segment
 
 logger = structlog.get_logger(__name__)
@@ -52,6 +53,7 @@ class BrokerLogs:
         self._hosted = hosted
         self._diskless_segment_ms = diskless_segment_ms
         self._storage = storage
+        self.changes = LogChangeFeed(hosted)
         self.declare_starts: DeclareStarts = declare_nothing
         self.wal_reports: WalReports = _no_reports
         self.producers_behind: Callable[[], Sequence[ProducerBehind]] = tuple
@@ -202,6 +204,7 @@ def _describe(
         retention_preview=log.preview_retention() if query.preview_retention else None,
         active_segment=active,
         released_offset=log.rewritable_below,
+        layout=layout_of(hosted),
     )
 
 

@@ -14,7 +14,11 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.segment import CopyResult
 from aquifer_rpc import convert
 from aquifer_rpc.convert import wal as wal_convert
-from aquifer_rpc.convert.broker_log import log_description_to_pb, log_query_from_pb
+from aquifer_rpc.convert.broker_log import (
+    log_changes_to_pb,
+    log_description_to_pb,
+    log_query_from_pb,
+)
 from aquifer_rpc.convert.health import finding_to_pb, gap_to_pb
 
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
@@ -51,6 +55,11 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             size_bytes += logs[-1].ByteSize()
             LOG_DESCRIPTIONS.check(size_bytes)
         return pb.DescribeLogsResponse(logs=logs)
+
+    async def ListLogChanges(
+        self, request: pb.ListLogChangesRequest, context: Context
+    ) -> pb.ListLogChangesResponse:
+        return log_changes_to_pb(self._logs.changes.after(request.cursor))
 
     async def ListLogUsage(
         self, request: pb.ListLogUsageRequest, context: Context

@@ -25,6 +25,7 @@ _ROLLED_PER_CALL: Final = 5_000
 _DELETIONS_PER_CALL: Final = 50
 # Changes are announced immediately; a periodic full comparison catches missed ones.
 _COMPARE_INTERVAL_S: Final = 30.0
+_COMPARED_PER_S: Final = 10
 _TRIES: Final = 3
 _FLUSH_WAIT_S: Final = 5.0
 
@@ -164,7 +165,8 @@ class Announcer:
         # Reset first, so that a change during the calls below triggers another comparison.
         changed, self._changed = self._changed, set()
         if time.monotonic() >= self._compare_due_s:
-            self._compare_due_s = time.monotonic() + _COMPARE_INTERVAL_S
+            pause_s = max(_COMPARE_INTERVAL_S, len(self._announced) / _COMPARED_PER_S)
+            self._compare_due_s = time.monotonic() + pause_s
             changes = difference(self._hosted(None), self._announced)
         elif changed:
             announced = {tip: self._announced[tip] for tip in changed if tip in self._announced}

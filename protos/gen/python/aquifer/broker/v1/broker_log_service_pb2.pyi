@@ -148,6 +148,7 @@ class LogDescription(_message.Message):
     RETENTION_PREVIEW_FIELD_NUMBER: _builtins.int
     ACTIVE_SEGMENT_FIELD_NUMBER: _builtins.int
     RELEASED_OFFSET_FIELD_NUMBER: _builtins.int
+    LAYOUT_FIELD_NUMBER: _builtins.int
     missing: _builtins.bool
     """The broker does not host the partition; the fields below are unset."""
     leader: _builtins.bool
@@ -175,6 +176,10 @@ class LogDescription(_message.Message):
     released_offset: _builtins.int
     """Remote segments of a diskless partition below this offset may be rewritten, because no replica starts from them. Releases before
     0.4.0 omit it.
+    """
+    layout: _builtins.int
+    """A hash of the role, the segments and the offsets that tiering depends on. Appends to the active segment do not change it. Present
+    if `ListLogChanges` lists the log's later changes.
     """
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
@@ -217,21 +222,120 @@ class LogDescription(_message.Message):
         retention_preview: Global___RetentionPreview | None = ...,
         active_segment: Global___ActiveSegment | None = ...,
         released_offset: _builtins.int = ...,
+        layout: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "layout", b"layout", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "released_offset", b"released_offset", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "layout", b"layout", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "released_offset", b"released_offset", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__active_segment: _TypeAlias = _typing.Literal["active_segment"]  # noqa: Y015
     _WhichOneofArgType__active_segment: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment"]  # noqa: Y015
+    _WhichOneofReturnType__layout: _TypeAlias = _typing.Literal["layout"]  # noqa: Y015
+    _WhichOneofArgType__layout: _TypeAlias = _typing.Literal["_layout", b"_layout"]  # noqa: Y015
     _WhichOneofReturnType__retention_preview: _TypeAlias = _typing.Literal["retention_preview"]  # noqa: Y015
     _WhichOneofArgType__retention_preview: _TypeAlias = _typing.Literal["_retention_preview", b"_retention_preview"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__active_segment) -> _WhichOneofReturnType__active_segment | None: ...
     @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__layout) -> _WhichOneofReturnType__layout | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__retention_preview) -> _WhichOneofReturnType__retention_preview | None: ...
 
 Global___LogDescription: _TypeAlias = LogDescription  # noqa: Y015
+
+@_typing.final
+class ListLogChangesRequest(_message.Message):
+    """Requests the logs that have changed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CURSOR_FIELD_NUMBER: _builtins.int
+    cursor: _builtins.str
+    """From the last response. If it is empty or from another process, all logs are listed."""
+    def __init__(
+        self,
+        *,
+        cursor: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cursor", b"cursor"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListLogChangesRequest: _TypeAlias = ListLogChangesRequest  # noqa: Y015
+
+@_typing.final
+class LogChange(_message.Message):
+    """The present state of a log that has changed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
+    LAYOUT_FIELD_NUMBER: _builtins.int
+    LAST_STABLE_OFFSET_FIELD_NUMBER: _builtins.int
+    LOG_END_OFFSET_FIELD_NUMBER: _builtins.int
+    LOCAL_ONLY_BYTES_FIELD_NUMBER: _builtins.int
+    layout: _builtins.int
+    """As in `LogDescription`."""
+    last_stable_offset: _builtins.int
+    """Last stable offset."""
+    log_end_offset: _builtins.int
+    """Next offset to be written."""
+    local_only_bytes: _builtins.int
+    """As in `LogDescription`."""
+    @_builtins.property
+    def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
+        """Partition."""
+
+    def __init__(
+        self,
+        *,
+        topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
+        layout: _builtins.int = ...,
+        last_stable_offset: _builtins.int = ...,
+        log_end_offset: _builtins.int = ...,
+        local_only_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_stable_offset", b"last_stable_offset", "layout", b"layout", "local_only_bytes", b"local_only_bytes", "log_end_offset", b"log_end_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogChange: _TypeAlias = LogChange  # noqa: Y015
+
+@_typing.final
+class ListLogChangesResponse(_message.Message):
+    """A page of changed logs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGES_FIELD_NUMBER: _builtins.int
+    CURSOR_FIELD_NUMBER: _builtins.int
+    HAS_MORE_FIELD_NUMBER: _builtins.int
+    cursor: _builtins.str
+    """For the next request."""
+    has_more: _builtins.bool
+    """More logs have changed."""
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogChange]:
+        """At most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        changes: _abc.Iterable[Global___LogChange] | None = ...,
+        cursor: _builtins.str = ...,
+        has_more: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "cursor", b"cursor", "has_more", b"has_more"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListLogChangesResponse: _TypeAlias = ListLogChangesResponse  # noqa: Y015
 
 @_typing.final
 class ActiveSegment(_message.Message):

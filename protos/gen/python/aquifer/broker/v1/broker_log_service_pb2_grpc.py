@@ -48,6 +48,11 @@ class BrokerLogServiceStub:
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsResponse.FromString,
                 _registered_method=True)
+        self.ListLogChanges = channel.unary_unary(
+                '/aquifer.broker.v1.BrokerLogService/ListLogChanges',
+                request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogChangesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogChangesResponse.FromString,
+                _registered_method=True)
         self.ListLogUsage = channel.unary_stream(
                 '/aquifer.broker.v1.BrokerLogService/ListLogUsage',
                 request_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogUsageRequest.SerializeToString,
@@ -119,6 +124,15 @@ class BrokerLogServiceServicer:
 
     def DescribeLogs(self, request, context):
         """State of many logs at once. Partitions that the broker does not host are returned with `missing`.
+
+        Errors: only the common ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListLogChanges(self, request, context):
+        """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor. Since 0.5.0.
 
         Errors: only the common ones.
         """
@@ -242,6 +256,11 @@ def add_BrokerLogServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsRequest.FromString,
                     response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsResponse.SerializeToString,
             ),
+            'ListLogChanges': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListLogChanges,
+                    request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogChangesRequest.FromString,
+                    response_serializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogChangesResponse.SerializeToString,
+            ),
             'ListLogUsage': grpc.unary_stream_rpc_method_handler(
                     servicer.ListLogUsage,
                     request_deserializer=aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogUsageRequest.FromString,
@@ -334,6 +353,33 @@ class BrokerLogService:
             '/aquifer.broker.v1.BrokerLogService/DescribeLogs',
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsRequest.SerializeToString,
             aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.DescribeLogsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListLogChanges(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.broker.v1.BrokerLogService/ListLogChanges',
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogChangesRequest.SerializeToString,
+            aquifer_dot_broker_dot_v1_dot_broker__log__service__pb2.ListLogChangesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -47,6 +47,11 @@ class BrokerLogServiceStub:
 
     Errors: only the common ones.
     """
+    ListLogChanges: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListLogChangesRequest, _broker_log_service_pb2.ListLogChangesResponse]
+    """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor. Since 0.5.0.
+
+    Errors: only the common ones.
+    """
     ListLogUsage: _grpc.UnaryStreamMultiCallable[_broker_log_service_pb2.ListLogUsageRequest, _broker_log_service_pb2.ListLogUsageResponse]
     """Lists how much of each local log is on disk, in WAL files and not yet tiered. Logs in a failed log dir are omitted. Changes nothing.
 
@@ -128,6 +133,11 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     DescribeLogs: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.DescribeLogsRequest, _broker_log_service_pb2.DescribeLogsResponse]  # type: ignore[assignment]
     """State of many logs at once. Partitions that the broker does not host are returned with `missing`.
+
+    Errors: only the common ones.
+    """
+    ListLogChanges: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListLogChangesRequest, _broker_log_service_pb2.ListLogChangesResponse]  # type: ignore[assignment]
+    """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor. Since 0.5.0.
 
     Errors: only the common ones.
     """
@@ -215,6 +225,17 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.DescribeLogsResponse, _abc.Awaitable[_broker_log_service_pb2.DescribeLogsResponse]]:
         """State of many logs at once. Partitions that the broker does not host are returned with `missing`.
+
+        Errors: only the common ones.
+        """
+
+    @_abc_1.abstractmethod
+    def ListLogChanges(
+        self,
+        request: _broker_log_service_pb2.ListLogChangesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_log_service_pb2.ListLogChangesResponse, _abc.Awaitable[_broker_log_service_pb2.ListLogChangesResponse]]:
+        """Lists the tiered logs that have changed since a cursor, each once. Any number of callers may keep a cursor. Since 0.5.0.
 
         Errors: only the common ones.
         """

@@ -1,5 +1,6 @@
 """Carries out the repairs that a leader asks for when it compares its log with the store before a conversion."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -25,7 +26,11 @@ _REASON: Final = "conversion: replaced by the leader's copy"
 
 
 class LeaderRepairs:
-    """Copies and deletes single segments. Metadata fences both by the leader epoch."""
+    """Copies and deletes single segments. Metadata fences both by the leader epoch.
+
+    Attributes:
+        on_changed: Set by the owner; gets a partition whose remote segments may have changed.
+    """
 
     def __init__(
         self,
@@ -37,6 +42,7 @@ class LeaderRepairs:
         limits: CopyRateLimits,
         clock: Clock,
     ) -> None:
+        self.on_changed: Callable[[TopicIdPartition], None] = lambda _: None
         self._registry = registry
         self._logs = logs
         self._copies = copies
@@ -58,16 +64,22 @@ class LeaderRepairs:
         local, broker_id = log.segments[0], assignment.broker_id
         await self._limits.wait(TaskKey(tip, TaskType.SCRUB), broker_id, local.size_bytes)
         copy = copy_metadata(log, local, broker_id=broker_id, now_ms=self._clock.now_ms())
-        await self._copies.copy(assignment, self._logs.broker(assignment), copy)
+        try:
+            await self._copies.copy(assignment, self._logs.broker(assignment), copy)
+        finally:
+            self.on_changed(tip)
 
     async def discard(self, segment: RemoteLogSegmentMetadata, leader_epoch: int) -> None:
         """See `DiscardSegment`."""
         broker_id = self._leader(segment.topic_id_partition, leader_epoch).broker_id
         # Expiration may have completed an earlier attempt.
-        with suppress(InvalidStateTransitionError, RemoteResourceNotFoundError):
-            await self._deletion.delete(
-                segment, reason=_REASON, broker_id=broker_id, leader_epoch=leader_epoch
-            )
+        try:
+            with suppress(InvalidStateTransitionError, RemoteResourceNotFoundError):
+                await self._deletion.delete(
+                    segment, reason=_REASON, broker_id=broker_id, leader_epoch=leader_epoch
+                )
+        finally:
+            self.on_changed(segment.topic_id_partition)
 
     def _leader(self, tip: TopicIdPartition, leader_epoch: int) -> Assignment:
         assignment = self._registry.leader(tip)

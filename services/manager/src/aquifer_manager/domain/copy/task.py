@@ -15,7 +15,7 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.ports import Telemetry
-from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome
+from aquifer_manager.domain.scheduling.tasks import Deferral, Idle, TaskKey, TaskOutcome
 
 
 class CopyTask:
@@ -102,7 +102,12 @@ class CopyTask:
             )
         candidates = select_candidates(log.segments, from_offset, log.last_stable_offset)
         if not candidates:
-            return await self._copy_all(assignment, log, candidates)
+            outcome = await self._copy_all(assignment, log, candidates)
+            # A segment that waits for the last stable offset does not change the log's layout.
+            is_waiting = any(segment.end_offset >= from_offset for segment in log.segments)
+            if is_waiting or assignment.work.in_progress:
+                return outcome
+            return replace(outcome, idle=Idle.while_unchanged(log))
         tip = assignment.topic_id_partition
         with self._telemetry.span("copy", tip, {"leader_epoch": assignment.leader_epoch}):
             return await self._copy_all(assignment, log, candidates)

@@ -18,7 +18,7 @@ from typing import Final
 from aquifer_core.errors import ErrorReason, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+from aquifer_core.remote_log.local_log import LogChanges, LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
 
 from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs
@@ -226,6 +226,9 @@ class _BatchedLogs:
         if len(queries) != 1:
             return await self._logs.describe_logs(queries)
         return [await self._batches.describe(self._address, queries[0])]
+
+    async def log_changes(self, cursor: str) -> LogChanges | None:
+        return await self._logs.log_changes(cursor)
 
     async def copy_segment(
         self,

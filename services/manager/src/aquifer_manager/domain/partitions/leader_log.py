@@ -1,12 +1,13 @@
 """Describes a leader's log and initializes partition state before the first task."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import structlog
 from aquifer_core.capabilities.log_start import LogStarts, recorded_log_start
 from aquifer_core.capabilities.partition_summary import PartitionSummary
-from aquifer_core.errors import NotLeaderError, StaleLeaderEpochError
+from aquifer_core.errors import AquiferError, NotLeaderError, StaleLeaderEpochError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, bound_highest_remote_offset
 from aquifer_core.ports import RemoteLogMetadataManager
@@ -15,10 +16,12 @@ from aquifer_core.runtime._streams import closing
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.assignment import Assignment
+from aquifer_manager.domain.partitions.new_leaders import NewLeaders
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, segment_log_fields
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
 logger = structlog.get_logger(__name__)
 
@@ -28,7 +31,11 @@ DeclareStarts = Callable[[Sequence[tuple[TopicIdPartition, int]]], Awaitable[Non
 
 
 class LeaderLogs:
-    """Describes the logs of leaders and makes metadata and broker agree at the start of a leader epoch."""
+    """Describes the logs of leaders and makes metadata and broker agree at the start of a leader epoch.
+
+    Attributes:
+        activate: Set by the owner; has an idle task look at what another task has found out.
+    """
 
     def __init__(
         self,
@@ -39,7 +46,10 @@ class LeaderLogs:
         indexes: RemoteIndexes,
         *,
         declare_starts: DeclareStarts | None = None,
+        new_leaders: NewLeaders | None = None,
     ) -> None:
+        self.activate: Callable[[TaskKey], None] = lambda _: None
+        self._new_leaders = new_leaders
         self._declare_starts = declare_starts
         self._registry = registry
         self._brokers = brokers
@@ -82,6 +92,8 @@ class LeaderLogs:
         """
         work = assignment.work
         log: LogDescription | None = None
+        if self._new_leaders is not None and not work.announced:
+            await self._new_leaders.begin_together(assignment, self._begin_ahead)
         async with work.beginning:
             if is_first := not work.announced or work.copied_offset is None:
                 log = await self._begin(assignment, max_segments)
@@ -101,6 +113,14 @@ class LeaderLogs:
         self.update_index(assignment, log)
         return log
 
+    async def _begin_ahead(self, assignment: Assignment) -> None:
+        """Starts a leader epoch before the partition's tasks do. They repeat and report whatever fails."""
+        work = assignment.work
+        async with work.beginning:
+            if not work.announced:
+                with suppress(AquiferError):
+                    await self._begin(assignment, 0)
+
     def update_index(self, assignment: Assignment, log: LogDescription) -> None:
         """Report the highest remote offset to the partition's local remote index."""
         copied = assignment.work.copied_offset
@@ -117,6 +137,8 @@ class LeaderLogs:
         if work.copied_offset is None or highest <= work.copied_offset:
             return log
         work.copied_offset = highest
+        self._activate(assignment, TaskType.REWRITE)
+        self._activate(assignment, TaskType.EXPIRATION)
         return await self.describe(
             assignment, segments_from_offset=highest + 1, max_segments=max_segments
         )
@@ -165,7 +187,14 @@ class LeaderLogs:
             work.copied_offset = highest
         if recorded is not None:
             work.recorded_log_start = max(work.recorded_log_start, min(recorded, log_start))
+        if highest >= 0:
+            self._activate(assignment, TaskType.REWRITE)
+        if work.failed:
+            self._activate(assignment, TaskType.COPY)
         return None if raises else log
+
+    def _activate(self, assignment: Assignment, kind: TaskType) -> None:
+        self.activate(TaskKey(assignment.topic_id_partition, kind))
 
     async def _replace_log_start(self, assignment: Assignment, recorded: int, offset: int) -> None:
         """Takes back a log start of an abandoned lineage, so that no restored log or rebuild applies it."""
@@ -235,6 +264,7 @@ class LeaderLogs:
         )
         _check_same_epoch(assignment)
         work.recorded_log_start = log_start_offset
+        self._activate(assignment, TaskType.REWRITE)
 
     def fence(self, assignment: Assignment, error: StaleLeaderEpochError) -> bool:
         """Stops a fenced leader's tasks until the partition is announced again."""

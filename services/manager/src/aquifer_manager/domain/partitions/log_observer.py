@@ -1,61 +1,141 @@
-"""Polls the leaders' logs to track copy lag, even while copies fail."""
+"""Follows the changes of the brokers' logs, to activate idle tasks and to track copy lag even while copies fail."""
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 import structlog
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+from aquifer_core.remote_log.local_log import LogChange, LogDescription, LogQuery
 
-from aquifer_manager.domain.partitions.assignment import Assignment
+from aquifer_manager.domain.partitions.assignment import Assignment, Broker
 from aquifer_manager.domain.partitions.registry import Registry
+from aquifer_manager.domain.partitions.view import CopyLag, lag_of
 from aquifer_manager.domain.ports import BrokerConnections
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 
 logger = structlog.get_logger(__name__)
 
 _LOGS_PER_CALL: Final = 500
 _MAX_SEGMENTS: Final = 1000
+_MAX_PAGES: Final = 20
 _CURRENT_WAIT_S: Final = 3.0
 
 
 class LogObserver:
-    """Polls the leader logs of all registered brokers, in batches."""
+    """Asks each broker which logs have changed, and describes those whose layout has. Brokers before 0.5.0 are polled for all logs.
+
+    Attributes:
+        on_change: Set by the owner; gets a change and the tasks that use that log.
+    """
 
     def __init__(self, registry: Registry, brokers: BrokerConnections, *, clock: Clock) -> None:
+        self.on_change: Callable[[Iterable[TaskKey], LogChange], None] = lambda _keys, _change: None
         self._registry = registry
         self._brokers = brokers
         self._clock = clock
+        self._cursors: dict[int, str] = {}
+        self._outdated: set[TopicIdPartition] = set()
+        self._lagging: set[TopicIdPartition] = set()
+
+    def add(self, partitions: Iterable[TopicIdPartition]) -> None:
+        """Has the next round describe the logs of newly announced leaders."""
+        self._outdated.update(partitions)
+
+    def note_idle(self, key: TaskKey, layout: int) -> None:
+        """Follows the broker of a task that has become idle on a log with this layout."""
+        tip = key.topic_id_partition
+        if key.type is TaskType.FOLLOWER:
+            self._cursors.setdefault(key.broker_id, "")
+        elif (partition := self._registry.get(tip)) and partition.leader_broker_id is not None:
+            self._cursors.setdefault(partition.leader_broker_id, "")
+            if partition.work.observed is None or partition.work.observed.layout != layout:
+                self._outdated.add(tip)
+
+    def lag_by_topic(self) -> dict[str, CopyLag]:
+        """Total lag of the leader partitions per topic, with the maximum age. Other threads may call it."""
+        now_ms, lags = self._clock.now_ms(), dict.fromkeys(self._registry.led_topics(), CopyLag())
+        for partition in filter(None, map(self._registry.get, list(self._lagging))):
+            if partition.leader_broker_id is not None:
+                topic = partition.topic_id_partition.topic
+                lags[topic] = lags.get(topic, CopyLag()) + lag_of(partition, now_ms)
+        return lags
 
     async def observe(self) -> None:
-        """Polls all logs once. An unresponsive broker keeps its last state and does not block the others.
+        """Makes one round. An unresponsive broker keeps its last state and does not block the others.
 
         Raises:
-            AquiferError: of the last broker that did not respond.
+            AquiferError: of a broker that did not respond.
         """
-        by_address = self._by_address(
-            partition.topic_id_partition for partition in self._registry.partitions()
-        )
-        results = await asyncio.gather(
-            *(self._observe_all(address, some) for address, some in by_address.items()),
-            return_exceptions=True,
-        )
-        failures = [result for result in results if isinstance(result, BaseException)]
-        if failures:
-            raise failures[-1]
+        brokers = {broker.broker_id: broker for broker in self._registry.brokers()}
+        self._cursors = {key: cursor for key, cursor in self._cursors.items() if key in brokers}
+        self._lagging = {
+            tip
+            for tip in self._lagging
+            if (leader := self._registry.observed_leader(tip)) and leader.work.lagging is not None
+        }
+        outdated: dict[int, set[TopicIdPartition]] = defaultdict(set)
+        for leader in filter(None, map(self._registry.observed_leader, self._outdated)):
+            outdated[leader.broker_id].add(leader.topic_id_partition)
+        self._outdated = set()
+        await gather_all(self._observe(broker, outdated[key]) for key, broker in brokers.items())
 
-    async def _observe_all(self, address: str, assignments: list[Assignment]) -> None:
+    async def _observe(self, broker: Broker, outdated: set[TopicIdPartition]) -> None:
         try:
-            for start in range(0, len(assignments), _LOGS_PER_CALL):
-                await self._observe_some(address, assignments[start : start + _LOGS_PER_CALL])
-        except AquiferError as error:
-            logger.warning("broker_not_observed", address=address, error=str(error))
+            await self._follow(broker, outdated)
+            for address, leaders in self._by_address(outdated).items():
+                for start in range(0, len(leaders), _LOGS_PER_CALL):
+                    await self._observe_some(address, leaders[start : start + _LOGS_PER_CALL])
+        except BaseException as error:
+            self._outdated |= outdated
+            if isinstance(error, AquiferError):
+                logger.warning("broker_not_observed", address=broker.address, error=str(error))
             raise
+
+    async def _follow(self, broker: Broker, outdated: set[TopicIdPartition]) -> None:
+        """Applies a broker's changes, and adds the logs that must be described again to `outdated`."""
+        broker_id, logs = broker.broker_id, self._brokers.logs_at(broker.address)
+        # The limit ends a round in which logs change as fast as they are listed.
+        for _ in range(_MAX_PAGES if broker_id in self._cursors else 0):
+            page = await logs.log_changes(self._cursors[broker_id])
+            if page is None:
+                del self._cursors[broker_id]
+                return
+            outdated.update(
+                change.topic_id_partition
+                for change in page.changes
+                if self._apply(broker_id, change)
+            )
+            self._cursors[broker_id] = page.cursor
+            if not page.has_more:
+                return
+
+    def _apply(self, broker_id: int, change: LogChange) -> bool:
+        """Passes on a change. Returns whether it is of a leader's log that must be described again."""
+        tip = change.topic_id_partition
+        partition = self._registry.get(tip)
+        if partition is None:
+            return False
+        if partition.leader_broker_id != broker_id:
+            self.on_change([TaskKey(tip, TaskType.FOLLOWER, broker_id)], change)
+            return False
+        self.on_change([TaskKey(tip, TaskType.COPY), TaskKey(tip, TaskType.EXPIRATION)], change)
+        known = partition.work.observed
+        if known is None or known.layout != change.layout:
+            return True
+        partition.work.observed = replace(
+            known,
+            last_stable_offset=change.last_stable_offset,
+            log_end_offset=change.log_end_offset,
+            local_only_bytes=change.local_only_bytes,
+        )
+        return False
 
     async def observe_one(self, tip: TopicIdPartition) -> None:
         """Poll one log. If the broker is unreachable, the last observation is kept and ages."""
@@ -114,7 +194,19 @@ class LogObserver:
         for assignment in assignments:
             seen = described.get(assignment.topic_id_partition)
             if seen is not None and seen.leader_epoch == assignment.leader_epoch:
-                assignment.work.note_observed(seen, self._clock.now_ms())
+                self._note(assignment, seen)
+            else:
+                self._outdated.add(assignment.topic_id_partition)
+
+    def _note(self, assignment: Assignment, log: LogDescription) -> None:
+        tip, work = assignment.topic_id_partition, assignment.work
+        work.note_observed(log, self._clock.now_ms())
+        if work.lagging is not None:
+            self._lagging.add(tip)
+        if log.layout is None:
+            self._outdated.add(tip)
+        else:
+            self._cursors.setdefault(assignment.broker_id, "")
 
 
 def _page(tip: TopicIdPartition, from_offset: int) -> LogQuery:

@@ -1,5 +1,6 @@
 """Registry of brokers and the partitions they lead and follow."""
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
@@ -24,6 +25,7 @@ class Registry:
         self._partitions: dict[TopicIdPartition, RegisteredPartition] = {}
         self._by_topic_id: dict[KafkaUuid, set[TopicIdPartition]] = {}
         self._left_addresses: set[str] = set()
+        self._led_by_topic: Counter[str] = Counter()
 
     def register(self, broker_id: int, incarnation: str, address: str) -> set[TopicIdPartition]:
         """Registers a broker. Idempotent per incarnation; a new incarnation starts without partitions.
@@ -114,7 +116,7 @@ class Registry:
                 continue
             partition.leader_epoch = role.leader_epoch
             partition.config = role.config
-            partition.leader_broker_id = broker_id
+            self._set_leader(partition, broker_id)
             partition.followers.pop(broker_id, None)
             partition.work.begin_epoch(role.leader_epoch)
             changed.add(role.topic_id_partition)
@@ -130,7 +132,7 @@ class Registry:
             if partition.leader_broker_id == broker_id or (
                 role.leader_epoch > partition.leader_epoch
             ):
-                partition.leader_broker_id = None
+                self._set_leader(partition, None)
             partition.leader_epoch = role.leader_epoch
             partition.config = role.config
             partition.followers[broker_id] = role.leader_epoch
@@ -181,6 +183,10 @@ class Registry:
         for partition in list(self._partitions.values()):
             if not topic or partition.topic_id_partition.topic == topic:
                 yield partition
+
+    def led_topics(self) -> list[str]:
+        """The topics with a partition whose leader is registered here."""
+        return list(self._led_by_topic)
 
     def tasks(self, tip: TopicIdPartition) -> set[TaskKey]:
         """The tasks that a partition should have; none when it is not registered."""
@@ -255,6 +261,15 @@ class Registry:
             self._by_topic_id.setdefault(tip.topic_id, set()).add(tip)
         return partition
 
+    def _set_leader(self, partition: RegisteredPartition, broker_id: int | None) -> None:
+        topic = partition.topic_id_partition.topic
+        led = self._led_by_topic[topic] - (partition.leader_broker_id is not None)
+        partition.leader_broker_id = broker_id
+        if led := led + (broker_id is not None):
+            self._led_by_topic[topic] = led
+        else:
+            self._led_by_topic.pop(topic, None)
+
     def _drop_roles(self, broker_id: int) -> set[TopicIdPartition]:
         return {tip for tip in list(self._partitions) if self._drop_role(broker_id, tip)}
 
@@ -264,7 +279,7 @@ class Registry:
             return False
         led = partition.leader_broker_id == broker_id
         if led:
-            partition.leader_broker_id = None
+            self._set_leader(partition, None)
             partition.work.forget_remote_state()
         followed = partition.followers.pop(broker_id, None) is not None
         if partition.leader_broker_id is None and not partition.followers:

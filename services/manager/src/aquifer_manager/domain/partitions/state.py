@@ -26,7 +26,6 @@ class IdlePlan:
 
     Attributes:
         version: the partition's metadata version.
-        confirmed_s: monotonic time at which the version was confirmed.
         lineage: the leader's lineage.
         log_start_offset: the leader's log start offset.
         log_end_offset: lower bound of the leader's log end offset; all segments end before it.
@@ -37,7 +36,6 @@ class IdlePlan:
     """
 
     version: int
-    confirmed_s: float
     lineage: tuple[LeaderEpochEntry, ...]
     log_start_offset: int
     log_end_offset: int
@@ -83,7 +81,7 @@ class PartitionWork:
         reported_s: monotonic time at which the highest remote offset was last reported to the broker.
         idle_plan: retention has nothing to delete for now.
         rewrite_blocked_ms: since when something has prevented a rewrite that is due.
-        observed: last known state of the local log with its rolled segments, `observed_at_ms` by the wall clock.
+        observed: last known state of the local log with its rolled segments.
         lagging: base offset of the oldest segment that is not remote, and when that was seen first, by the wall clock.
     """
 
@@ -105,7 +103,6 @@ class PartitionWork:
     rewrite_wait: RewriteWait | None = None
     rewrite_blocked_ms: int | None = None
     observed: LogDescription | None = None
-    observed_at_ms: int = 0
     lagging: tuple[int, int] | None = None
     copied_segments: int = 0
     copied_bytes: int = 0
@@ -135,7 +132,7 @@ class PartitionWork:
 
     def note_observed(self, log: LogDescription, now_ms: int) -> None:
         """Records the latest description of the log."""
-        self.observed, self.observed_at_ms = log, now_ms
+        self.observed = log
         reaches = self.highest_remote_offset
         waiting = (segment.base_offset for segment in log.segments if segment.end_offset > reaches)
         oldest = next(waiting, None)

@@ -1,7 +1,6 @@
 """Looks up partition summaries, batched where the metadata plugin supports it."""
 
-from collections.abc import Mapping, Sequence
-from itertools import islice
+from collections.abc import Sequence
 from typing import Final
 
 from aquifer_core.capabilities.partition_summary import PartitionSummaries, PartitionSummary
@@ -37,25 +36,6 @@ class SummaryLookup:
     async def summary(self, tip: TopicIdPartition) -> PartitionSummary | None:
         """A partition's summary; None if the plugin does not support summaries."""
         return None if self._summaries is None else await self._batcher.answer(tip)
-
-    async def changed(self, known: Mapping[TopicIdPartition, int]) -> set[TopicIdPartition]:
-        """Partitions whose version differs from the known one.
-
-        Raises:
-            AquiferError: metadata did not respond.
-        """
-        changed: set[TopicIdPartition] = set()
-        if self._summaries is None:
-            return set(known)
-        versions = iter(known.items())
-        while some := list(islice(versions, _PER_CALL)):
-            summaries = await self._summaries.partition_summaries(some)
-            changed.update(
-                tip
-                for (tip, _), summary in zip(some, summaries, strict=True)
-                if summary is not None
-            )
-        return changed
 
     async def _announce(self, leaders: Sequence[tuple[TopicIdPartition, int]]) -> list[None]:
         epochs: dict[TopicIdPartition, int] = {}

@@ -2,17 +2,18 @@
 
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.ports import RemoteLogMetadataManager
-from aquifer_core.remote_log.local_log import LogQuery
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 
+from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import (
     find_highest_remote_offset,
     find_recorded_log_start,
 )
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
-from aquifer_manager.domain.ports import BrokerConnections
+from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
-from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome
+from aquifer_manager.domain.scheduling.tasks import Idle, TaskKey, TaskOutcome
 
 
 class FollowerTask:
@@ -67,4 +68,34 @@ class FollowerTask:
                 highest_remote_offset=highest if highest >= 0 else None,
                 latest_epoch=log.leader_epochs[-1].epoch if log.leader_epochs else None,
             )
-        return TaskOutcome()
+            return TaskOutcome()
+        return TaskOutcome(idle=await _idle(broker, assignment, log, highest))
+
+
+async def _idle(
+    broker: BrokerLogs, assignment: Assignment, log: LogDescription, highest_remote_offset: int
+) -> Idle | None:
+    """A follower is not idle while it waits for a copy, which another manager may make."""
+    if log.layout is None:
+        return None
+    first_local_only = max(highest_remote_offset + 1, log.log_start_offset)
+    if first_local_only >= log.log_end_offset:
+        # A diskless follower's first record starts a wait, and need not change the layout.
+        is_diskless = assignment.config.rewrite is not None
+        return Idle(
+            layout=log.layout, max_local_only_bytes=log.local_only_bytes if is_diskless else None
+        )
+    if assignment.config.rewrite is not None:
+        return None
+    if log.local_segments > 1 and not assignment.config.remote_log_copy_disable:
+        query = LogQuery(
+            topic_id_partition=log.topic_id_partition,
+            segments_from_offset=first_local_only,
+            max_segments=1,
+        )
+        (rolled,) = await broker.describe_logs([query])
+        if rolled is None or any(
+            segment.end_offset >= first_local_only for segment in rolled.segments
+        ):
+            return None
+    return Idle(layout=log.layout)

@@ -8,7 +8,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from math import inf
+from itertools import islice
+from math import ceil, inf
 from typing import Final, TypeVar
 
 import structlog
@@ -46,6 +47,10 @@ _TURN_S: Final = 30.0
 _EVICT_INTERVAL_S: Final = 3600.0
 _COMPARE_INTERVAL_S: Final = 10.0
 _COMPARED_FOR_S: Final = 30.0
+_READ_FOR_S: Final = 600.0
+_SWEPT_AT_ONCE: Final = 100
+_MAX_SWEEPS: Final = 360
+"""An index that nobody reads is compared at least once in this many intervals."""
 
 T = TypeVar("T")
 
@@ -74,6 +79,9 @@ class RemoteIndexes:
         self._unused_for_s = unused_for_s
         self._partitions: dict[TopicIdPartition, IndexedPartition] = {}
         self._behind: dict[TopicIdPartition, None] = {}
+        # When each index that is compared at every interval was last read or changed.
+        self._watched_s: dict[TopicIdPartition, float] = {}
+        self._swept_s = clock.monotonic_s()
         self._kept_bytes = 0
         self._evicted_s = clock.monotonic_s()
 
@@ -106,6 +114,7 @@ class RemoteIndexes:
         if not lineage or local_log_start_offset is None:
             return
         partition = self._partition(tip)
+        self._watch(partition)
         if not partition.is_maintained:
             start = lineage[0].start_offset
             self._want(partition, lineage, start, local_log_start_offset - 1)
@@ -127,6 +136,7 @@ class RemoteIndexes:
         """Records a segment that this manager has put in the place of others."""
         partition = self._partition(output.topic_id_partition)
         partition.compared_s = -inf
+        self._watch(partition)
         for start_offset in list(partition.copied):
             if output.start_offset <= start_offset <= output.end_offset:
                 self._take(partition, start_offset)
@@ -158,7 +168,10 @@ class RemoteIndexes:
     def is_ready(self, tip: TopicIdPartition) -> bool:
         """Whether `read` returns immediately: the index is open and idle, and was recently found free of replaced segments."""
         partition = self._partitions.get(tip)
-        if partition is None or not partition.is_ready:
+        if partition is None:
+            return False
+        self._watch(partition)
+        if not partition.is_ready:
             return False
         return (
             self._summaries is None
@@ -172,6 +185,7 @@ class RemoteIndexes:
     async def read(self, tip: TopicIdPartition, question: Callable[[RemoteIndex], T]) -> T | None:
         """Query a partition's index, even one from an earlier process; None if it is unreadable."""
         partition = self._partition(tip)
+        self._watch(partition)
         try:
             return await partition.use(question)
         except (CorruptIndexError, OSError) as error:
@@ -185,6 +199,7 @@ class RemoteIndexes:
         if partition is None:
             partition = IndexedPartition(topic_id_partition=tip, store=self._store)
             self._partitions[tip] = partition
+            self._watched_s[tip] = -inf  # compared once
         partition.used_s = self._clock.monotonic_s()
         return partition
 
@@ -202,14 +217,28 @@ class RemoteIndexes:
             partition.wanted = wanted
             self._behind[partition.topic_id_partition] = None
 
+    def _watch(self, partition: IndexedPartition) -> None:
+        self._watched_s[partition.topic_id_partition] = self._clock.monotonic_s()
+
+    def _due_for_comparison(self, now_s: float) -> list[IndexedPartition]:
+        """The indexes that are in use, and a share of the others, which are read when metadata is unavailable."""
+        if now_s - self._swept_s >= _COMPARE_INTERVAL_S:
+            self._swept_s = now_s
+            count = max(_SWEPT_AT_ONCE, ceil(len(self._partitions) / _MAX_SWEEPS))
+            for tip in list(islice(self._partitions, count)):
+                self._partitions[tip] = self._partitions.pop(tip)
+                self._watched_s.setdefault(tip, -inf)
+        due = []
+        for tip, watched_s in list(self._watched_s.items()):
+            if now_s - (partition := self._partitions[tip]).compared_s >= _COMPARE_INTERVAL_S:
+                due.append(partition)
+            elif now_s - watched_s > _READ_FOR_S:
+                del self._watched_s[tip]
+        return due
+
     async def _follow_replacements(self) -> None:
         now_s = self._clock.monotonic_s()
-        due = [
-            partition
-            for partition in self._partitions.values()
-            if now_s - partition.compared_s >= _COMPARE_INTERVAL_S
-        ]
-        if self._summaries is None or not due:
+        if self._summaries is None or not (due := self._due_for_comparison(now_s)):
             return
         try:
             async with asyncio.timeout(_TURN_S):
@@ -362,6 +391,7 @@ class RemoteIndexes:
                 for start_offset in list(partition.copied):
                     self._take(partition, start_offset)
                 del self._partitions[tip]
+                self._watched_s.pop(tip, None)
                 self._behind.pop(tip, None)
         used = list(self._partitions)
         deleted = await asyncio.to_thread(self._store.delete_unused, used, self._unused_for_s)

@@ -20,6 +20,7 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.offset_constraints import TierOffsets, check_offsets
 from aquifer_manager.domain.partitions.registry import Registry
+from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.partitions.topic_config import (
     EffectiveRetention,
     RetentionOverrides,
@@ -27,10 +28,16 @@ from aquifer_manager.domain.partitions.topic_config import (
 )
 from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.retention.expiration_run import ExpirationRun
-from aquifer_manager.domain.retention.idle_partitions import IdlePartitions
+from aquifer_manager.domain.retention.idle_partitions import idle_of, idle_plan_of, is_still_empty
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.rewrite.successors import Successors
-from aquifer_manager.domain.scheduling.tasks import ActionKind, TaskAction, TaskKey, TaskOutcome
+from aquifer_manager.domain.scheduling.tasks import (
+    ActionKind,
+    Idle,
+    TaskAction,
+    TaskKey,
+    TaskOutcome,
+)
 
 _NOTHING = RetentionPlan(candidates=(), new_log_start_offset=None, remote_bytes=0)
 
@@ -49,7 +56,7 @@ class ExpirationTask:
         deletion: SegmentDeletion,
         copies: SegmentCopy,
         *,
-        idle_partitions: IdlePartitions,
+        summaries: SummaryLookup,
         successors: Successors,
         clock: Clock,
         telemetry: Telemetry,
@@ -63,7 +70,7 @@ class ExpirationTask:
         self._metadata = metadata
         self._deletion = deletion
         self._copies = copies
-        self._idle_partitions = idle_partitions
+        self._summaries = summaries
         self._successors = successors
         self._clock = clock
         self._telemetry = telemetry
@@ -112,10 +119,12 @@ class ExpirationTask:
         log = await self._logs.prepare(assignment)
         await self._logs.record_log_start(assignment, log.log_start_offset)
         if assignment.config.expiration_paused:
-            return TaskOutcome()
+            return TaskOutcome(
+                idle=None if assignment.work.in_progress else Idle.while_unchanged(log)
+            )
         plan = await self._due_plan(assignment, log)
-        if plan is None or not plan.candidates:
-            return TaskOutcome()
+        if not plan.candidates:
+            return TaskOutcome(idle=idle_of(assignment.work.idle_plan, log))
         tip = assignment.topic_id_partition
         with self._telemetry.span("expire", tip, {"leader_epoch": assignment.leader_epoch}):
             return await self._expire(assignment, log, plan)
@@ -151,16 +160,19 @@ class ExpirationTask:
         """
         return await self._plan(assignment, log, self._policy(assignment, log))
 
-    async def _due_plan(self, assignment: Assignment, log: LogDescription) -> RetentionPlan | None:
-        """The plan of a run; None when it is certain that there is nothing to delete."""
+    async def _due_plan(self, assignment: Assignment, log: LogDescription) -> RetentionPlan:
+        """The plan of a run. It is not requested from metadata when it is certain to be empty."""
         work, policy = assignment.work, self._policy(assignment, log)
-        if self._idle_partitions.is_idle(work, log, policy):
-            return None
-        summary = await self._idle_partitions.summary(work, policy)
+        known, work.idle_plan = work.idle_plan, None
+        tip = assignment.topic_id_partition
+        summary = None if policy.in_progress else await self._summaries.summary(tip)
         if summary is None:
             return await self._plan(assignment, log, policy)
+        if known and is_still_empty(known, log, policy, summary, expiry_time_ms(self._clock)):
+            work.idle_plan = known
+            return _NOTHING
         plan = _NOTHING if not summary.segments else await self._plan(assignment, log, policy)
-        self._idle_partitions.note(work, log, policy, plan, summary)
+        work.idle_plan = idle_plan_of(log, policy, plan, summary)
         return plan
 
     def _policy(self, assignment: Assignment, log: LogDescription) -> RetentionPolicy:

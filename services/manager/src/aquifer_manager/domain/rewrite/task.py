@@ -19,12 +19,12 @@ from aquifer_core.text.amounts import as_duration
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
-from aquifer_manager.domain.partitions.state import RewriteWait
+from aquifer_manager.domain.partitions.state import PartitionWork, RewriteWait
 from aquifer_manager.domain.partitions.topic_config import RetentionOverrides, effective_retention
 from aquifer_manager.domain.rewrite.backlog import Backlog, plan_rewrites, trim_interval_ms
 from aquifer_manager.domain.rewrite.limits import Limits
 from aquifer_manager.domain.rewrite.run import RewriteParts, RewriteRun, first_dirty_offset
-from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome
+from aquifer_manager.domain.scheduling.tasks import Deferral, Idle, TaskKey, TaskOutcome
 
 _STUCK_MS: Final = 3_600_000
 _MAX_WAIT_MS: Final = 6 * 3_600_000
@@ -62,8 +62,10 @@ class RewriteTask:
         """
         tip = key.topic_id_partition
         assignment = self._parts.registry.leader(tip)
-        if assignment is None or not self._may_be_due(assignment):
+        if assignment is None:
             return TaskOutcome()
+        if not self._may_be_due(assignment):
+            return TaskOutcome(idle=_idle(assignment.work))
         attributes = {"leader_epoch": assignment.leader_epoch, "routine": True}
         with self._parts.telemetry.span("rewrite check", tip, attributes):
             try:
@@ -157,6 +159,15 @@ class RewriteTask:
                 f" which expiration does {as_duration(backlog.limits.grace_ms)} after a rewrite"
             )
         return obstacle
+
+
+def _idle(work: PartitionWork) -> Idle:
+    """Nothing is due before this time, unless a copy, a new log start or new settings activate the task."""
+    wait = work.rewrite_wait
+    if wait is None:
+        return Idle()
+    has_new_start = work.recorded_log_start > wait.log_start_offset
+    return Idle(until_ms=min(wait.until_ms, wait.trim_ms) if has_new_start else wait.until_ms)
 
 
 async def _merge(run: RewriteRun, backlog: Backlog) -> None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from aquifer_core.errors import AquiferError, ErrorReason
 
-from aquifer_manager.domain.scheduling.tasks import Deferral, TaskKey, TaskOutcome, TaskState
+from aquifer_manager.domain.scheduling.tasks import Deferral, Idle, TaskKey, TaskOutcome, TaskState
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -13,6 +13,10 @@ class TaskEntry:
     """Mutable state of one task.
 
     Attributes:
+        active_s: when the task was added, or stopped being idle.
+        ended_s: when its last run ended.
+        idle: set while it waits for a change instead of the interval.
+        has_changed: an input changed during the run in progress, so the task does not become idle.
         ticket: identifies its queue entry; -1 if not queued.
         removed: dropped when the run in progress ends.
         due_again: something asked for another run during the one in progress.
@@ -22,7 +26,10 @@ class TaskEntry:
     """
 
     key: TaskKey
-    added_s: float
+    active_s: float
+    ended_s: float = 0.0
+    idle: Idle | None = None
+    has_changed: bool = False
     ticket: int = -1
     due_s: float = 0.0
     running: bool = False
@@ -42,16 +49,21 @@ class TaskEntry:
         """Whether a caller is waiting for a run, even of a paused task."""
         return bool(self.waiters or self.waiting_for_turn)
 
+    def without_success_ms(self, now_s: float) -> int:
+        """See `TaskState`."""
+        since_s = max(self.active_s, self.last_success_s or self.active_s)
+        return 0 if self.idle else round((now_s - since_s) * 1000)
+
     def state(self, now_s: float) -> TaskState:
-        scheduled = self.ticket >= 0
+        scheduled = self.ticket >= 0 or self.idle is not None
+        soonest_ms = 1 if self.idle else 0  # The time of the sweep is an estimate.
         succeeded_s = self.last_success_s
-        since_s = self.added_s if succeeded_s is None else succeeded_s
         return TaskState(
             key=self.key,
             running=self.running,
-            next_run_in_ms=max(0, round((self.due_s - now_s) * 1000)) if scheduled else -1,
+            next_run_in_ms=max(soonest_ms, round((self.due_s - now_s) * 1000)) if scheduled else -1,
             since_success_ms=-1 if succeeded_s is None else round((now_s - succeeded_s) * 1000),
-            without_success_ms=round((now_s - since_s) * 1000),
+            without_success_ms=self.without_success_ms(now_s),
             consecutive_failures=self.consecutive_failures,
             last_error_reason=self.last_error_reason,
             last_error=self.last_error,

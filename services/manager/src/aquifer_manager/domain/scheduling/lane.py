@@ -3,16 +3,19 @@
 import asyncio
 import contextvars
 import heapq
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from itertools import count
-from typing import Protocol
+from itertools import count, islice
+from typing import Final, Protocol
 
 import structlog
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.local_log import LogChange
 from aquifer_core.runtime.backoff import Backoff
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_manager.domain.scheduling.entry import TaskEntry
 from aquifer_manager.domain.scheduling.errors import (
@@ -21,9 +24,21 @@ from aquifer_manager.domain.scheduling.errors import (
     is_really_cancelled,
     no_such_task,
 )
-from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState
+from aquifer_manager.domain.scheduling.tasks import (
+    Idle,
+    TaskHealth,
+    TaskKey,
+    TaskOutcome,
+    TaskState,
+)
 
 logger = structlog.get_logger(__name__)
+
+_SWEPT_PER_INTERVAL: Final = 50
+_MAX_SWEEP_INTERVALS: Final = 120
+_SETTLING_SHARE: Final = 0.5
+"""The share of the interval between a change and the run that it causes. A copy changes a log several times within seconds."""
+_MAX_STALE_ENTRIES: Final = 1000
 
 TaskRunner = Callable[[TaskKey], Awaitable[TaskOutcome]]
 
@@ -62,6 +77,8 @@ class TaskLane:
 
     A failed task is always scheduled again, whatever it raised. A task that was removed while it ran is dropped when that run ends.
     The oldest due task goes first, so none starves. Runs begin in an empty context: each is the root of its own trace.
+
+    An idle task runs only when its time has come, when it is activated, or when the sweep reaches it.
     """
 
     def __init__(
@@ -85,6 +102,8 @@ class TaskLane:
         self._clock = clock
         self._gate = gate
         self._entries: dict[TaskKey, TaskEntry] = {}
+        self._active: dict[TaskKey, TaskEntry] = {}
+        self._idle: dict[TaskKey, TaskEntry] = {}  # in the order in which they became idle
         self._of_partition: dict[TopicIdPartition, set[TaskKey]] = {}
         self._heap: list[tuple[float, int, TaskEntry]] = []
         self._tickets = count()
@@ -111,7 +130,8 @@ class TaskLane:
             entry.removed = False
             entry.due_again = True
         elif entry is None:
-            entry = self._entries[key] = TaskEntry(key=key, added_s=self._clock.monotonic_s())
+            entry = self._entries[key] = TaskEntry(key=key, active_s=self._clock.monotonic_s())
+            self._active[key] = entry
             self._of_partition.setdefault(key.topic_id_partition, set()).add(key)
             self._schedule(entry, 0.0)
 
@@ -131,8 +151,29 @@ class TaskLane:
             return
         if entry.running:
             entry.due_again = True
-        elif entry.due_s > self._clock.monotonic_s() or entry.ticket < 0:
+        elif entry.idle or entry.due_s > self._clock.monotonic_s() or entry.ticket < 0:
+            self._end_idle(entry)
             self._schedule(entry, 0.0)
+
+    def activate(self, key: TaskKey, change: LogChange | None = None) -> None:
+        """Has an idle task run within the interval, unless it does not depend on the given change. Unknown tasks are ignored."""
+        entry = self._entries.get(key)
+        if entry is None:
+            return
+        if entry.running:
+            entry.has_changed = True
+        elif entry.idle and (change is None or entry.idle.is_ended_by(change)):
+            self._activate(entry, self._settings.interval_s * _SETTLING_SHARE)
+
+    def sweep(self) -> None:
+        """Activates the tasks that have been idle longest, in case a change was missed. Call it once per interval."""
+        for entry in list(islice(self._idle.values(), self._swept_per_interval())):
+            self._activate(entry, 0.0)
+
+    def reset_timers(self) -> None:
+        """Recomputes the due times of idle tasks, after the wall clock has jumped."""
+        for entry in self._idle.values():
+            self._set_timer(entry)
 
     async def run_now(self, key: TaskKey) -> TaskOutcome:
         """Runs a task in the next free slot, even if paused. Returns the result of a run started after this call.
@@ -159,17 +200,29 @@ class TaskLane:
         return [state for key in list(self._entries) if (state := self.state(key)) is not None]
 
     def failing(self) -> list[TaskKey]:
-        return [key for key, entry in self._entries.items() if entry.last_error_reason]
+        return [key for key, entry in self._active.items() if entry.last_error_reason]
+
+    def health(self) -> TaskHealth:
+        """Summarizes the tasks without visiting the idle ones. Other threads may call it."""
+        now_s, active = self._clock.monotonic_s(), list(self._active.values())
+        return TaskHealth(
+            failing=sum(entry.consecutive_failures > 0 for entry in active),
+            without_success_ms=max(
+                (entry.without_success_ms(now_s) for entry in active), default=0
+            ),
+        )
 
     def due_within(self, horizon_s: float, max_tasks: int) -> list[TaskKey]:
         """A bounded list of the earliest tasks due within the given time."""
         until_s = self._clock.monotonic_s() + horizon_s
-        due = (
-            (due_s, ticket, entry)
-            for due_s, ticket, entry in self._heap
-            if due_s <= until_s and entry.ticket == ticket
-        )
-        return [entry.key for _, _, entry in heapq.nsmallest(max_tasks, due)]
+        due: list[tuple[float, int, TaskEntry]] = []
+        while self._heap and self._heap[0][0] <= until_s and len(due) < max_tasks:
+            _, ticket, entry = queued = heapq.heappop(self._heap)
+            if entry.ticket == ticket:
+                due.append(queued)
+        for queued in due:
+            heapq.heappush(self._heap, queued)
+        return [entry.key for _, _, entry in due]
 
     def has_room(self) -> bool:
         """Whether a slot is free and no task is waiting."""
@@ -218,6 +271,7 @@ class TaskLane:
                 if entry.ticket != ticket:
                     continue
                 entry.ticket = -1
+                self._end_idle(entry)
                 if entry.is_asked_for or not self._is_paused(entry):
                     return entry
             await self._sleep(self._heap[0][0] - now_s if self._heap else None)
@@ -253,7 +307,7 @@ class TaskLane:
     async def _run_once(self, entry: TaskEntry) -> None:
         waiters = entry.waiting_for_turn + entry.waiters
         entry.waiters, entry.waiting_for_turn = [], []
-        entry.due_again = False
+        entry.due_again = entry.has_changed = False
         entry.runs += 1
         try:
             async with asyncio.timeout(self._settings.run_timeout_s) as deadline:
@@ -287,7 +341,10 @@ class TaskLane:
         if entry.consecutive_failures:
             logger.info("task_recovered", lane=self.name, failures=entry.consecutive_failures)
         entry.succeeded(outcome, self._clock.monotonic_s())
-        self._ended(entry, 0.0 if outcome.more_work else self._pause_s(outcome))
+        if outcome.more_work:
+            self._ended(entry, 0.0)
+        else:
+            self._ended(entry, self._pause_s(outcome), outcome.idle)
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(outcome)
@@ -318,22 +375,63 @@ class TaskLane:
                     error if isinstance(error, Exception) else foreign_error(error)
                 )
 
-    def _ended(self, entry: TaskEntry, delay_s: float) -> None:
-        entry.running = False
+    def _ended(self, entry: TaskEntry, delay_s: float, idle: Idle | None = None) -> None:
+        entry.running, entry.ended_s = False, self._clock.monotonic_s()
         if entry.removed:
             self._drop(entry)
+        elif entry.due_again or entry.waiters:
+            self._schedule(entry, 0.0)
+        elif idle is None or entry.has_changed:
+            self._schedule(entry, delay_s)
         else:
-            self._schedule(entry, 0.0 if entry.due_again or entry.waiters else delay_s)
+            entry.idle = idle
+            self._idle[entry.key] = self._active.pop(entry.key)
+            # An estimate for operators; the sweep does not use it.
+            sweeps = math.ceil(len(self._idle) / self._swept_per_interval())
+            entry.due_s = entry.ended_s + sweeps * self._settings.interval_s
+            self._set_timer(entry)
+
+    def _swept_per_interval(self) -> int:
+        return max(_SWEPT_PER_INTERVAL, math.ceil(len(self._entries) / _MAX_SWEEP_INTERVALS))
+
+    def _set_timer(self, entry: TaskEntry) -> None:
+        if entry.idle and entry.idle.until_ms is not None:
+            swept_s = entry.due_s
+            self._schedule_paced(entry, (entry.idle.until_ms - expiry_time_ms(self._clock)) / 1000)
+            entry.due_s = min(entry.due_s, swept_s)
+
+    def _activate(self, entry: TaskEntry, delay_s: float) -> None:
+        self._end_idle(entry)
+        if entry.ticket >= 0:
+            delay_s = min(delay_s, entry.due_s - self._clock.monotonic_s())
+        self._schedule_paced(entry, delay_s)
+
+    def _end_idle(self, entry: TaskEntry) -> None:
+        if entry.idle:
+            entry.idle, entry.active_s = None, self._clock.monotonic_s()
+            self._active[entry.key] = self._idle.pop(entry.key)
+
+    def _schedule_paced(self, entry: TaskEntry, delay_s: float) -> None:
+        """Schedules a run that is at least one interval after the last one."""
+        earliest_s = entry.ended_s + self._settings.interval_s - self._clock.monotonic_s()
+        self._schedule(entry, max(0.0, delay_s, earliest_s))
 
     def _schedule(self, entry: TaskEntry, delay_s: float) -> None:
         entry.due_s = self._clock.monotonic_s() + delay_s
         entry.ticket = next(self._tickets)
         heapq.heappush(self._heap, (entry.due_s, entry.ticket, entry))
+        if len(self._heap) > 2 * len(self._entries) + _MAX_STALE_ENTRIES:
+            # A timer that was replaced would stay until its time, which may be years away.
+            self._heap = [
+                (at_s, ticket, task) for at_s, ticket, task in self._heap if task.ticket == ticket
+            ]
+            heapq.heapify(self._heap)
         self._wake.set()
 
     def _drop(self, entry: TaskEntry) -> None:
         entry.ticket = -1
         if self._entries.pop(entry.key, None) is not None:
+            del (self._idle if entry.idle else self._active)[entry.key]
             tip = entry.key.topic_id_partition
             self._of_partition[tip].discard(entry.key)
             if not self._of_partition[tip]:

@@ -2,19 +2,29 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Final, Self
 
 import structlog
 from aquifer_core.errors import PreconditionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log.local_log import LogChange
+from aquifer_core.runtime.checked_clock import expiry_time_ms
 
 from aquifer_manager.domain.scheduling.lane import LaneSettings, TaskGate, TaskLane, TaskRunner
-from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskOutcome, TaskState, TaskType
+from aquifer_manager.domain.scheduling.tasks import (
+    TaskHealth,
+    TaskKey,
+    TaskOutcome,
+    TaskState,
+    TaskType,
+)
 
 logger = structlog.get_logger(__name__)
 
 _RESTART_PAUSE_S: Final = 1.0
+_CLOCK_JUMP_MS: Final = 1000
 _PAUSABLE: Final = frozenset({TaskType.COPY, TaskType.EXPIRATION, TaskType.REWRITE})
 
 
@@ -47,7 +57,7 @@ class Scheduler:
         self._lanes = {
             kind: TaskLane(
                 kind.name.lower(),
-                runner,
+                partial(self._run, runner),
                 settings[kind],
                 clock=clock,
                 gate=gate if kind in _PAUSABLE else None,
@@ -56,6 +66,7 @@ class Scheduler:
             for kind, runner in runners.items()
         }
         self._runs: list[asyncio.Task[None]] = []
+        self._clock_offset_ms = self._wall_offset_ms()
 
     async def __aenter__(self) -> Self:
         self._runs = [
@@ -97,6 +108,30 @@ class Scheduler:
             if key.type in self._lanes:
                 self._lanes[key.type].due_now(key)
 
+    def activate(self, keys: Iterable[TaskKey], change: LogChange | None = None) -> None:
+        """Has idle tasks run within their interval. With a `change`, only those that depend on it do."""
+        for key in keys:
+            self._on_asked(key.topic_id_partition)
+            if key.type in self._lanes:
+                self._lanes[key.type].activate(key, change)
+
+    def activate_partition(self, tip: TopicIdPartition, *, but: TaskKey | None = None) -> None:
+        """Has all idle tasks of a partition run within their interval."""
+        self.activate(
+            key for lane in self._lanes.values() for key in lane.keys_of(tip) if key != but
+        )
+
+    async def sweep(self) -> None:
+        """Activates some idle tasks of each type, and follows jumps of the wall clock. Call it once per task interval."""
+        offset_ms = self._wall_offset_ms()
+        has_jumped = abs(offset_ms - self._clock_offset_ms) > _CLOCK_JUMP_MS
+        if has_jumped:
+            self._clock_offset_ms = offset_ms
+        for lane in self._lanes.values():
+            if has_jumped:
+                lane.reset_timers()
+            lane.sweep()
+
     async def run_now(self, key: TaskKey) -> TaskOutcome:
         """Runs a task now, paused or not, and returns its result.
 
@@ -132,12 +167,30 @@ class Scheduler:
     def all_states(self) -> list[TaskState]:
         return [state for lane in self._lanes.values() for state in lane.states()]
 
+    def health(self) -> dict[TaskType, TaskHealth]:
+        """Summarizes each task type that has tasks. Other threads may call it."""
+        return {kind: lane.health() for kind, lane in self._lanes.items() if len(lane)}
+
     def failing_partitions(self) -> set[TopicIdPartition]:
         return {key.topic_id_partition for lane in self._lanes.values() for key in lane.failing()}
 
     def resumed(self, partitions: Iterable[TopicIdPartition]) -> None:
         """Triggers the tasks that became due while their partitions were paused."""
         self.due_now(TaskKey(tip, kind) for tip in partitions for kind in _PAUSABLE)
+
+    def _wall_offset_ms(self) -> int:
+        return expiry_time_ms(self._clock) - round(self._clock.monotonic_s() * 1000)
+
+    async def _run(self, runner: TaskRunner, key: TaskKey) -> TaskOutcome:
+        """Runs a task. If it may have changed the partition's remote segments, the partition's other tasks look again."""
+        may_have_changed = True
+        try:
+            outcome = await runner(key)
+            may_have_changed = bool(outcome.actions)
+            return outcome
+        finally:
+            if may_have_changed and key.type is not TaskType.FOLLOWER:
+                self.activate_partition(key.topic_id_partition, but=key)
 
     async def _keep_running(self, lane: TaskLane) -> None:
         while True:

@@ -1,9 +1,10 @@
 """Task keys, states and outcomes."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.local_log import LogChange, LogDescription
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 
@@ -74,6 +75,32 @@ class Deferral(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Idle:
+    """The conditions under which further runs of a task would find nothing to do.
+
+    Attributes:
+        layout: the log's layout that the run saw; None if the task does not depend on the log.
+        max_local_only_bytes: the most bytes that the log may have outside remote storage; None: any.
+        until_ms: the wall-clock time at which something becomes due; None: never.
+    """
+
+    layout: int | None = None
+    max_local_only_bytes: int | None = None
+    until_ms: int | None = None
+
+    @staticmethod
+    def while_unchanged(log: LogDescription) -> "Idle | None":
+        """Idle until the log's layout changes; None if its broker does not list changes."""
+        return None if log.layout is None else Idle(layout=log.layout)
+
+    def is_ended_by(self, change: LogChange) -> bool:
+        """Whether the task may have work after a change of its log."""
+        max_bytes = self.max_local_only_bytes
+        is_too_large = max_bytes is not None and change.local_only_bytes > max_bytes
+        return is_too_large or self.layout not in (None, change.layout)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TaskOutcome:
     """Result of a successful run.
 
@@ -82,6 +109,7 @@ class TaskOutcome:
         finished: the task is complete and will not run again.
         deferred: the run ended because it would have had to wait. One that did nothing counts neither as success nor as failure.
         retry_in_s: how long to wait; None if unknown.
+        idle: set if the task need not run at every interval.
     """
 
     actions: tuple[TaskAction, ...] = ()
@@ -89,6 +117,7 @@ class TaskOutcome:
     finished: bool = False
     deferred: Deferral | None = None
     retry_in_s: float | None = None
+    idle: Idle | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,7 +127,7 @@ class TaskState:
     Attributes:
         next_run_in_ms: 0: due; -1: not scheduled (running or paused).
         since_success_ms: -1: never succeeded.
-        without_success_ms: since the last success, or since the task was added.
+        without_success_ms: since the last success, or since the task was added or stopped being idle; 0 while it is idle.
         last_error_reason: empty when the last run succeeded.
         deferred: the last run ended because it would have had to wait.
     """
@@ -113,3 +142,11 @@ class TaskState:
     last_error: str
     runs: int
     deferred: Deferral | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskHealth:
+    """The number of failing tasks of one type, and their highest `TaskState.without_success_ms`."""
+
+    failing: int
+    without_success_ms: int

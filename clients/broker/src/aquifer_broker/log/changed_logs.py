@@ -1,0 +1,48 @@
+"""Collects the logs that have changed, so that periodic work skips the idle ones."""
+
+from functools import partial
+from typing import Generic, TypeVar
+
+from aquifer_broker.log.waiters import LogWaiters
+
+K = TypeVar("K")
+
+
+class ChangedLogs(Generic[K]):
+    """The keys of the watched logs that have changed since they were last taken. A busy log costs one callback per `take`."""
+
+    def __init__(self) -> None:
+        self._watched: dict[K, LogWaiters] = {}
+        self._changed: dict[K, None] = {}
+        self._armed: set[LogWaiters] = set()
+
+    def watch(self, key: K, waiters: LogWaiters) -> None:
+        """Watches a log, which counts as changed. Idempotent."""
+        if self._watched.get(key) is not waiters:
+            self.forget(key)
+            self._watched[key] = waiters
+        self._changed[key] = None
+
+    def forget(self, key: K) -> None:
+        """Stops watching a log. Idempotent."""
+        if (waiters := self._watched.pop(key, None)) is not None:
+            self._armed.discard(waiters)
+            self._changed.pop(key, None)
+
+    def mark(self, key: K) -> None:
+        """Counts a log as changed, if it is watched."""
+        if key in self._watched:
+            self._changed[key] = None
+
+    def take(self) -> list[K]:
+        """Returns the changed logs. A change after the call is returned by the next one."""
+        changed, self._changed = list(self._changed), {}
+        for key in changed:
+            if (waiters := self._watched[key]) not in self._armed:
+                self._armed.add(waiters)
+                waiters.on_next_change(partial(self._on_change, key, waiters))
+        return changed
+
+    def _on_change(self, key: K, waiters: LogWaiters) -> None:
+        self._armed.discard(waiters)
+        self.mark(key)

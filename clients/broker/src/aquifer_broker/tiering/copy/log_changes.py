@@ -1,0 +1,99 @@
+"""Answers ListLogChanges, which spares the manager from describing logs that have not changed."""
+
+from collections.abc import Callable
+from itertools import takewhile
+from typing import Final
+
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.remote_log.local_log import LogChange, LogChanges
+
+from aquifer_broker.log.changed_logs import ChangedLogs
+from aquifer_broker.replication.partition import Partition, Role
+
+_CHANGES_PER_PAGE: Final = 1000
+
+
+class LogChangeFeed:
+    """Orders the hosted logs by their last change. A caller keeps its own cursor, so a lost response or a second manager loses nothing."""
+
+    def __init__(self, hosted: Callable[[TopicIdPartition], Partition | None]) -> None:
+        """`hosted` returns the partition with exactly this topic id, if it is hosted here."""
+        self._hosted = hosted
+        self._id = str(KafkaUuid.random())
+        self._logs: ChangedLogs[TopicIdPartition] = ChangedLogs()
+        self._versions: dict[TopicIdPartition, int] = {}
+        self._version = 0
+
+    def watch(self, partition: Partition) -> None:
+        """Lists a partition now and after each change. Idempotent."""
+        self._logs.watch(partition.topic_id_partition, partition.log.waiters)
+
+    def forget(self, topic_id_partition: TopicIdPartition) -> None:
+        """Stops listing a partition that has left this broker."""
+        self._logs.forget(topic_id_partition)
+        self._versions.pop(topic_id_partition, None)
+
+    def mark(self, topic_id_partition: TopicIdPartition) -> None:
+        """Lists a partition whose log does not report this change itself."""
+        self._logs.mark(topic_id_partition)
+
+    def after(self, cursor: str) -> LogChanges:
+        """Returns the first page of the logs that have changed since a cursor. An unknown cursor lists all."""
+        for tip in self._logs.take():
+            self._versions.pop(tip, None)
+            if _is_tiered_here(self._hosted(tip)):
+                self._version += 1
+                self._versions[tip] = self._version
+        feed_id, _, number = cursor.partition(" ")
+        known = (
+            int(number) if feed_id == self._id and number.isdecimal() and len(number) < 20 else 0
+        )
+        newest_first = list(
+            takewhile(lambda item: item[1] > known, reversed(self._versions.items()))
+        )
+        page = dict(reversed(newest_first[-_CHANGES_PER_PAGE:]))
+        return LogChanges(
+            changes=tuple(map(_change_of, filter(None, map(self._hosted, page)))),
+            cursor=f"{self._id} {max(page.values(), default=self._version)}",
+            has_more=len(page) < len(newest_first),
+        )
+
+
+def layout_of(partition: Partition) -> int:
+    """Hashes what the manager's tasks depend on, except the records of the active segment."""
+    log = partition.log
+    return hash(
+        (
+            partition.is_leader,
+            partition.leader_epoch,
+            log.is_online,
+            log.lacks_leader_epochs,
+            log.latest_epoch or 0,
+            log.log_start_offset,
+            log.local_log_start_offset,
+            log.highest_offset_in_remote_storage,
+            log.rewritable_below,
+            log.copyable_below,
+            log.active_base_offset,
+            log.segment_count,
+        )
+    )
+
+
+def _is_tiered_here(partition: Partition | None) -> bool:
+    return (
+        partition is not None
+        and partition.log.tiering_enabled
+        and partition.role is not Role.READER
+    )
+
+
+def _change_of(partition: Partition) -> LogChange:
+    log = partition.log
+    return LogChange(
+        topic_id_partition=partition.topic_id_partition,
+        layout=layout_of(partition),
+        last_stable_offset=log.last_stable_offset,
+        log_end_offset=log.log_end_offset,
+        local_only_bytes=log.local_only_bytes,
+    )
