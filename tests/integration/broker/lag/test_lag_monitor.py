@@ -115,3 +115,21 @@ async def test_diskless_records_written_through_another_broker_count_at_the_lead
         assert not (await (await brokers.connect(2)).produce(client_batch(10))).error_code
         await commit(brokers.metadata, 4)
         assert await measured(*map(monitor_of, brokers.nodes.values())) == [{G: 6}, {}]
+
+
+async def test_the_ends_of_topics_without_groups_are_not_read(node_cluster):
+    metadata = node_cluster.any.services.metadata
+    topic = await create(metadata, (1,))
+    looked_up = []
+
+    class Ends(dict):
+        def __getitem__(self, topic_id):
+            looked_up.append(topic_id)
+            return {0: 10}
+
+    ends = Ends.fromkeys([topic.topic_id])
+    assert not (await metadata.summarize_lag(LagKind.CONSUMER, 1, ends, 9)).largest
+    await commit(metadata, 1)
+    assert not (await metadata.summarize_lag(LagKind.SHARE, 1, ends, 9)).largest
+    assert looked_up == []
+    assert (await metadata.summarize_lag(LagKind.CONSUMER, 1, ends, 9)).largest[0].lag == 9

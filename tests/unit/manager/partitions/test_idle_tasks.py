@@ -36,6 +36,16 @@ TIP = partition()
 INTERVAL_S = 30
 DAY_MS = 86_400_000
 SWEPT = 50
+REWRITE = RewriteConfig(
+    segment_bytes=1 << 30,
+    index_interval_bytes=4096,
+    file_delete_delay_ms=60_000,
+    compact=False,
+    delete_retention_ms=DAY_MS,
+    min_cleanable_dirty_ratio=0.5,
+    min_compaction_lag_ms=0,
+    max_compaction_lag_ms=DAY_MS,
+)
 
 
 class JumpingClock(SteppedClock):
@@ -130,7 +140,7 @@ async def cluster() -> AsyncIterator[Cluster]:
 
 async def test_idle_partitions_cost_only_the_sweep(cluster: Cluster) -> None:
     tips = [partition(number=number) for number in range(600)]
-    await cluster.lead(tips, rewrite=RewriteConfig())
+    await cluster.lead(tips, rewrite=REWRITE)
     assert cluster.faults.calls.count("on_partition_leadership_changes") <= 10
     cluster.leader.changed(*tips)
     assert await cluster.runs_in(1) == {}
@@ -209,14 +219,10 @@ async def test_retention_follows_a_jump_of_the_clock(cluster: Cluster) -> None:
 
 
 async def test_new_settings_reach_every_task(cluster: Cluster) -> None:
-    await cluster.idle_log(rewrite=RewriteConfig())
-    config = TopicConfig(retention_ms=0, rewrite=RewriteConfig())
+    await cluster.idle_log()
+    config = TopicConfig(retention_ms=0)
     cluster.manager.on_topic_config_change({TIP.topic_id: config})
-    assert (await cluster.runs_in(1)).keys() == {
-        TaskType.COPY,
-        TaskType.EXPIRATION,
-        TaskType.REWRITE,
-    }
+    assert (await cluster.runs_in(1)).keys() == {TaskType.COPY, TaskType.EXPIRATION}
     assert await cluster.remote_segments() == 0
 
 

@@ -30,12 +30,13 @@ class GrpcGroupLag:
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
         """See `ClusterMetadata.summarize_lag`. Not retried, because the end offsets grow old."""
+        topic_ids = await self._consumed(kind, list(ends))
         request = pb.SummarizeGroupLagRequest(
             kind=_KINDS[kind],
             broker_id=broker_id,
             topics=[
-                pb.TopicEndOffsets(topic_id=str(topic_id), end_offsets=offsets)
-                for topic_id, offsets in ends.items()
+                pb.TopicEndOffsets(topic_id=str(topic_id), end_offsets=ends[topic_id])
+                for topic_id in topic_ids
             ],
             limit=limit,
         )
@@ -51,3 +52,13 @@ class GrpcGroupLag:
             ),
             other_lag=response.other_lag if response.HasField("other_lag") else None,
         )
+
+    async def _consumed(self, kind: LagKind, topic_ids: list[KafkaUuid]) -> list[KafkaUuid]:
+        """The topics in which a group has a position; all of them with a service before 0.5.0."""
+        request = pb.ListConsumedTopicsRequest(kind=_KINDS[kind], topic_ids=map(str, topic_ids))
+        with if_unimplemented():
+            response = await call_unary(
+                self._stub.ListConsumedTopics, request, deadline_s=_DEADLINE_S, retry=False
+            )
+            return list(map(KafkaUuid.parse, response.topic_ids))
+        return topic_ids

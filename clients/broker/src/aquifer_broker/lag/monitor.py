@@ -4,7 +4,7 @@ The leader knows the high watermark and the metadata service knows every group's
 result depends neither on where a group is coordinated nor on whether it has members.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from aquifer_core.bounds.text import LAG_SERIES
@@ -23,6 +23,29 @@ class _Measurement:
     lags: Mapping[Series, int] = field(default_factory=dict)
 
 
+class _Ends(Mapping[KafkaUuid, Mapping[int, int]]):
+    """The high watermarks of led partitions. Only the topics that are looked up cost time.
+
+    Attributes:
+        measured: The partitions whose end was returned.
+    """
+
+    def __init__(self, led: Mapping[KafkaUuid, Mapping[int, Partition]]) -> None:
+        self.measured: list[Partition] = []
+        self._led = dict(led)
+
+    def __iter__(self) -> Iterator[KafkaUuid]:
+        return iter(self._led)
+
+    def __len__(self) -> int:
+        return len(self._led)
+
+    def __getitem__(self, topic_id: KafkaUuid) -> Mapping[int, int]:
+        known = list(filter(_knows_end, self._led[topic_id].values()))
+        self.measured += known
+        return {hosted.info.partition: hosted.log.high_watermark for hosted in known}
+
+
 class LagMonitor:
     """Holds the latest measurement of one kind of groups."""
 
@@ -36,9 +59,12 @@ class LagMonitor:
     ) -> None:
         self.kind = kind
         self._node_id = node_id
-        self._partitions = partitions
         self._metadata = metadata
         self._latest = _Measurement()
+        self._led: dict[KafkaUuid, dict[int, Partition]] = {}
+        partitions.on_role_changed(self._note_role)
+        for hosted in partitions.hosted():
+            self._note_role(hosted)
 
     async def measure(self) -> None:
         """Replaces the measurement. After a failure there is none.
@@ -48,10 +74,8 @@ class LagMonitor:
         """
         measurement = _Measurement()
         try:
-            if led := [
-                partition for partition in self._partitions.hosted() if _knows_end(partition)
-            ]:
-                measurement = _Measurement(partitions=led, lags=await self._lags_in(led))
+            if self._led:
+                measurement = await self._measure(_Ends(self._led))
         finally:
             self._latest = measurement
 
@@ -67,19 +91,23 @@ class LagMonitor:
             moved.add(OTHER.topic)
         return {series: lag for series, lag in latest.lags.items() if series.topic not in moved}
 
-    async def _lags_in(self, led: Sequence[Partition]) -> dict[Series, int]:
-        ends: dict[KafkaUuid, dict[int, int]] = {}
-        names: dict[KafkaUuid, str] = {}
-        for partition in led:
-            identity = partition.topic_id_partition
-            ends.setdefault(identity.topic_id, {})[identity.partition] = (
-                partition.log.high_watermark
-            )
-            names[identity.topic_id] = identity.topic
+    async def _measure(self, ends: _Ends) -> _Measurement:
         summary = await self._metadata.summarize_lag(
             self.kind, self._node_id, ends, LAG_SERIES.most
         )
-        return lags_by_series(summary, names)
+        identities = (hosted.topic_id_partition for hosted in ends.measured)
+        names = {identity.topic_id: identity.topic for identity in identities}
+        return _Measurement(partitions=ends.measured, lags=lags_by_series(summary, names))
+
+    def _note_role(self, hosted: Partition) -> None:
+        identity = hosted.topic_id_partition
+        led = self._led.setdefault(identity.topic_id, {})
+        if hosted.is_leader:
+            led[identity.partition] = hosted
+        elif led.get(identity.partition) is hosted:
+            del led[identity.partition]
+        if not led:
+            del self._led[identity.topic_id]
 
 
 def _knows_end(hosted: Partition) -> bool:

@@ -16,6 +16,9 @@ class ChangedLogs(Generic[K]):
         self._changed: dict[K, None] = {}
         self._armed: set[LogWaiters] = set()
 
+    def __len__(self) -> int:
+        return len(self._changed)
+
     def watch(self, key: K, waiters: LogWaiters) -> None:
         """Watches a log, which counts as changed. Idempotent."""
         if self._watched.get(key) is not waiters:
@@ -33,6 +36,10 @@ class ChangedLogs(Generic[K]):
         """Counts a log as changed, if it is watched."""
         if key in self._watched:
             self._changed[key] = None
+
+    def peek(self) -> list[K]:
+        """Returns the changed logs without taking them. Other threads may call it."""
+        return list(self._changed)
 
     def take(self) -> list[K]:
         """Returns the changed logs. A change after the call is returned by the next one."""

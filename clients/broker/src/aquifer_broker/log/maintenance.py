@@ -51,12 +51,14 @@ class LogMaintenance:
         self,
         *,
         logs: Callable[[], Collection[PartitionLog]],
+        find: Callable[[TopicIdPartition], PartitionLog | None],
         tails: Callable[[], Collection[Log]],
         dirs: LogDirSet,
         cleaner: FileCleaner,
         settings: LogManagerSettings,
     ) -> None:
         self._logs = logs
+        self._find = find
         self._tails = tails
         self._dirs = dirs
         self._settings = settings
@@ -127,7 +129,7 @@ class LogMaintenance:
     async def flush_rolled(self) -> None:
         """Flushes the segments rolled since the last run, and notifies the listeners."""
         rolled, self._rolled = self._rolled, set()
-        logs = [log for log in self._logs() if log.topic_id_partition in rolled]
+        logs = [log for log in map(self._find, rolled) if log is not None]
         slots = asyncio.Semaphore(_FLUSHED_AT_ONCE)
 
         async def flush(log: PartitionLog) -> None:

@@ -90,6 +90,7 @@ class LogManager:
         self._config_listeners: list[Callable[[str], None]] = []
         self._maintenance = LogMaintenance(
             logs=lambda: tuple(self._logs.values()),
+            find=lambda tip: self._logs.get((tip.topic, tip.partition)),
             tails=self.tails,
             dirs=self._dirs,
             cleaner=self._cleaner,

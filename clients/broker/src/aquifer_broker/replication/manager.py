@@ -8,6 +8,7 @@ from typing import Final, Self
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.replication import metrics
@@ -53,6 +54,7 @@ class ReplicaManager:
         self._fetchers: dict[int, ReplicaFetcher] = {}
         self._unstarted: list[ReplicaFetcher] = []
         self._assigned: dict[Partition, ReplicaFetcher] = {}
+        self._unsettled: ChangedLogs[Replica] = ChangedLogs()
         self._checkpointing = asyncio.Lock()
         self._checkpoints_requested = self._checkpoints_written = 0
         self._loop = SupervisedLoop(
@@ -92,7 +94,7 @@ class ReplicaManager:
         return max(
             (
                 partition.log.log_end_offset - follower.log_end_offset
-                for partition in self._partitions.replicas()
+                for partition in self._unsettled.peek()
                 for follower in partition.followers.values()
                 if follower.log_end_offset >= 0
             ),
@@ -101,7 +103,7 @@ class ReplicaManager:
 
     def under_min_isr_partitions(self) -> int:
         """Partitions led here that cannot commit records."""
-        replicas = self._partitions.replicas()
+        replicas = self._unsettled.peek()
         return sum(replica.is_leader and replica.is_under_min_isr for replica in replicas)
 
     def failed_partitions(self) -> int:
@@ -111,12 +113,20 @@ class ReplicaManager:
     async def _check(self) -> None:
         while self._unstarted:
             await self._fetching.enter_async_context(self._unstarted.pop())
-        for partition in self._partitions.replicas():
+        changed = self._unsettled.take()
+        for partition in changed:
+            if not partition.is_settled:
+                self._unsettled.mark(partition)
+        for partition in changed:
             partition.check_followers()
 
     def _assign(self, partition: Partition) -> None:
         if not isinstance(partition, Replica):
             return
+        if partition.is_leader:
+            self._unsettled.watch(partition, partition.waiters)
+        else:
+            self._unsettled.forget(partition)
         if (previous := self._assigned.pop(partition, None)) is not None:
             previous.remove(partition)
         if partition.role is Role.FOLLOWER:

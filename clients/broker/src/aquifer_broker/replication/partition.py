@@ -107,6 +107,11 @@ class Partition(ABC):
         """Whether this broker is the leader in exactly this epoch."""
         return self.role is Role.LEADER and self.info.leader_epoch == leader_epoch
 
+    @property
+    def waiters(self) -> LogWaiters:
+        """The callbacks of `subscribe`."""
+        return self._waiters
+
     def subscribe(self, callback: Callable[[], None]) -> Callable[[], None]:
         """Calls back when offsets, role, ISR, `low_watermark` or `is_epoch_established` may have changed; returns the undo."""
         return self._waiters.subscribe(callback)

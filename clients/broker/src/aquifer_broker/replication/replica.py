@@ -270,8 +270,23 @@ class Replica(Partition):
             elif keeps_up:
                 # Under steady writes it would never reach a high watermark that does not wait for it.
                 follower.joining_until_s = now_s + _JOIN_WINDOW_S
+        if fetch_offset != end_offset or not is_synced:
+            self._waiters.note_change()
         if not self._advance_high_watermark() and start_moved:
             self._waiters.wake()
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether all records are replicated and can be committed, so that nothing needs checking until its `waiters` report a change."""
+        end_offset = self.log.log_end_offset
+        return not self.is_leader or (
+            self.log.high_watermark == end_offset
+            and not self.is_under_min_isr
+            and all(
+                follower.log_end_offset == end_offset and follower.is_synced
+                for follower in self._followers.values()
+            )
+        )
 
     def check_followers(self) -> None:
         """Proposes an ISR without the followers that have lagged for too long. Called periodically."""

@@ -9,6 +9,7 @@ from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transac
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 
+from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions.last_ended import Ended, LastEnded
@@ -41,6 +42,10 @@ class HangingTransactions:
         self._markers = markers
         self._lock = asyncio.Lock()
         self._previously_open: set[OpenTransaction] = set()
+        self._unsettled: ChangedLogs[Partition] = ChangedLogs()
+        partitions.on_role_changed(self._note_role)
+        for partition in partitions.hosted():
+            self._note_role(partition)
 
     async def check(self) -> None:
         """Updates `found` and logs its new members."""
@@ -177,11 +182,19 @@ class HangingTransactions:
                     for transaction in by_producer.get(producer_id, ()):
                         yield state, transaction
 
+    def _note_role(self, partition: Partition) -> None:
+        if partition.is_leader:
+            self._unsettled.watch(partition, partition.log.waiters)
+        else:
+            self._unsettled.forget(partition)
+
     def _open(self) -> dict[OpenTransaction, Partition]:
+        held_back = list(filter(is_held_back, self._unsettled.take()))
+        for partition in held_back:
+            self._unsettled.mark(partition)
         return {
             OpenTransaction(partition.topic_id_partition, producer_id, first_offset): partition
-            for partition in self._partitions.hosted()
-            if is_held_back(partition)
+            for partition in held_back
             for producer_id, first_offset in partition.log.open_transactions()
         }
 

@@ -224,7 +224,10 @@ _SERVICES: Final = {
         "GetTransactionState": Rule(_BROKER),
         "PutTransactionState": Rule(_BROKER),
     },
-    "aquifer.metadata.v1.GroupLagService": {"SummarizeGroupLag": Rule(_BROKER)},
+    "aquifer.metadata.v1.GroupLagService": {
+        "SummarizeGroupLag": Rule(_BROKER),
+        "ListConsumedTopics": Rule(_BROKER),
+    },
     "aquifer.metadata.v1.GroupStateService": {
         "ListGroupStates": Rule(_BROKER | _OPERATOR | _VIEWER),
         "GetGroupState": Rule(_BROKER),

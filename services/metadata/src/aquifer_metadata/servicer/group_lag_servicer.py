@@ -1,5 +1,6 @@
 """gRPC adapter of GroupLagService."""
 
+from collections.abc import Sequence
 from typing import Final, Protocol
 
 from aquifer.metadata.v1 import group_lag_service_pb2 as pb
@@ -20,6 +21,11 @@ class GroupLagStore(Protocol):
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
         """The `limit` largest lags in those of the partitions that the broker leads."""
+
+    async def consumed_topics(
+        self, kind: LagKind, topic_ids: Sequence[KafkaUuid]
+    ) -> list[KafkaUuid]:
+        """Those of the topics in which some group has a position."""
 
 
 class GroupLagServicer(GroupLagServiceServicer):
@@ -50,3 +56,12 @@ class GroupLagServicer(GroupLagServiceServicer):
         if left_out := lags[len(listed) :]:
             other_lag = (other_lag or 0) + sum(entry.lag for entry in left_out)
         return pb.SummarizeGroupLagResponse(largest=listed, other_lag=other_lag)
+
+    async def ListConsumedTopics(
+        self, request: pb.ListConsumedTopicsRequest, context: object
+    ) -> pb.ListConsumedTopicsResponse:
+        if request.kind not in _KINDS:
+            raise InvalidRequestError("a kind is required")
+        topic_ids = list(map(KafkaUuid.parse, request.topic_ids))
+        consumed = await self._store.consumed_topics(_KINDS[request.kind], topic_ids)
+        return pb.ListConsumedTopicsResponse(topic_ids=map(str, consumed))

@@ -24,6 +24,7 @@ from aquifer_broker.diskless.coordinated.rereading import EntryReader
 from aquifer_broker.diskless.coordinated.session import MAX_WAIT_S, FollowSession
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.sweeps import Sweeps
+from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.follower import RemoteBootstrap
@@ -63,6 +64,7 @@ class FollowedLogs:
         self._restarts = asyncio.Semaphore(_RESTARTS)
         self._progress = LogWaiters()
         self._sweeps = Sweeps()
+        self._unsettled: ChangedLogs[FollowedLog] = ChangedLogs()
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
         self._ends = EndOffsets(client)
         self._mirrored_ends: RequestBatcher[LogKey, int] = RequestBatcher(
@@ -149,6 +151,7 @@ class FollowedLogs:
         if offset <= followed.log.log_start_offset:
             return
         followed.wanted_start = max(followed.wanted_start, offset)
+        self._unsettled.mark(followed)
         self._mark_dirty(followed.key)
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
@@ -171,6 +174,7 @@ class FollowedLogs:
             self._remove(partition.topic_id_partition, False)
             followed = self._logs[key] = FollowedLog(partition, self._downloads)
             partition.log.journal = _Link(self, followed)
+        self._unsettled.watch(followed, partition.log.waiters)
         if followed.journal_bounds is None or followed.proposal() is not None:
             self._mark_dirty(key)
 
@@ -178,6 +182,7 @@ class FollowedLogs:
         followed = self._logs.pop(log_key(partition.topic_id, partition.partition), None)
         if followed is not None:
             followed.is_closed = True
+            self._unsettled.forget(followed)
             self._behind.discard(followed)
             self._mark_dirty(followed.key)
             self._progress.wake()
@@ -201,16 +206,19 @@ class FollowedLogs:
 
     async def _evict_idle(self) -> None:
         """Drops idle tails, and repeats what the coordinator has not taken."""
-        if not self._sweeps.is_due(len(self._logs)):
+        if not self._sweeps.is_due(len(self._unsettled)):
             return
         now_s = asyncio.get_running_loop().time()
-        for followed in tuple(self._logs.values()):
+        for followed in self._unsettled.take():
             partition = followed.partition
+            if not partition.is_assigned:
+                self._unsettled.mark(followed)
             if partition.was_read:
                 partition.was_read, followed.read_s = False, now_s
             if now_s - followed.read_s >= _IDLE_S and not partition.is_assigned:
                 self._discard(followed, reopen=False)
             elif followed.journal_bounds is None or followed.proposal() is not None:
+                self._unsettled.mark(followed)
                 self._mark_dirty(followed.key)
 
     async def _follow(self) -> None:

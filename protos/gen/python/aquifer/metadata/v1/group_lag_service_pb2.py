@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+aquifer/metadata/v1/group_lag_service.proto\x12\x13\x61quifer.metadata.v1\"\xa1\x01\n\x0fTopicEndOffsets\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12I\n\x0b\x65nd_offsets\x18\x02 \x03(\x0b\x32\x34.aquifer.metadata.v1.TopicEndOffsets.EndOffsetsEntry\x1a\x31\n\x0f\x45ndOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\";\n\x08GroupLag\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x0b\n\x03lag\x18\x03 \x01(\x03\"\x9e\x01\n\x18SummarizeGroupLagRequest\x12*\n\x04kind\x18\x01 \x01(\x0e\x32\x1c.aquifer.metadata.v1.LagKind\x12\x11\n\tbroker_id\x18\x02 \x01(\x05\x12\x34\n\x06topics\x18\x03 \x03(\x0b\x32$.aquifer.metadata.v1.TopicEndOffsets\x12\r\n\x05limit\x18\x04 \x01(\x05\"q\n\x19SummarizeGroupLagResponse\x12.\n\x07largest\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.GroupLag\x12\x16\n\tother_lag\x18\x02 \x01(\x03H\x00\x88\x01\x01\x42\x0c\n\n_other_lag*N\n\x07LagKind\x12\x18\n\x14LAG_KIND_UNSPECIFIED\x10\x00\x12\x15\n\x11LAG_KIND_CONSUMER\x10\x01\x12\x12\n\x0eLAG_KIND_SHARE\x10\x02\x32\x85\x01\n\x0fGroupLagService\x12r\n\x11SummarizeGroupLag\x12-.aquifer.metadata.v1.SummarizeGroupLagRequest\x1a..aquifer.metadata.v1.SummarizeGroupLagResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+aquifer/metadata/v1/group_lag_service.proto\x12\x13\x61quifer.metadata.v1\"\xa1\x01\n\x0fTopicEndOffsets\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12I\n\x0b\x65nd_offsets\x18\x02 \x03(\x0b\x32\x34.aquifer.metadata.v1.TopicEndOffsets.EndOffsetsEntry\x1a\x31\n\x0f\x45ndOffsetsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\";\n\x08GroupLag\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x0b\n\x03lag\x18\x03 \x01(\x03\"\x9e\x01\n\x18SummarizeGroupLagRequest\x12*\n\x04kind\x18\x01 \x01(\x0e\x32\x1c.aquifer.metadata.v1.LagKind\x12\x11\n\tbroker_id\x18\x02 \x01(\x05\x12\x34\n\x06topics\x18\x03 \x03(\x0b\x32$.aquifer.metadata.v1.TopicEndOffsets\x12\r\n\x05limit\x18\x04 \x01(\x05\"q\n\x19SummarizeGroupLagResponse\x12.\n\x07largest\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.GroupLag\x12\x16\n\tother_lag\x18\x02 \x01(\x03H\x00\x88\x01\x01\x42\x0c\n\n_other_lag\"Z\n\x19ListConsumedTopicsRequest\x12*\n\x04kind\x18\x01 \x01(\x0e\x32\x1c.aquifer.metadata.v1.LagKind\x12\x11\n\ttopic_ids\x18\x02 \x03(\t\"/\n\x1aListConsumedTopicsResponse\x12\x11\n\ttopic_ids\x18\x01 \x03(\t*N\n\x07LagKind\x12\x18\n\x14LAG_KIND_UNSPECIFIED\x10\x00\x12\x15\n\x11LAG_KIND_CONSUMER\x10\x01\x12\x12\n\x0eLAG_KIND_SHARE\x10\x02\x32\xfc\x01\n\x0fGroupLagService\x12r\n\x11SummarizeGroupLag\x12-.aquifer.metadata.v1.SummarizeGroupLagRequest\x1a..aquifer.metadata.v1.SummarizeGroupLagResponse\x12u\n\x12ListConsumedTopics\x12..aquifer.metadata.v1.ListConsumedTopicsRequest\x1a/.aquifer.metadata.v1.ListConsumedTopicsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,8 +33,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_TOPICENDOFFSETS_ENDOFFSETSENTRY']._loaded_options = None
   _globals['_TOPICENDOFFSETS_ENDOFFSETSENTRY']._serialized_options = b'8\001'
-  _globals['_LAGKIND']._serialized_start=569
-  _globals['_LAGKIND']._serialized_end=647
+  _globals['_LAGKIND']._serialized_start=710
+  _globals['_LAGKIND']._serialized_end=788
   _globals['_TOPICENDOFFSETS']._serialized_start=69
   _globals['_TOPICENDOFFSETS']._serialized_end=230
   _globals['_TOPICENDOFFSETS_ENDOFFSETSENTRY']._serialized_start=181
@@ -45,6 +45,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SUMMARIZEGROUPLAGREQUEST']._serialized_end=452
   _globals['_SUMMARIZEGROUPLAGRESPONSE']._serialized_start=454
   _globals['_SUMMARIZEGROUPLAGRESPONSE']._serialized_end=567
-  _globals['_GROUPLAGSERVICE']._serialized_start=650
-  _globals['_GROUPLAGSERVICE']._serialized_end=783
+  _globals['_LISTCONSUMEDTOPICSREQUEST']._serialized_start=569
+  _globals['_LISTCONSUMEDTOPICSREQUEST']._serialized_end=659
+  _globals['_LISTCONSUMEDTOPICSRESPONSE']._serialized_start=661
+  _globals['_LISTCONSUMEDTOPICSRESPONSE']._serialized_end=708
+  _globals['_GROUPLAGSERVICE']._serialized_start=791
+  _globals['_GROUPLAGSERVICE']._serialized_end=1043
 # @@protoc_insertion_point(module_scope)

@@ -186,3 +186,55 @@ class SummarizeGroupLagResponse(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__other_lag) -> _WhichOneofReturnType__other_lag | None: ...
 
 Global___SummarizeGroupLagResponse: _TypeAlias = SummarizeGroupLagResponse  # noqa: Y015
+
+@_typing.final
+class ListConsumedTopicsRequest(_message.Message):
+    """Topics to select from."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    kind: Global___LagKind.ValueType
+    """The groups to look for."""
+    @_builtins.property
+    def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Topic ids."""
+
+    def __init__(
+        self,
+        *,
+        kind: Global___LagKind.ValueType = ...,
+        topic_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "topic_ids", b"topic_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListConsumedTopicsRequest: _TypeAlias = ListConsumedTopicsRequest  # noqa: Y015
+
+@_typing.final
+class ListConsumedTopicsResponse(_message.Message):
+    """The topics in which a group has a position."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """In any order."""
+
+    def __init__(
+        self,
+        *,
+        topic_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic_ids", b"topic_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListConsumedTopicsResponse: _TypeAlias = ListConsumedTopicsResponse  # noqa: Y015

@@ -43,6 +43,11 @@ class GroupLagServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.SummarizeGroupLagRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.SummarizeGroupLagResponse.FromString,
                 _registered_method=True)
+        self.ListConsumedTopics = channel.unary_unary(
+                '/aquifer.metadata.v1.GroupLagService/ListConsumedTopics',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.ListConsumedTopicsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.ListConsumedTopicsResponse.FromString,
+                _registered_method=True)
 
 
 class GroupLagServiceServicer:
@@ -61,6 +66,15 @@ class GroupLagServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListConsumedTopics(self, request, context):
+        """Selects the topics in which some group has a position, so that a leader need not send the ends of the others. Since 0.5.0.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_GroupLagServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -68,6 +82,11 @@ def add_GroupLagServiceServicer_to_server(servicer, server):
                     servicer.SummarizeGroupLag,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.SummarizeGroupLagRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.SummarizeGroupLagResponse.SerializeToString,
+            ),
+            'ListConsumedTopics': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListConsumedTopics,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.ListConsumedTopicsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.ListConsumedTopicsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -101,6 +120,33 @@ class GroupLagService:
             '/aquifer.metadata.v1.GroupLagService/SummarizeGroupLag',
             aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.SummarizeGroupLagRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.SummarizeGroupLagResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListConsumedTopics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.GroupLagService/ListConsumedTopics',
+            aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.ListConsumedTopicsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_group__lag__service__pb2.ListConsumedTopicsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -42,6 +42,11 @@ class GroupLagServiceStub:
 
     Errors: none beyond the service's.
     """
+    ListConsumedTopics: _grpc.UnaryUnaryMultiCallable[_group_lag_service_pb2.ListConsumedTopicsRequest, _group_lag_service_pb2.ListConsumedTopicsResponse]
+    """Selects the topics in which some group has a position, so that a leader need not send the ends of the others. Since 0.5.0.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class GroupLagServiceAsyncStub(GroupLagServiceStub):
@@ -54,6 +59,11 @@ class GroupLagServiceAsyncStub(GroupLagServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     SummarizeGroupLag: _aio.UnaryUnaryMultiCallable[_group_lag_service_pb2.SummarizeGroupLagRequest, _group_lag_service_pb2.SummarizeGroupLagResponse]  # type: ignore[assignment]
     """Sums the lag by group and topic. It omits partitions that the broker does not lead, and those in which a group has no position.
+
+    Errors: none beyond the service's.
+    """
+    ListConsumedTopics: _aio.UnaryUnaryMultiCallable[_group_lag_service_pb2.ListConsumedTopicsRequest, _group_lag_service_pb2.ListConsumedTopicsResponse]  # type: ignore[assignment]
+    """Selects the topics in which some group has a position, so that a leader need not send the ends of the others. Since 0.5.0.
 
     Errors: none beyond the service's.
     """
@@ -72,6 +82,17 @@ class GroupLagServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_group_lag_service_pb2.SummarizeGroupLagResponse, _abc.Awaitable[_group_lag_service_pb2.SummarizeGroupLagResponse]]:
         """Sums the lag by group and topic. It omits partitions that the broker does not lead, and those in which a group has no position.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def ListConsumedTopics(
+        self,
+        request: _group_lag_service_pb2.ListConsumedTopicsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_group_lag_service_pb2.ListConsumedTopicsResponse, _abc.Awaitable[_group_lag_service_pb2.ListConsumedTopicsResponse]]:
+        """Selects the topics in which some group has a position, so that a leader need not send the ends of the others. Since 0.5.0.
 
         Errors: none beyond the service's.
         """

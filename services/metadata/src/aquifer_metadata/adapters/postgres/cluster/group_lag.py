@@ -67,6 +67,16 @@ WHERE rank <= :limit
 """).columns(group_id=ClientText)
     for kind, lags in _PARTITION_LAGS.items()
 }
+_CONSUMED: Final = {
+    kind: text(f"""
+SELECT topic_id FROM topic, LATERAL (SELECT FROM {positions} LIMIT 1) found
+WHERE topic_id = ANY(CAST(:topic_ids AS uuid[]))
+""")
+    for kind, positions in (
+        (LagKind.CONSUMER, "group_offset WHERE group_offset.topic = topic.name"),
+        (LagKind.SHARE, "share_state WHERE share_state.topic_id = topic.topic_id"),
+    )
+}
 _IDS: Final = text("SELECT topic_id FROM topic WHERE name = ANY(:names)")
 _SUBJECTS: Final = (Subject.TOPIC, Subject.OFFSETS, Subject.SHARE)
 _IDLE_S: Final = 60.0
@@ -99,9 +109,22 @@ class SqlGroupLagStore:
         self._cursor = ""
         self._callers: dict[tuple[LagKind, int, int], _Caller] = {}
 
+    async def consumed_topics(
+        self, kind: LagKind, topic_ids: Sequence[KafkaUuid]
+    ) -> list[KafkaUuid]:
+        values = {"topic_ids": list(map(to_uuid, topic_ids))}
+
+        async def work(connection: AsyncConnection) -> list[KafkaUuid]:
+            await connection.execute(_PLANNER)
+            return list(map(from_uuid, await connection.scalars(_CONSUMED[kind], values)))
+
+        return await self._database.snapshot(work)
+
     async def summarize(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int
     ) -> LagSummary:
+        if not ends:
+            return LagSummary()
         async with self._turn:
             await self._database.snapshot(self._note_changes)
             before = self._callers.get((kind, broker_id, limit)) or _Caller(0)
