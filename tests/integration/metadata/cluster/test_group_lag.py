@@ -4,11 +4,12 @@ import pytest
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_core.bounds.text import LAG_SERIES
 from aquifer_core.cluster_metadata.lag import LagKind
+from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.errors import InvalidRequestError
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.tables import group_offset
 from aquifer_rpc.channel import connect
-from fixtures.broker.cluster_steps import create, register
+from fixtures.broker.cluster_steps import broker_epochs, coordinated_by, create, register
 from fixtures.metadata.lag_rounds import TABLES, add_groups, add_topics, lag_round
 from fixtures.metadata.table_reads import execute
 
@@ -42,9 +43,11 @@ async def test_the_smallest_lags_are_summed(metadata, metadata_dsn, id_length):
 async def test_invalid_requests_are_refused(metadata):
     await register(metadata, 1)
     topic_id = (await create(metadata, (1,))).topic_id
+    offsets = [GroupOffset(topic="t", partition=0, offset=0)]
+    await metadata.commit_offsets("g", offsets, coordinated_by(1, await broker_epochs(metadata)))
     for end_offset, limit in ((-1, 1), (0, 0)):
         with pytest.raises(InvalidRequestError):
-            await metadata.summarize_lag(LagKind.SHARE, 1, {topic_id: {0: end_offset}}, limit)
+            await metadata.summarize_lag(LagKind.CONSUMER, 1, {topic_id: {0: end_offset}}, limit)
 
 
 @pytest.mark.parametrize("kind", LagKind)

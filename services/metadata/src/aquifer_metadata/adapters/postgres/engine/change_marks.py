@@ -23,7 +23,7 @@ PRUNE_INTERVAL_S: Final = 120.0
 """A cursor stays valid for at least this long, and for as long as nothing changes."""
 
 _PRUNED_AT_ONCE: Final = 50_000
-_HORIZON: Final = "horizon"
+HORIZON: Final = "horizon"
 """The subject of a mark which says that the marks up to its transaction id are incomplete."""
 _CURSOR: Final = re.compile(r"(\w+)/(\d{1,18}):(\d{1,18}):((?:\d{1,18},)*\d{1,18})?", re.ASCII)
 # A crash resets the statistics, but does not restart the postmaster.
@@ -33,7 +33,7 @@ SELECT left(encode(sha256(convert_to(concat_ws(' ', pg_postmaster_start_time(), 
   (SELECT cluster_id || version / {RESTORE_VERSION_GAP} FROM cluster)), 'UTF8')), 'hex'), 32) || '/' || pg_current_snapshot()
 """)
 _IS_VOID: Final = text(
-    f"SELECT EXISTS (SELECT FROM change_mark WHERE subject = '{_HORIZON}' AND xid >= :oldest AND xid < :until)"
+    f"SELECT EXISTS (SELECT FROM change_mark WHERE subject = '{HORIZON}' AND xid >= :oldest AND xid < :until)"
 )
 _MARKS: Final = text("""
 SELECT subject, group_id, topic FROM change_mark WHERE subject = ANY(:subjects) AND xid >= :next AND xid < :until
@@ -49,12 +49,12 @@ WITH pruned AS (
   DELETE FROM change_mark WHERE ctid = ANY(ARRAY(
     (SELECT ctid FROM change_mark WHERE subject = ANY(:subjects) AND xid < :below LIMIT {_PRUNED_AT_ONCE})
     UNION ALL
-    (SELECT ctid FROM change_mark WHERE subject = ANY(:subjects || ARRAY['{_HORIZON}'])
+    (SELECT ctid FROM change_mark WHERE subject = ANY(:subjects || ARRAY['{HORIZON}'])
        AND xid >= CAST(CAST(pg_snapshot_xmax(pg_current_snapshot()) AS text) AS bigint) LIMIT {_PRUNED_AT_ONCE})))
   RETURNING xid),
 highest AS (SELECT max(xid) AS xid FROM pruned WHERE xid < :below),
-raised AS (INSERT INTO change_mark SELECT '{_HORIZON}', xid, '', '' FROM highest WHERE xid IS NOT NULL ON CONFLICT DO NOTHING),
-replaced AS (DELETE FROM change_mark WHERE subject = '{_HORIZON}' AND xid < (SELECT xid FROM highest))
+raised AS (INSERT INTO change_mark SELECT '{HORIZON}', xid, '', '' FROM highest WHERE xid IS NOT NULL ON CONFLICT DO NOTHING),
+replaced AS (DELETE FROM change_mark WHERE subject = '{HORIZON}' AND xid < (SELECT xid FROM highest))
 SELECT count(*) FROM pruned
 """)
 
