@@ -78,7 +78,8 @@ def statements(monkeypatch):
     seen, execute, rows = [], AsyncConnection.execute, DriverStatement.rows
 
     def counted(connection, statement, *arguments, **options):
-        seen.append(statement)
+        if "pg_notify" not in str(statement):  # sent in the background, also for earlier writes
+            seen.append(statement)
         return execute(connection, statement, *arguments, **options)
 
     monkeypatch.setattr(AsyncConnection, "execute", counted)
