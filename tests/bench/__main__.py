@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `membership`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
@@ -45,6 +45,7 @@ from bench.kafka.plugin import measure as measure_kafka
 from bench.kafka.replicas import measure as measure_kafka_replicas
 from bench.kafka.start import measure as measure_kafka_start
 from bench.manager.parts import PARTS as MANAGER_PARTS
+from bench.membership import measure as measure_membership
 from bench.merge import PARTS as MERGE_PARTS
 from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
@@ -77,6 +78,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "metadata": {"": measure_metadata},
     "metadata_topic": {"": measure_metadata_topic},
     "manager": dict(MANAGER_PARTS),
+    "membership": {"": measure_membership},
     "merge": dict(MERGE_PARTS),
     "tracing": {"": measure_tracing},
     "replication": {"": measure_replication},
@@ -119,6 +121,7 @@ LONG = frozenset(
         "kafka_replicas",
         "kafka_start",
         "manager",
+        "membership",
         "merge",
         "replica",
         "stores",

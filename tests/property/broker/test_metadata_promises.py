@@ -1,19 +1,30 @@
 """What Kafka promises in Metadata holds for every client of diskless topics, while brokers come and go."""
 
 import random
-from dataclasses import replace
+from dataclasses import asdict, replace
 from types import SimpleNamespace
+from weakref import WeakValueDictionary
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.handlers import metadata_cache
 from aquifer_broker.handlers.metadata import MetadataHandler
+from aquifer_broker.protocol.codec import decode_response, encode
 from aquifer_broker.protocol.pacing import Pace
-from aquifer_core.cluster_metadata.topology import NO_LEADER, WITHDRAWN_FEATURE, Endpoint, NewTopic
+from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.cluster_metadata.topology import (
+    NO_LEADER,
+    WITHDRAWN_FEATURE,
+    Endpoint,
+    NewPartitions,
+    NewTopic,
+)
 from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.cluster_steps import (
     COORDINATED,
     HOME_FEATURES,
     STATELESS_FEATURES,
+    configure,
     new_process,
     snapshot,
     stop,
@@ -29,18 +40,29 @@ async def join(metadata, broker_id, rack, features):
     return broker
 
 
-async def described(view, zone, pace=None):
-    """The listed brokers by id, and the partitions by topic and number."""
-    handler = MetadataHandler(SimpleNamespace(view=view, config=SimpleNamespace(node_id=1)), None)
-    response = await handler(
+def new_handler(view):
+    return MetadataHandler(SimpleNamespace(view=view, config=SimpleNamespace(node_id=1)), None)
+
+
+async def respond(handler, zone, pace=None, *, version=12, listener="CLIENT"):
+    """The response for all topics, as a client decodes it."""
+    answer = await handler(
         SimpleNamespace(
-            client=SimpleNamespace(listener="CLIENT"),
+            client=SimpleNamespace(listener=listener),
             request=SimpleNamespace(client_id=zone and f"app,diskless_az={zone}-StreamThread-1"),
             body=SimpleNamespace(topics=None),
+            version=version,
             allows_topic=None,
             pace=pace or Pace.alone(),
         )
     )
+    frame = b"".join(encode(ApiKey.METADATA, version, 1, answer))
+    return decode_response(ApiKey.METADATA, version, memoryview(frame)[4:])
+
+
+async def described(handler, zone, pace=None):
+    """The listed brokers by id, and the partitions by topic and number."""
+    response = asdict(await respond(handler, zone, pace))
     brokers = {each["node_id"]: each for each in response["brokers"]}
     assert response["controller_id"] in brokers
     return brokers, {
@@ -63,13 +85,13 @@ async def test_another_leader_has_a_higher_epoch_and_is_a_listed_replica(seed):
             NewTopic(name="led", num_partitions=3, replication_factor=3, configs=led),
         ]
     )
-    seen = {}
+    seen, handler = {}, new_handler(view)
     for _ in range(30):
         view.apply(await snapshot(metadata))
         able = [each for each in view.live_brokers() if not each.is_withdrawn]
-        _, plain = await described(view, None)
+        _, plain = await described(handler, None)
         for zone in (None, *ZONES):
-            brokers, partitions = await described(view, zone)
+            brokers, partitions = await described(handler, zone)
             for key, each in partitions.items():
                 leader, epoch = now = each["leader_id"], each["leader_epoch"]
                 before = seen.setdefault((zone, key), now)
@@ -82,16 +104,105 @@ async def test_another_leader_has_a_higher_epoch_and_is_a_listed_replica(seed):
                     if any(broker.rack == zone for broker in able):
                         assert brokers[leader]["rack"] == zone
 
-        broker, action = rng.choice(running), rng.random()
-        if action < 0.35:
-            broker_id, rack = await metadata.allocate_broker_id(), rng.choice((*ZONES, ""))
-            running.append(await join(metadata, broker_id, rack, STATELESS_FEATURES))
-        elif action < 0.65 and len(running) > 1:
-            running.remove(broker)
-            await stop(metadata, broker.broker_id)
-        else:
-            more = () if view.brokers[broker.broker_id].is_withdrawn else (WITHDRAWN_FEATURE,)
-            await metadata.register_broker(replace(broker, features=broker.features + more))
+        await change_a_broker(rng, metadata, view, running)
+
+
+async def change_a_broker(rng, metadata, view, running):
+    broker, action = rng.choice(running), rng.random()
+    if action < 0.35:
+        broker_id, rack = await metadata.allocate_broker_id(), rng.choice((*ZONES, ""))
+        running.append(await join(metadata, broker_id, rack, STATELESS_FEATURES))
+    elif action < 0.65 and len(running) > 1:
+        running.remove(broker)
+        await stop(metadata, broker.broker_id)
+    else:
+        more = () if view.brokers[broker.broker_id].is_withdrawn else (WITHDRAWN_FEATURE,)
+        await metadata.register_broker(replace(broker, features=broker.features + more))
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_a_cached_response_equals_a_new_one(seed):
+    """Odd seeds keep the partitions as they were, so that only the change of brokers can tell the cache."""
+    rng, metadata, view = random.Random(seed), InMemoryClusterMetadata(), ClusterView()
+    running = [await join(metadata, n, zone, HOME_FEATURES) for n, zone in enumerate(ZONES, 1)]
+    kinds = [
+        COORDINATED,
+        COORDINATED | {"min.insync.replicas": "2"},
+        {"diskless.enable": "true"},
+        {},
+    ]
+    await metadata.create_topics(
+        [
+            NewTopic(name=f"t{number}", num_partitions=6, replication_factor=3, configs=configs)
+            for number, configs in enumerate(kinds)
+        ]
+    )
+    view.apply(await snapshot(metadata))
+    handler = new_handler(view)
+    audiences = [
+        (None, 12, "CLIENT"),
+        ("us", 12, "CLIENT"),
+        ("eu-1", 5, "CLIENT"),
+        (None, 1, "OTHER"),
+    ]
+    for step in range(30):
+        if step == 10:
+            await metadata.create_partitions([NewPartitions(name="t0", total_count=9)])
+        if step == 20:
+            await configure(metadata, {"min.insync.replicas": "3"}, name="t0")
+        await change_a_broker(rng, metadata, view, running)
+        state = await snapshot(metadata)
+        view.apply(replace(state, topics=tuple(view.topics.values())) if seed % 2 else state)
+        for zone, version, listener in rng.sample(audiences, 2):
+            cached, new = [
+                await respond(asked, zone, version=version, listener=listener)
+                for asked in (handler, new_handler(view))
+            ]
+            assert cached == new
+
+
+async def test_only_partitions_that_changed_are_described_again(monkeypatch):
+    metadata, view, entries = InMemoryClusterMetadata(), ClusterView(), []
+    for broker_id in range(1, 31):
+        await join(metadata, broker_id, ZONES[broker_id % 3], HOME_FEATURES)
+    await metadata.create_topics([NewTopic(name="t", num_partitions=600, configs=COORDINATED)])
+    view.apply(await snapshot(metadata))
+    handler, describe = new_handler(view), metadata_cache.partition_entry
+    monkeypatch.setattr(
+        metadata_cache, "partition_entry", lambda *given: entries.append(1) or describe(*given)
+    )
+    for _ in range(2):
+        await respond(handler, None)
+    assert len(entries) == 600
+
+    before = view.topic("t").partitions
+    await join(metadata, 31, "us", HOME_FEATURES)
+    view.apply(await snapshot(metadata))
+    await respond(handler, None)
+    changed = len(set(view.topic("t").partitions) - set(before))
+    assert len(entries) - 600 == changed < 100
+
+
+async def test_the_cache_stays_within_its_budget_and_drops_deleted_topics():
+    metadata, view = InMemoryClusterMetadata(), ClusterView()
+    await join(metadata, 1, "", HOME_FEATURES)
+    await metadata.create_topics([NewTopic(name=f"t{number}") for number in range(20)])
+    view.apply(await snapshot(metadata))
+    cache = metadata_cache.MetadataCache(view, max_bytes=5_000)
+    call = SimpleNamespace(
+        client=SimpleNamespace(listener="CLIENT"),
+        request=SimpleNamespace(client_id=None),
+        version=12,
+        pace=Pace.alone(),
+    )
+    kept = WeakValueDictionary()
+    for name, topic in view.topics.items():
+        kept[name] = (await cache.partitions(topic, call)).bounds
+    assert 1 < len(kept) < 10
+
+    await metadata.delete_topics(list(view.topics))
+    view.apply(await snapshot(metadata))
+    assert not kept
 
 
 async def test_a_broker_that_leaves_during_a_request_is_no_leader_in_its_response():
@@ -106,6 +217,6 @@ async def test_a_broker_that_leaves_during_a_request_is_no_leader_in_its_respons
         view.apply(await snapshot(metadata))
 
     pace = SimpleNamespace(map=Pace.alone().map, pause=leave)
-    brokers, partitions = await described(view, None, pace)
+    brokers, partitions = await described(new_handler(view), None, pace)
 
     assert {each["leader_id"] for each in partitions.values()} == brokers.keys() == {1}

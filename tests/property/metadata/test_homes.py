@@ -3,6 +3,7 @@
 from collections import Counter
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo
+from aquifer_core.cluster_metadata.zones import ZoneChange, zone_broker
 from aquifer_metadata.domain.homes import rehomed
 from hypothesis import given
 from hypothesis import strategies as st
@@ -49,3 +50,12 @@ def test_only_the_share_of_a_new_or_departed_broker_moves():
         moves = [(old.leader, new.leader) for old, new in pairs if old != new]
         assert sum(changed in each for each in moves) == share
         assert len(moves) <= share + 2
+
+
+@given(st.sets(st.integers(0, 6)), st.sets(st.integers(0, 6)), st.integers(0, 7))
+def test_a_zone_change_moves_the_partitions_whose_broker_differs(before, after, leader):
+    change = ZoneChange(before, after)
+    for number in range(10):
+        info = PartitionInfo(partition=number, replicas=(leader,), isr=(leader,), leader=leader)
+        differs = zone_broker("t", info, before) != zone_broker("t", info, after)
+        assert change.moves("t", number, leader) == differs

@@ -15,7 +15,7 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
 from aquifer_rpc.cluster_parts import whole_changes
-from aquifer_rpc.convert.cluster import topic_to_pb
+from aquifer_rpc.convert.cluster import topic_to_pb, update_from_pb
 
 BROKER = BrokerInfo(
     broker_id=1, incarnation="x", endpoints=(), rack="", broker_log_address="", log_dirs=()
@@ -156,3 +156,16 @@ async def test_many_deletions_are_split() -> None:
     parts = list(change_parts(change, 250_000))
     assert len(parts) == 3
     assert await joined(parts) == [change_to_pb(change)]
+
+
+@pytest.mark.parametrize("part_bytes", [1, 200, 1024 * 1024])
+async def test_changed_partitions_and_removed_brokers_survive_any_split(part_bytes: int) -> None:
+    change = replace(
+        delta(topic("whole", 12)),
+        version=7,
+        changed_partitions={KafkaUuid.random(): topic("t", 50).partitions[::2] for _ in range(2)},
+        removed_broker_ids=(4, 5),
+        removed_broker_epoch=6,
+    )
+    [whole] = await joined(change_parts(change, part_bytes, piece_partitions=10, fragments=True))
+    assert update_from_pb(whole) == change

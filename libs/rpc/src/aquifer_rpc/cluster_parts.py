@@ -5,13 +5,31 @@ from contextlib import aclosing
 from itertools import groupby
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core._concurrency.time_slices import TimeSlices
+from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
+
+from aquifer_rpc.convert.cluster import topic_from_pb, update_from_pb
 
 
 def watch_request(from_version: int = 0) -> pb.WatchClusterMetadataRequest:
-    """The request for a watch that is read with `whole_changes`."""
+    """The request for a watch that is read with `whole_changes`. Its deltas may have partial topics."""
     return pb.WatchClusterMetadataRequest(
-        from_version=from_version, accepts_parts=True, accepts_fragments=True
+        from_version=from_version, accepts_parts=True, accepts_fragments=True, accepts_partial=True
     )
+
+
+async def decoded_update(
+    change: pb.WatchClusterMetadataResponse, on_step: Callable[[], None] | None = None
+) -> ClusterUpdate:
+    """Converts a whole change with pauses, because 100,000 partitions take a second. `on_step` is called as it proceeds."""
+
+    def convert(topic: pb.Topic) -> TopicInfo:
+        if on_step is not None:
+            on_step()
+        return topic_from_pb(topic)
+
+    content = change.snapshot if change.HasField("snapshot") else change.delta
+    return update_from_pb(change, await TimeSlices().map(convert, content.topics))
 
 
 async def whole_changes(

@@ -135,6 +135,8 @@ from aquifer_metadata.settings import MetadataSettings
 logger = structlog.get_logger(__name__)
 
 _MIN_LEASE_CHECK_S = 0.05
+_RESERVED_CONNECTIONS = 8
+"""Three for database positions, two for brokers' renewals, and the rest for checks and the coordinator's lease and rounds."""
 _DAY_MS = 24 * 3600 * 1000
 _SEGMENT_WATCHES = (
     "/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition",
@@ -170,13 +172,13 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         await check_schema(database)
         await initialize_cluster(database)
         signal = await stack.enter_async_context(ChangeSignal(database))
-        positions = SqlPositionStore(database)
+        positions = SqlPositionStore(database.reserved)
         detector = RollbackDetector(positions, SystemClock())
         older = OlderProcesses(partial(record_older_processes, database))
         server = GrpcServer(
             settings.grpc,
             name="metadata",
-            probes={"postgresql": database.ping},
+            probes={"postgresql": database.reserved.ping},
             endless_methods=_ENDLESS_METHODS,
             guard=DatabaseGuard(detector, older),
             # The Kafka plugin of release 0.4.0 or earlier reopens all its watches at once.
@@ -214,6 +216,7 @@ def database_options(settings: MetadataSettings) -> DatabaseOptions:
     database = settings.database
     return DatabaseOptions(
         dsn=database.dsn.get_secret_value(),
+        reserved_connections=_RESERVED_CONNECTIONS,
         **database.model_dump(exclude={"auto_migrate", "dsn"}),
     )
 
@@ -435,9 +438,11 @@ def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedL
 
     async def check_leases() -> None:
         try:
-            if not guard.may_expire(await brokers.lease_clock_s()):
+            checked_s = await brokers.lease_clock_s()
+            if not guard.may_expire(checked_s):
                 return
-            gone = await brokers.expire_leases()
+            # The service may pause from here on, and leases that end meanwhile could not be renewed.
+            gone = await brokers.expire_leases(checked_s)
             remaining_s = await brokers.shortest_lease_s()
         except BaseException:
             guard.interrupted()

@@ -17,7 +17,7 @@ class DatabaseSettings(Group):
     pooling: Literal["auto", "session", "transaction"] = "auto"
     """Use `transaction` behind a transaction pooler, otherwise `session`. `auto` detects a pooler."""
     pool_size: PositiveInt = 16
-    """Maximum pooled connections; one more listens for notifications."""
+    """Maximum pooled connections. Up to eight more are reserved for leases, and one listens for notifications."""
     pool_wait_s: PositiveFloat = 5.0
     """Maximum wait for a free connection."""
     connect_timeout_s: PositiveInt = 3

@@ -82,6 +82,22 @@ async def test_a_new_epoch_touches_its_partition_and_a_new_config_its_topic(brok
     assert broker.logs.get("events", 0).config.retention_ms == 123456789
 
 
+async def test_a_delta_of_one_partition_examines_no_other(broker, monkeypatch):
+    topic = topic_of("events", 5)
+    await broker.apply(topic)
+    examined, current = set(), broker.partitions._current
+    monkeypatch.setattr(
+        broker.partitions, "_current", lambda tip: examined.add(tip.partition) or current(tip)
+    )
+    changed = {topic.topic_id: (replace(topic.partitions[3], leader_epoch=1),)}
+    broker.view.apply(ClusterUpdate(version=2, changed_partitions=changed))
+    assert await broker.partitions.wait_settled(60)
+
+    assert examined == {3}
+    epochs = [broker.partitions.get("events", number).leader_epoch for number in range(5)]
+    assert epochs == [0, 0, 0, 1, 0]
+
+
 async def test_new_logs_go_to_the_dir_with_the_fewest(broker):
     def load():
         return sorted(Counter(log.directory.parent for log in broker.logs.logs()).values())

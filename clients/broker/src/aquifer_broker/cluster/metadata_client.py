@@ -28,7 +28,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
-from aquifer_rpc.cluster_parts import watch_request, whole_changes
+from aquifer_rpc.cluster_parts import decoded_update, watch_request, whole_changes
 from aquifer_rpc.convert.cluster import (
     broker_to_pb,
     config_change_to_pb,
@@ -42,7 +42,6 @@ from aquifer_rpc.convert.cluster import (
     partition_result_from_pb,
     replica_report_to_pb,
     topic_result_from_pb,
-    update_from_pb,
 )
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets, read_pages
 from aquifer_rpc.transaction_client import GrpcTransactionLog
@@ -137,7 +136,7 @@ class GrpcClusterMetadata:
         stream = call_stream(self._stub.WatchClusterMetadata, request, deadline_s=FOREVER)
         async with aclosing(whole_changes(stream, on_part)) as changes:
             async for message in changes:
-                yield update_from_pb(message)
+                yield await decoded_update(message, on_part)
 
     async def creation_defaults(self) -> dict[str, int]:
         await self._channel.until_connected()

@@ -25,6 +25,7 @@ logger = structlog.get_logger(__name__)
 
 _ROUND_S: Final = 60.0
 _SILENCE_S: Final = 15.0
+_HEARD_PRECISION_S: Final = 0.1
 _UNREGISTER_S: Final = 2.0
 # A stateless broker renews often, so that its shorter lease outlasts as long a stall of the service.
 _STATELESS_RENEWAL_S: Final = 1.0
@@ -40,6 +41,7 @@ class ClusterWatch:
         self._on_replaced = on_replaced
         self._metadata = metadata
         self._view = view
+        self._needs_snapshot = False
         # Keep the backoff short: this broker cannot lead a partition until it sees the election.
         self.loop = SupervisedLoop("cluster watch", self._follow, interval_s=0.0, backoff_max_s=1.0)
         self._running = AsyncExitStack()
@@ -66,17 +68,24 @@ class ClusterWatch:
         silence = asyncio.timeout(_SILENCE_S)
 
         def heard() -> None:
-            if not silence.expired():
+            # A reschedule for each topic of a snapshot would fill the loop with timers.
+            is_due = (silence.when() or 0) < loop.time() + _SILENCE_S - _HEARD_PRECISION_S
+            if is_due and not silence.expired():
                 silence.reschedule(loop.time() + _SILENCE_S)
 
         # Every implementation is an async generator, which has to be closed in time.
-        stream = cast(Any, self._metadata.watch(self._view.version, on_part=heard))
+        from_version = 0 if self._needs_snapshot else self._view.version
+        stream = cast(Any, self._metadata.watch(from_version, on_part=heard))
         async with aclosing(stream), silence:
             async for update in stream:
                 if is_from_replaced_database(update, self._view):
                     self._on_replaced()
                     raise PreconditionError("the metadata database was replaced or rolled back")
+                if not self._view.can_apply(update):
+                    self._needs_snapshot = True
+                    raise PreconditionError("a change names an unknown topic; reading a snapshot")
                 self._view.apply(update)
+                self._needs_snapshot &= not update.is_snapshot
                 if loop.time() >= ends_s or self.loop.failures_in_a_row:
                     return
                 heard()

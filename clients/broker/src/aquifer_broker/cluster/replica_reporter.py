@@ -52,8 +52,17 @@ class ReplicaReporter:
             self._unsettled.pop(topic.topic_id, None)
             self._first_ends.pop(topic.topic_id, None)
         if self._changed is not None:
-            self._changed.update(topic.topic_id for topic in change.topics)
+            self._changed.update(
+                topic.topic_id for topic in change.topics if self._concerns(topic, change)
+            )
         self.loop.wake()
+
+    def _concerns(self, topic: TopicInfo, change: ClusterChange) -> bool:
+        """Whether a change of a topic may be one of a replica here, or of one that was here and is unsettled."""
+        changed = change.changed_partitions.get(topic.topic_id)
+        if changed is None or topic.topic_id in self._unsettled:
+            return True
+        return any(self._node_id in info.replicas for info in changed)
 
     def _log_dir_failed(self) -> None:
         self._changed = None

@@ -10,8 +10,14 @@ from enum import Enum, auto
 from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import is_replica_topic
-from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
-from aquifer_core.cluster_metadata.zones import by_zone, serving, zone_broker, zone_leader
+from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.zones import (
+    ZoneChange,
+    by_zone,
+    serving,
+    zone_broker,
+    zone_leader,
+)
 from aquifer_core.config.topic import diskless_mode, is_coordinated
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.leader_epoch import LeaderEpochEntry
@@ -35,6 +41,35 @@ class Sequencer(Enum):
 
     LEADER = auto()
     BATCH_COORDINATOR = auto()
+
+
+class BrokerChange:
+    """How two states of the brokers differ for the clients of a listener.
+
+    Attributes:
+        ids: The brokers that have changed, or have begun or ceased to serve diskless topics.
+        zones: The zones whose brokers for coordinated partitions have changed.
+        has_other_zones: A zone has gained its first such broker, or lost its last.
+    """
+
+    def __init__(
+        self, before: Mapping[int, BrokerInfo], after: Mapping[int, BrokerInfo], listener: str
+    ) -> None:
+        self.before, self.after = before, after
+        self.ids = {
+            key for key in before.keys() | after.keys() if before.get(key) != after.get(key)
+        }
+        self.ids |= _serving_ids(before, coordinated=False) ^ _serving_ids(after, coordinated=False)
+        old, new = (
+            by_zone(serving(brokers.values(), coordinated=True), listener)
+            for brokers in (before, after)
+        )
+        self.has_other_zones = old.keys() != new.keys()
+        self.zones = {
+            zone: ZoneChange(old.get(zone, ()), new.get(zone, ()))
+            for zone in old.keys() | new.keys()
+            if old.get(zone) != new.get(zone)
+        }
 
 
 class TopicKind:
@@ -80,6 +115,16 @@ class TopicKind:
         """How a client sees the topic's partitions. Without a listener, zones are ignored."""
         return lambda info: info
 
+    def zone_of(self, view: ClusterView, client_id: str | None) -> str | None:
+        """The zone that decides a client's `placement`, if any does."""
+        return client_rack(view, client_id) if self.is_diskless else None
+
+    def is_placed_anew(
+        self, change: BrokerChange, topic: TopicInfo
+    ) -> Callable[[PartitionInfo], bool]:
+        """Tells the partitions that clients may be shown differently after a change of brokers, though their state is the same."""
+        return lambda info: info.leader in change.ids or not change.ids.isdisjoint(info.replicas)
+
     def shown_configs(self, view: ClusterView, configs: Mapping[str, str]) -> Mapping[str, str]:
         """The configs that are reported with other values than they have, to agree with `placement`."""
         return {}
@@ -106,10 +151,11 @@ class _LeaderBased(TopicKind):
         """An in-sync replica in the client's zone stands in for a leader that is available."""
         if (rack := client_rack(view, client_id)) is None:
             return super().placement(view, topic)
-        nearby = by_zone(serving(view.brokers.values(), coordinated=False), listener).get(rack, ())
+        brokers = view.brokers
+        nearby = by_zone(serving(brokers.values(), coordinated=False), listener).get(rack, ())
 
         def place(info: PartitionInfo) -> PartitionInfo:
-            leader = view.brokers.get(info.leader)
+            leader = brokers.get(info.leader)
             if leader is None or not leader.alive or leader.endpoint(listener) is None:
                 return info
             return replace(info, leader=zone_leader(info, nearby))
@@ -163,7 +209,7 @@ class _Coordinated(TopicKind):
         """
         zones = tail_brokers(view, listener)
         nearby = zones.get(client_rack(view, client_id) or "")
-        spare = _shown_insync_brokers(view, topic.configs)
+        spare = _shown_insync_brokers(view.brokers, topic.configs)
 
         def place(info: PartitionInfo) -> PartitionInfo:
             if info.leader == NO_LEADER or (not zones and len(spare) <= 1):
@@ -179,8 +225,28 @@ class _Coordinated(TopicKind):
 
         return place
 
+    def is_placed_anew(
+        self, change: BrokerChange, topic: TopicInfo
+    ) -> Callable[[PartitionInfo], bool]:
+        old, new = (
+            _shown_insync_brokers(brokers, topic.configs)
+            for brokers in (change.before, change.after)
+        )
+        if change.has_other_zones or (old != new and max(len(old), len(new)) > 1):
+            return lambda _: True
+        has_changed_broker = super().is_placed_anew(change, topic)
+        return lambda info: (
+            has_changed_broker(info)
+            or any(
+                changed.moves(topic.name, info.partition, info.leader)
+                for changed in change.zones.values()
+            )
+        )
+
     def shown_configs(self, view: ClusterView, configs: Mapping[str, str]) -> Mapping[str, str]:
-        return {_MIN_INSYNC_REPLICAS: str(max(1, len(_shown_insync_brokers(view, configs))))}
+        return {
+            _MIN_INSYNC_REPLICAS: str(max(1, len(_shown_insync_brokers(view.brokers, configs))))
+        }
 
     def adopted_start(self, log: Log, recorded_start: int) -> int:
         """The log start comes from the journal alone, where the manager raises it."""
@@ -234,11 +300,17 @@ def tail_brokers(view: ClusterView, listener: str) -> dict[str, tuple[int, ...]]
     return by_zone(serving(view.brokers.values(), coordinated=True), listener)
 
 
-def _shown_insync_brokers(view: ClusterView, configs: Mapping[str, str]) -> list[int]:
+def _serving_ids(brokers: Mapping[int, BrokerInfo], *, coordinated: bool) -> set[int]:
+    return {broker.broker_id for broker in serving(brokers.values(), coordinated=coordinated)}
+
+
+def _shown_insync_brokers(
+    brokers: Mapping[int, BrokerInfo], configs: Mapping[str, str]
+) -> list[int]:
     """Returns as many serving brokers as the topic's own `min.insync.replicas` asks for, or else one.
 
     The setting has no effect. But some tools expect to read it back, and others compare it with the replicas.
     """
     text = configs.get(_MIN_INSYNC_REPLICAS, "").strip()
-    ids = sorted(broker.broker_id for broker in serving(view.brokers.values(), coordinated=True))
+    ids = sorted(_serving_ids(brokers, coordinated=True))
     return ids[: max(1, int(text)) if text.isdecimal() else 1]

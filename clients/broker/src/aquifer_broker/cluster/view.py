@@ -1,8 +1,8 @@
 """The broker's cache of cluster metadata: brokers, topics, leaders and settings."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import (
@@ -23,6 +23,7 @@ class ClusterChange:
 
     Attributes:
         missed_broker: A broker has registered and been removed without appearing in the view.
+        changed_partitions: By topic id, the new states in those `topics` of which nothing else has changed.
     """
 
     version: int
@@ -32,6 +33,7 @@ class ClusterChange:
     configs_changed: bool = False
     missed_broker: bool = False
     defaults_changed: bool = False
+    changed_partitions: Mapping[KafkaUuid, Sequence[PartitionInfo]] = field(default_factory=dict)
 
 
 class ClusterView:
@@ -68,7 +70,7 @@ class ClusterView:
 
     @property
     def brokers(self) -> Mapping[int, BrokerInfo]:
-        """All registered brokers by id, dead ones too."""
+        """All registered brokers by id, dead ones too. The mapping is replaced if a broker changes, and only then."""
         return self._brokers
 
     @property
@@ -128,8 +130,13 @@ class ClusterView:
             if waiter in self._waiters:
                 self._waiters.remove(waiter)
 
+    def can_apply(self, update: ClusterUpdate) -> bool:
+        """Whether the view has every topic of which the update changes only partitions."""
+        is_ignored = update.version <= self.version
+        return is_ignored or all(map(self._topics_by_id.__contains__, update.changed_partitions))
+
     def apply(self, update: ClusterUpdate) -> ClusterChange:
-        """Applies an update. A delta that is not newer is ignored."""
+        """Applies an update for which `can_apply` holds. A delta that is not newer is ignored."""
         self.wal_epoch = max(self.wal_epoch, update.wal_epoch)
         self.wal_floor = max(self.wal_floor, update.wal_floor)
         if not update.is_snapshot and update.version <= self.version:
@@ -151,6 +158,7 @@ class ClusterView:
             configs_changed=configs_changed,
             missed_broker=missed_broker,
             defaults_changed=defaults_changed,
+            changed_partitions=update.changed_partitions,
         )
         if changed or deleted or brokers_changed or configs_changed or defaults_changed:
             for listener in tuple(self._listeners):
@@ -172,6 +180,10 @@ class ClusterView:
                 gone_ids.add(known.topic_id)
         deleted = list(self._forget(gone_ids))
         changed = [t for t in update.topics if self._topics_by_id.get(t.topic_id) != t]
+        changed += (
+            self._topics_by_id[topic_id].with_partitions(partitions)
+            for topic_id, partitions in update.changed_partitions.items()
+        )
         for topic in changed:
             self._topics[topic.name] = topic
             self._topics_by_id[topic.topic_id] = topic
@@ -188,12 +200,15 @@ class ClusterView:
     def _apply_brokers(self, update: ClusterUpdate) -> bool:
         brokers = {} if update.is_snapshot else dict(self._brokers)
         brokers.update({broker.broker_id: broker for broker in update.brokers})
+        for broker_id in update.removed_broker_ids:
+            brokers.pop(broker_id, None)
         for broker in self._brokers.values():
             # Removal only means that its lease has ended; it will register again.
             if broker.is_stateless and broker.incarnation == self._incarnation:
                 brokers.setdefault(broker.broker_id, replace(broker, alive=False))
         changed = brokers != self._brokers
-        self._brokers = brokers
+        if changed:
+            self._brokers = brokers
         if self._incarnation is not None:
             own = (broker for broker in brokers.values() if broker.incarnation == self._incarnation)
             has_registered = self.is_replaced or self.broker_epoch >= 0

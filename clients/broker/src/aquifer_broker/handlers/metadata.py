@@ -12,8 +12,8 @@ from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.topic_kind import kind_of
-from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation, check_topic_name
+from aquifer_broker.handlers.metadata_cache import MetadataCache, partition_entry
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.versions import (
@@ -22,11 +22,15 @@ from aquifer_broker.protocol.versions import (
     FEATURES_EPOCH,
     SUPPORTED,
 )
+from aquifer_broker.protocol.writer import Encoded
 
 logger = structlog.get_logger(__name__)
 
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _BROKERS_ENDPOINT: Final = 1
+
+_Shown = list[Sequence[int]]
+"""Collects the leaders of each topic in a response."""
 
 
 class ApiVersionsHandler:
@@ -69,16 +73,18 @@ class MetadataHandler:
     def __init__(self, services: BrokerServices, creation: TopicCreation) -> None:
         self._services = services
         self._creation = creation
+        self._cache = MetadataCache(services.view)
 
     async def __call__(self, call: Call) -> Answer:
         """Describes brokers and topics; unknown topics are created when both sides allow it."""
         view = self._services.view
         while True:
             before = view.brokers
-            topics = await self._topics(call)
+            shown: _Shown = []
+            topics = await self._topics(call, shown)
             brokers = self._brokers(call.client.listener)
             # The view can change at each pause, and KafkaJS waits five minutes for a leader that is not listed.
-            if view.brokers is before or _lists_leaders(brokers, topics):
+            if view.brokers is before or _lists_leaders(brokers, shown):
                 break
         return {
             "brokers": brokers,
@@ -100,10 +106,10 @@ class MetadataHandler:
             entries = [broker_entry(own, listener)]
         return [entry for entry in entries if entry is not None]
 
-    async def _topics(self, call: Call) -> list[dict[str, Any]]:
+    async def _topics(self, call: Call, shown: _Shown) -> list[dict[str, Any]]:
         requested, allows = call.body.topics, call.allows_topic or (lambda _: True)
         if requested is None or (call.version == 0 and not requested):
-            return await self._describe_all(call, allows)
+            return await self._describe_all(call, allows, shown)
         errors: dict[str, ErrorCode] = {}
         if (wait_for_topics := self._services.wait_for_topics) is not None:
             missing = await self._missing(call)
@@ -119,17 +125,17 @@ class MetadataHandler:
                 entries.append(self._unknown(named, errors))
             elif topic.topic_id not in described:  # it may be named once by name and once by id
                 described.add(topic.topic_id)
-                entries.append(await self._describe(topic, call))
+                entries.append(await self._describe(topic, call, shown))
             await call.pace.pause()
         return entries
 
     async def _describe_all(
-        self, call: Call, allows: Callable[[str], bool]
+        self, call: Call, allows: Callable[[str], bool], shown: _Shown
     ) -> list[dict[str, Any]]:
         entries = []
         for topic in tuple(self._services.view.topics.values()):
             if allows(topic.name):
-                entries.append(await self._describe(topic, call))
+                entries.append(await self._describe(topic, call, shown))
             await call.pace.pause()
         return entries
 
@@ -169,14 +175,10 @@ class MetadataHandler:
         name = requested.name if requested.name is not None else ""
         return {"error_code": error, "name": name, "topic_id": topic_id, "partitions": ()}
 
-    async def _describe(self, topic: TopicInfo, call: Call) -> dict[str, Any]:
-        view, listener = self._services.view, call.client.listener
-        place = kind_of(topic.configs).placement(view, topic, listener, call.request.client_id)
-
-        def describe(info: PartitionInfo) -> dict[str, Any]:
-            return _partition(view, place(info), listener)
-
-        return _topic(topic, await call.pace.map(describe, topic.partitions))
+    async def _describe(self, topic: TopicInfo, call: Call, shown: _Shown) -> dict[str, Any]:
+        described = await self._cache.partitions(topic, call)
+        shown.append(described.leaders)
+        return _topic(topic, described.encoded)
 
 
 class DescribeTopicPartitionsHandler(ApiHandler):
@@ -220,7 +222,7 @@ class DescribeTopicPartitionsHandler(ApiHandler):
         place = kind_of(topic.configs).placement(self._services.view, topic)
         partitions = [
             {
-                **_partition(self._services.view, info, listener),
+                **partition_entry(self._services.view.brokers, info, listener),
                 "error_code": ErrorCode.none,
                 "eligible_leader_replicas": (),
                 "last_known_elr": info.last_known_isr if info.leader == NO_LEADER else (),
@@ -274,11 +276,9 @@ def broker_entry(broker: BrokerInfo, listener: str) -> dict[str, Any] | None:
     }
 
 
-def _lists_leaders(brokers: Sequence[dict[str, Any]], topics: Sequence[dict[str, Any]]) -> bool:
+def _lists_leaders(brokers: Sequence[dict[str, Any]], shown: _Shown) -> bool:
     listed = {NO_LEADER, *(broker["node_id"] for broker in brokers)}
-    return all(
-        partition["leader_id"] in listed for topic in topics for partition in topic["partitions"]
-    )
+    return all(map(listed.issuperset, shown))
 
 
 def _controller(services: BrokerServices, listed: Sequence[int]) -> int:
@@ -287,33 +287,7 @@ def _controller(services: BrokerServices, listed: Sequence[int]) -> int:
     return own if own in listed or not listed else listed[0]
 
 
-def _partition(view: ClusterView, partition: PartitionInfo, listener: str) -> dict[str, Any]:
-    brokers = view.brokers
-    leader = brokers.get(partition.leader)
-    error = ErrorCode.none
-    if partition.leader == NO_LEADER or leader is None or not leader.alive:
-        error = ErrorCode.leader_not_available
-    elif leader.endpoint(listener) is None:
-        error = ErrorCode.listener_not_found
-    offline = [
-        broker_id
-        for broker_id in partition.replicas
-        if broker_id in partition.offline_replicas
-        or broker_id not in brokers
-        or not brokers[broker_id].alive
-    ]
-    return {
-        "error_code": error,
-        "partition_index": partition.partition,
-        "leader_id": partition.leader if error is ErrorCode.none else NO_LEADER,
-        "leader_epoch": partition.leader_epoch,
-        "replica_nodes": partition.replicas,
-        "isr_nodes": partition.isr,
-        "offline_replicas": offline,
-    }
-
-
-def _topic(topic: TopicInfo, partitions: list[dict[str, Any]]) -> dict[str, Any]:
+def _topic(topic: TopicInfo, partitions: list[dict[str, Any]] | Encoded) -> dict[str, Any]:
     return {
         "error_code": ErrorCode.none,
         "name": topic.name,

@@ -2,7 +2,7 @@
 
 import functools
 import struct
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -25,7 +25,14 @@ from aquifer_broker.protocol.request_shape import (
     request_walk,
 )
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
-from aquifer_broker.protocol.writer import Encoded, Output, array_encoder, message_writer
+from aquifer_broker.protocol.writer import (
+    Encoded,
+    Output,
+    array_encoder,
+    element_encoder,
+    joined_array,
+    message_writer,
+)
 
 _COSTLY: Final = frozenset(
     {
@@ -178,6 +185,18 @@ def encode_array(
 ) -> Encoded:
     """Writes a nested array of a response ahead of the rest; `path` has the field names that lead to it."""
     return array_encoder(_response_schema(api_key, version), path)(items)
+
+
+def array_element_encoder(
+    api_key: ApiKey, version: int, path: tuple[str, ...]
+) -> Callable[[Mapping[str, Any]], bytes]:
+    """Returns a function that writes one element of a nested array of a response, for `join_array`."""
+    return element_encoder(_response_schema(api_key, version), path)
+
+
+def join_array(api_key: ApiKey, version: int, elements: Sequence[bytes]) -> Encoded:
+    """Makes an array of a response from elements that were written ahead."""
+    return joined_array(_response_schema(api_key, version), elements)
 
 
 def _frame(

@@ -144,6 +144,20 @@ def array_encoder(schema: type[Any], path: tuple[str, ...]) -> Callable[[Any], E
     return lambda items: Encoded(_encoded(write, items))
 
 
+@functools.cache
+def element_encoder(schema: type[Any], path: tuple[str, ...]) -> Callable[[Any], bytes]:
+    """Encodes one element of the array that a path leads to, as for `array_encoder`."""
+    for name in path:
+        schema = typing.get_args(without_none(typing.get_type_hints(schema)[name]))[0]
+    return functools.partial(message_bytes, schema)
+
+
+def joined_array(schema: type[Any], elements: Sequence[bytes]) -> Encoded:
+    """An array of a message, from the results of `element_encoder`."""
+    write_length = _compact_length if schema.__flexible__ else _number(">i")
+    return Encoded(b"".join([_encoded(write_length, len(elements)), *elements]))
+
+
 def _fields(schema: type[Any]) -> tuple[list[_Field], dict[int, _Field]]:
     """The untagged fields in order, and the tagged ones by ascending tag."""
     hints = typing.get_type_hints(schema)

@@ -37,6 +37,7 @@ logger = structlog.get_logger(__name__)
 _P = TypeVar("_P", bound=Partition)
 _RETRY_S: Final = 1.0
 _INTERVAL_S: Final = 60.0
+_PARTITIONS_PER_STEP: Final = 32
 _CONCURRENT_LOGS: Final = 16
 """Opening a log mostly waits for fsync, and concurrent calls share journal commits."""
 
@@ -94,7 +95,8 @@ class HostedPartitions:
         self._hosted: dict[tuple[str, int], Partition] = {}
         # What each active partition was last brought in line with.
         self._applied: dict[TopicIdPartition, tuple[PartitionInfo, LogConfig]] = {}
-        self._dirty: dict[str, None] = {}
+        # By topic, the partitions to apply; None for all.
+        self._dirty: dict[str, set[int] | None] = {}
         # Tails to open although their home is elsewhere.
         self._demanded: set[TopicIdPartition] = set()
         self._deleted: list[TopicInfo] = []
@@ -283,7 +285,7 @@ class HostedPartitions:
             self._notify_stopped(tip, was_hosted=self._forget(tip), deleted=False)
             if reopen:
                 self._demanded.add(tip)
-            self._dirty[tip.topic] = None
+            self._mark(tip.topic, [tip.partition])
             self.loop.wake()
 
     async def write_checkpoints(self) -> None:
@@ -296,8 +298,12 @@ class HostedPartitions:
             hosted.was_read = True
         elif topic_id_partition not in self._demanded:
             self._demanded.add(topic_id_partition)
-            self._dirty[topic_id_partition.topic] = None
+            self._mark(topic_id_partition.topic, [topic_id_partition.partition])
             self.loop.wake()
+
+    def _mark(self, topic: str, partitions: Iterable[int]) -> None:
+        if (marked := self._dirty.setdefault(topic, set())) is not None:
+            marked.update(partitions)
 
     def _has_unreported_recovery(self) -> bool:
         return any(
@@ -329,21 +335,28 @@ class HostedPartitions:
                 self._forget(topic.id_of(info.partition))
         if change.defaults_changed:
             self._dirty.update(dict.fromkeys(self._view.topics))
-        topics = change.topics
+        topics, changed_partitions = change.topics, change.changed_partitions
         if self._broker_epoch != self._view.broker_epoch:
             self._broker_epoch = self._view.broker_epoch
-            topics = tuple(self._view.topics.values())
+            topics, changed_partitions = tuple(self._view.topics.values()), {}
         # Open logs change roles at once; only work on the disk is left to the loop.
         for topic in topics:
-            self._dirty[topic.name] = None
-            for info in topic.partitions:
-                if (hosted := self._hosted.get((topic.name, info.partition))) is not None:
-                    hosted.update(info)
-                    self._start_if_ready(hosted)
+            self._update(topic, changed_partitions.get(topic.topic_id))
         if change.brokers_changed:
             for hosted in self.hosted():
                 hosted.refresh()
         self.loop.wake()
+
+    def _update(self, topic: TopicInfo, changed: Sequence[PartitionInfo] | None) -> None:
+        """Passes on the `changed` partitions of a topic, or all if anything may have changed."""
+        if changed is None:
+            self._dirty[topic.name] = None
+        else:
+            self._mark(topic.name, (info.partition for info in changed))
+        for info in changed or topic.partitions:
+            if (hosted := self._hosted.get((topic.name, info.partition))) is not None:
+                hosted.update(info)
+                self._start_if_ready(hosted)
 
     def _start_if_ready(self, hosted: Partition) -> None:
         info = hosted.info
@@ -405,35 +418,40 @@ class HostedPartitions:
                 self._deleted.pop(0)
                 # It may have been restored, and its logs opened, before their removal.
                 self._dirty[topic.name] = None
+                await asyncio.sleep(0)
                 continue
             # A topic that changes while it is applied has to be applied again.
             names, self._dirty = self._dirty, {}
             try:
                 await self._apply_topics(names)
             except BaseException:
-                self._dirty |= names
+                self._dirty |= dict.fromkeys(names)
                 raise
         self._settled.set()
 
-    async def _apply_topics(self, names: Iterable[str]) -> None:
+    async def _apply_topics(self, names: Mapping[str, Collection[int] | None]) -> None:
         pending = self._configured_partitions(names)
 
         async def work() -> None:
-            for topic_id_partition, config in pending:
+            for count, (topic_id_partition, config) in enumerate(pending, 1):
                 await self._apply_partition(topic_id_partition, config)
+                # Most partitions are elsewhere, and nothing else would let the lease be renewed.
+                if not count % _PARTITIONS_PER_STEP:
+                    await asyncio.sleep(0)
 
         await gather_all(work() for _ in range(_CONCURRENT_LOGS))
 
     def _configured_partitions(
-        self, names: Iterable[str]
+        self, names: Mapping[str, Collection[int] | None]
     ) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
-        for name in names:
+        for name, numbers in names.items():
             topic = self._view.topic(name)
             if topic is not None and not is_replica_topic(topic.configs):
                 config = effective_log_config(topic.configs, self._defaults, self._view.defaults)
                 self._logs.update_topic_config(name, config)
-                for info in topic.partitions:
-                    yield topic.id_of(info.partition), config
+                every = (info.partition for info in topic.partitions)
+                for number in every if numbers is None else sorted(numbers):
+                    yield topic.id_of(number), config
 
     async def _apply_partition(
         self, topic_id_partition: TopicIdPartition, config: LogConfig

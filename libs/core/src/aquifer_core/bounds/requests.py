@@ -29,7 +29,7 @@ FETCH_SESSION_PARTITIONS: Final = Bound(
 """Each takes about 1 KB. A consumer beyond it is served without a session."""
 
 RESPONSE_ELEMENTS: Final = Bound("Elements of a response", 3_000_000, "elements", _ASK_FOR_LESS)
-"""Metadata takes seven for a partition with three replicas. Fetch responses are exempt."""
+"""Fetch responses are exempt, and so are the partitions of Metadata, which are encoded ahead."""
 
 RESPONSE_BYTES: Final = Bound("Size of a response", 100_000_000, "bytes", _ASK_FOR_LESS)
 """librdkafka accepts no more by default. `fetch.max.bytes` limits records instead."""

@@ -3,9 +3,11 @@
 Internal: applications use the values of `aquifer_client`.
 """
 
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from enum import Enum
+from operator import attrgetter
 from typing import Final, Self
 
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
@@ -147,7 +149,7 @@ class PartitionInfo:
         return len(self.original_replicas or self.replicas)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, weakref_slot=True)
 class TopicInfo:
     """A topic; `configs` holds only explicitly set values."""
 
@@ -167,13 +169,23 @@ class TopicInfo:
         """The full identity of a partition."""
         return TopicIdPartition(self.topic_id, self.name, number)
 
+    def with_partitions(self, changed: Iterable[PartitionInfo]) -> Self:
+        """The topic with new states of some of its partitions, which are added if it lacks them."""
+        partitions = list(self.partitions)
+        for info in changed:
+            index = bisect_left(partitions, info.partition, key=attrgetter("partition"))
+            is_known = index < len(partitions) and partitions[index].partition == info.partition
+            partitions[index : index + is_known] = [info]
+        return replace(self, partitions=tuple(partitions))
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+
+@dataclass(frozen=True, slots=True, kw_only=True, weakref_slot=True)
 class ClusterUpdate:
     """One message of the watch: a snapshot replaces everything, a delta only what it names.
 
     Attributes:
-        removed_broker_epoch: In a snapshot, the highest epoch of a registration that was deleted.
+        removed_broker_epoch: The highest epoch of a registration that was deleted; may be 0 in a delta that removes none.
+        changed_partitions: In a delta, by topic id, the new states in topics of which nothing else has changed.
         defaults: All of the cluster's defaults. Empty in a heartbeat, and from a release before 0.4.0.
     """
 
@@ -188,6 +200,8 @@ class ClusterUpdate:
     wal_floor: int = -1
     removed_broker_epoch: int = 0
     defaults: tuple[ClusterDefault, ...] = ()
+    changed_partitions: Mapping[KafkaUuid, tuple[PartitionInfo, ...]] = field(default_factory=dict)
+    removed_broker_ids: tuple[int, ...] = ()
 
 
 class ConfigOperation(Enum):

@@ -5,6 +5,7 @@ leader epoch when it changes.
 """
 
 from collections.abc import Collection, Iterable
+from functools import partial
 from hashlib import blake2b
 
 from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerInfo, PartitionInfo
@@ -36,10 +37,53 @@ def zone_broker(topic: str, partition: PartitionInfo, brokers: Collection[int]) 
     """
     if not brokers or partition.leader in brokers:
         return partition.leader
-    name = f"{topic}/{partition.partition}".encode()
-    return max(
-        brokers, key=lambda broker_id: blake2b(b"%d/%s" % (broker_id, name), digest_size=8).digest()
-    )
+    return _chosen(_name(topic, partition.partition), brokers)
+
+
+class ZoneChange:
+    """Tells which coordinated partitions get another `zone_broker` when the brokers of a zone change.
+
+    Attributes:
+        is_empty: The brokers are the same.
+    """
+
+    def __init__(self, before: Collection[int], after: Collection[int]) -> None:
+        self._before, self._after = frozenset(before), frozenset(after)
+        self._stayed = self._before & self._after
+        self._changed = self._before ^ self._after
+        self.is_empty = not self._changed
+
+    def moves(self, topic: str, partition: int, leader: int) -> bool:
+        """Whether the choice changes for a partition that keeps its leader.
+
+        It does only if a broker that came or went outranks all that stayed, which few hashes usually rule out.
+        """
+        if self.is_empty or leader in self._stayed:
+            return False
+        name = _name(topic, partition)
+        if leader in self._changed or not self._stayed:
+            before, after = (
+                leader if leader in brokers or not brokers else _chosen(name, brokers)
+                for brokers in (self._before, self._after)
+            )
+            return before != after
+        best = max([_rank(name, broker_id) for broker_id in self._changed])
+        for broker_id in self._stayed:  # noqa: SIM110 (a generator would take half of the time)
+            if _rank(name, broker_id) > best:
+                return False
+        return True
+
+
+def _name(topic: str, partition: int) -> bytes:
+    return f"{topic}/{partition}".encode()
+
+
+def _chosen(name: bytes, brokers: Collection[int]) -> int:
+    return max(brokers, key=partial(_rank, name))
+
+
+def _rank(name: bytes, broker_id: int) -> bytes:
+    return blake2b(b"%d/%s" % (broker_id, name), digest_size=8).digest()
 
 
 def zone_leader(partition: PartitionInfo, brokers: Collection[int]) -> int:

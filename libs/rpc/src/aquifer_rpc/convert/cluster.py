@@ -1,6 +1,6 @@
 """Converts `aquifer_core.cluster_metadata.topology` values to and from ClusterMetadataService messages."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
@@ -98,18 +98,20 @@ def partition_to_pb(value: PartitionInfo) -> pb.Partition:
 
 
 def partition_from_pb(message: pb.Partition) -> PartitionInfo:
+    # A slice of a repeated field is much quicker than its iterator.
+    ends = message.log_ends
     return PartitionInfo(
         partition=message.partition,
-        replicas=tuple(message.replicas),
-        isr=tuple(message.isr),
+        replicas=tuple(message.replicas[:]),
+        isr=tuple(message.isr[:]),
         leader=message.leader,
         leader_epoch=message.leader_epoch,
         partition_epoch=message.partition_epoch,
-        target_replicas=tuple(message.target_replicas),
-        original_replicas=tuple(message.original_replicas),
-        offline_replicas=tuple(message.offline_replicas),
-        last_known_isr=tuple(message.last_known_isr),
-        log_ends={broker_id: _log_end(end) for broker_id, end in message.log_ends.items()},
+        target_replicas=tuple(message.target_replicas[:]),
+        original_replicas=tuple(message.original_replicas[:]),
+        offline_replicas=tuple(message.offline_replicas[:]),
+        last_known_isr=tuple(message.last_known_isr[:]),
+        log_ends={broker_id: _log_end(end) for broker_id, end in ends.items()} if ends else {},
         leader_recovering=message.leader_recovering,
     )
 
@@ -184,23 +186,34 @@ def topic_from_pb(message: pb.Topic) -> TopicInfo:
     )
 
 
-def update_from_pb(message: pb.WatchClusterMetadataResponse) -> ClusterUpdate:
-    """A message of the watch; a heartbeat is an empty delta."""
+def update_from_pb(
+    message: pb.WatchClusterMetadataResponse, topics: Sequence[TopicInfo] | None = None
+) -> ClusterUpdate:
+    """A message of the watch; a heartbeat is an empty delta. `topics` are the message's, if they are converted already."""
     is_snapshot = message.HasField("snapshot")
     content = message.snapshot if is_snapshot else message.delta
+    converted = map(topic_from_pb, content.topics) if topics is None else topics
+    whole, changed_partitions = [], {}
+    for sent, topic in zip(content.topics, converted, strict=True):
+        if sent.is_partial:
+            changed_partitions[topic.topic_id] = topic.partitions
+        else:
+            whole.append(topic)
     return ClusterUpdate(
         version=message.version,
         is_snapshot=is_snapshot,
         cluster_id=message.snapshot.cluster_id if is_snapshot else None,
         brokers=tuple(map(broker_from_pb, content.brokers)),
-        topics=tuple(map(topic_from_pb, content.topics)),
+        topics=tuple(whole),
+        changed_partitions=changed_partitions,
+        removed_broker_ids=tuple(message.delta.removed_broker_ids),
         deleted_topic_ids=tuple(map(KafkaUuid.parse, message.delta.deleted_topic_ids)),
         broker_configs={
             key: dict(overrides.configs) for key, overrides in content.broker_configs.items()
         },
         wal_epoch=message.wal_epoch,
         wal_floor=message.wal_floor if message.HasField("wal_floor") else -1,
-        removed_broker_epoch=message.snapshot.removed_broker_epoch,
+        removed_broker_epoch=content.removed_broker_epoch,
         defaults=tuple(map(default_from_pb, content.defaults)),
     )
 

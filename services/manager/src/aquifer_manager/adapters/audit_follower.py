@@ -17,7 +17,7 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
 )
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, KnownBounds
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets
 from aquifer_core.health.findings import Finding
@@ -73,7 +73,9 @@ class _Copy:
             self.topics, self.brokers = {}, {}
         for topic_id in change.delta.deleted_topic_ids:
             self.topics.pop(topic_id, None)
-        for topic in content.topics:
+        for broker_id in change.delta.removed_broker_ids:
+            self.brokers.pop(broker_id, None)
+        for topic in map(self._completed, content.topics):
             if before.get(topic.topic_id) != topic:
                 self.due.add(topic.topic_id)
             # A part of a message would keep all of it in memory.
@@ -87,6 +89,24 @@ class _Copy:
         for gone in (self.known.keys() | self.stored.keys()) - self.topics.keys():
             self.known.pop(gone, None)
             self.stored.pop(gone, None)
+
+    def _completed(self, sent: Topic) -> Topic:
+        """Returns the whole topic, if a delta has only the partitions that changed."""
+        if not sent.is_partial:
+            return sent
+        if (known := self.topics.get(sent.topic_id)) is None:
+            self.version = 0
+            raise UnavailableError(
+                "a change names an unknown topic; the next audit reads a snapshot"
+            )
+        partitions = {info.partition: info for info in (*known.partitions, *sent.partitions)}
+        return Topic(
+            topic_id=known.topic_id,
+            name=known.name,
+            partitions=partitions.values(),
+            configs=known.configs,
+            gaps=known.gaps,
+        )
 
     def _older_brokers(self) -> set[tuple[int, bool]]:
         return {

@@ -6,7 +6,7 @@ working log directory for the partition; they cannot be homes until they have re
 """
 
 from collections import Counter
-from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import cycle
 from typing import TypeVar
@@ -73,27 +73,59 @@ def rehomed(
     The brokers' shares differ by at most one partition, in each topic and in total. A home that has
     just `registered` gets a new leader epoch too, because its previous process may still be running.
     """
-    impaired = (set(able) - {registered}) & {
-        broker_id
-        for partitions in topics.values()
-        for partition in partitions
-        for broker_id in partition.offline_replicas
-    }
+    everyone = (partition for partitions in topics.values() for partition in partitions)
+    rehoming = Rehoming(able, everyone, registered=registered)
     homes = {
         key: [partition.leader for partition in partitions] for key, partitions in topics.items()
     }
-    _balance(
-        homes.values(),
-        [broker_id for broker_id in able if broker_id not in impaired] or [NO_LEADER],
-    )
+    for _ in rehoming.balance(homes.values()):
+        pass
+    return {
+        key: list(map(rehoming.moved, partitions, homes[key])) for key, partitions in topics.items()
+    }
 
-    def moved(partition: PartitionInfo, home: int) -> PartitionInfo:
+
+class Rehoming:
+    """The steps of `rehomed`, for a caller that knows most partitions only by their homes."""
+
+    def __init__(
+        self, able: Sequence[int], partitions: Iterable[PartitionInfo], *, registered: int | None
+    ) -> None:
+        """`partitions` must include all that have offline replicas."""
+        offline = {
+            broker_id for partition in partitions for broker_id in partition.offline_replicas
+        }
+        self._impaired = (set(able) - {registered}) & offline
+        self._able = [broker_id for broker_id in able if broker_id not in self._impaired]
+        self._registered = registered
+
+    def balance(self, topics: Iterable[list[int]]) -> Iterator[None]:
+        """Evens out the homes in place, and yields after each small step. Each list holds the home of every partition of one topic."""
+        brokers = dict.fromkeys(self._able or [NO_LEADER])
+        total = Counter(dict.fromkeys(brokers, 0))
+        shares = []
+        for homes in topics:
+            shares.append(_Shares(homes, total))
+            yield
+        for share in shares:
+            yield from share.even_out(brokers)
+        turns = cycle(shares)
+        while True:
+            source = max(brokers, key=total.__getitem__)
+            target = min(brokers, key=total.__getitem__)
+            if total[source] - total[target] <= 1:
+                return
+            # A move from a topic's larger share to a smaller one keeps the topic even.
+            topic = next(turn for turn in turns if turn.counts[source] > turn.counts[target])
+            topic.move(source, target)
+            yield
+
+    def moved(self, partition: PartitionInfo, home: int) -> PartitionInfo:
+        """Returns a partition at the home that `balance` gave it."""
         offline = tuple(
-            broker_id for broker_id in partition.offline_replicas if broker_id in impaired
+            broker_id for broker_id in partition.offline_replicas if broker_id in self._impaired
         )
-        return _at(partition, home, offline, is_new_process=home == registered)
-
-    return {key: list(map(moved, partitions, homes[key])) for key, partitions in topics.items()}
+        return _at(partition, home, offline, is_new_process=home == self._registered)
 
 
 def converted(partition: PartitionInfo) -> PartitionInfo:
@@ -164,39 +196,31 @@ class _Shares:
         self.counts = Counter(homes)
         self._homes = homes
         self._total = total
+        # By broker, an index below which it is the home of no partition.
+        self._search_from: dict[int, int] = {}
         total.update(homes)
 
     def move(self, source: int, target: int) -> None:
-        self._homes[self._homes.index(source)] = target
+        index = self._homes.index(source, self._search_from.get(source, 0))
+        self._homes[index] = target
+        self._search_from[source] = index
+        if index < self._search_from.get(target, 0):
+            self._search_from[target] = index
         for counts in (self.counts, self._total):
             counts[source] -= 1
             counts[target] += 1
 
-    def even_out(self, brokers: Collection[int]) -> None:
+    def even_out(self, brokers: Collection[int]) -> Iterator[None]:
         def weight(broker_id: int) -> tuple[int, int]:
-            return self.counts[broker_id], self._total[broker_id]
+            return self.counts.get(broker_id, 0), self._total[broker_id]
 
         for source in [home for home in self._homes if home not in brokers]:
             self.move(source, min(brokers, key=weight))
+            yield
+        yield
         while max(self.counts.values(), default=0) > 1:
             source, target = max(brokers, key=weight), min(brokers, key=weight)
             if self.counts[source] - self.counts[target] <= 1:
                 return
             self.move(source, target)
-
-
-def _balance(topics: Iterable[list[int]], able: Sequence[int]) -> None:
-    """Evens out the homes in place. Each list holds the home of every partition of one topic."""
-    brokers = dict.fromkeys(able)
-    total: Counter[int] = Counter()
-    shares = [_Shares(homes, total) for homes in topics]
-    for share in shares:
-        share.even_out(brokers)
-    turns = cycle(shares)
-    while True:
-        source, target = max(brokers, key=total.__getitem__), min(brokers, key=total.__getitem__)
-        if total[source] - total[target] <= 1:
-            return
-        # A move from a topic's larger share to a smaller one keeps the topic even.
-        topic = next(turn for turn in turns if turn.counts[source] > turn.counts[target])
-        topic.move(source, target)
+            yield

@@ -4,7 +4,7 @@ Every method raises `RemoteStorageUnavailableError` if the state is unavailable.
 the replicas of the service.
 """
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from typing import Protocol
 
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
@@ -84,9 +84,10 @@ class BrokerStore(Protocol):
     async def shortest_lease_s(self) -> float | None:
         """Seconds until the first lease ends, negative if it is overdue; None without live brokers."""
 
-    async def expire_leases(self) -> Sequence[int]:
-        """Expires overdue leases, elects new leaders and returns the affected brokers. Runs on one
-        replica at a time.
+    async def expire_leases(self, checked_s: float) -> Sequence[int]:
+        """Expires the leases that had ended at a time of the lease clock, elects new leaders and returns the affected brokers.
+
+        Runs on one replica at a time.
 
         A lease that ends much later than a new one also expires: the clock was set back, and live brokers have renewed since.
         """
@@ -252,8 +253,14 @@ class TransactionStore(Protocol):
 class ClusterWatch(Protocol):
     """Changes of the cluster as they happen."""
 
-    def changes(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
-        """A snapshot when `from_version` is 0 or too old, then every change after it, indefinitely."""
+    def changes(
+        self, from_version: int, *, accepts_partial: bool = False
+    ) -> AsyncGenerator[ClusterUpdate, None]:
+        """A snapshot when `from_version` is 0 or too old, then every change after it, indefinitely.
+
+        Watchers of the same change get the same object. Only with `accepts_partial` does a delta have
+        `changed_partitions` and `removed_broker_ids`.
+        """
 
 
 class RemoteLogHistory(Protocol):

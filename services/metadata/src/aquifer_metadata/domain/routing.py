@@ -7,7 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo
-from aquifer_core.cluster_metadata.zones import by_zone, serving, zone_broker, zone_leader
+from aquifer_core.cluster_metadata.zones import ZoneChange, by_zone, serving, zone_leader
 
 from aquifer_metadata.domain import leadership
 
@@ -25,17 +25,23 @@ class Routing:
         } - self._serving
         self._zones = _zones(before, after, coordinated=False)
         self._changed_zones = [
-            (old, new) for old, new in _zones(before, after, coordinated=True) if old != new
+            ZoneChange(old, new)
+            for old, new in _zones(before, after, coordinated=True)
+            if old != new
         ]
 
     def coordinated(self, topic: str, before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
         """Returns `after`, in a new leader epoch if the broker of any zone has changed."""
-        if _lacks_signal(before, after) and any(
-            zone_broker(topic, before, old) != zone_broker(topic, after, new)
-            for old, new in self._changed_zones
-        ):
+        if _lacks_signal(before, after) and self.reroutes(topic, after.partition, after.leader):
             return _in_next_epoch(after)
         return after
+
+    def reroutes(self, topic: str, partition: int, home: int) -> bool:
+        """Whether a coordinated partition that stays at its home gets another broker in any zone."""
+        for zone in self._changed_zones:
+            if zone.moves(topic, partition, home):
+                return home != NO_LEADER
+        return False
 
     def leader_based(self, before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
         """Does the same for a leader-based partition. A leader that has withdrawn gives way to an in-sync replica."""

@@ -1,12 +1,14 @@
 """Changes of the cluster as messages of bounded size."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict
+from itertools import starmap
 from typing import Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
-from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
-from aquifer_rpc.convert.cluster import broker_to_pb, topic_to_pb
+from aquifer_core.cluster_metadata.topology import ClusterUpdate, PartitionInfo
+from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.convert.cluster import broker_to_pb, partition_to_pb, topic_to_pb
 
 PART_BYTES: Final = 1024 * 1024
 """The size of a part, unless one item alone is larger; gRPC's default limit is 4 MiB."""
@@ -16,13 +18,25 @@ _PIECE_IDS: Final = 10_000
 _Content = pb.ClusterSnapshot | pb.ClusterDelta
 
 
-def change_to_pb(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
-    """A change as one message, whatever its size, for callers that do not accept parts."""
+def partial_topic_to_pb(topic_id: KafkaUuid, changed: Iterable[PartitionInfo]) -> pb.Topic:
+    """A topic of which only these partitions have changed."""
+    return pb.Topic(
+        topic_id=str(topic_id), partitions=map(partition_to_pb, changed), is_partial=True
+    )
+
+
+def change_to_pb(
+    value: ClusterUpdate, topics: Iterable[pb.Topic] | None = None
+) -> pb.WatchClusterMetadataResponse:
+    """A change as one message, whatever its size, for callers that do not accept parts.
+
+    `topics` are its whole and partial topics, if they are converted already.
+    """
     whole = _first_part(value)
     if whole.WhichOneof("change"):
         content = _content_of(whole)
         content.brokers.extend(map(broker_to_pb, value.brokers))
-        content.topics.extend(map(topic_to_pb, value.topics))
+        content.topics.extend(_topics(value) if topics is None else topics)
         for name, configs in value.broker_configs.items():
             content.broker_configs[name].CopyFrom(pb.BrokerConfigs(configs=configs))
         if not value.is_snapshot:
@@ -36,8 +50,9 @@ def change_parts(
     piece_partitions: int = _PIECE_PARTITIONS,
     *,
     fragments: bool = False,
+    topics: Iterable[pb.Topic] | None = None,
 ) -> Iterator[pb.WatchClusterMetadataResponse]:
-    """Splits a change into parts.
+    """Splits a change into parts; `topics` is as for `change_to_pb`.
 
     The configs of one resource are never spread over parts, because callers do not merge them. With
     `fragments`, a part that they make too large is sent as slices of its encoding.
@@ -45,7 +60,8 @@ def change_parts(
     part = _first_part(value)
     kind = pb.ClusterSnapshot if value.is_snapshot else pb.ClusterDelta
     size_bytes = 0
-    for fields in _items(value, part_bytes, piece_partitions):
+    topics = _topics(value) if topics is None else topics
+    for fields in _items(value, topics, part_bytes, piece_partitions):
         item = kind(**fields)
         item_bytes = item.ByteSize()
         # Brokers stay readable, for the authorizer to redact them.
@@ -62,8 +78,13 @@ def change_parts(
     yield part
 
 
+def _topics(value: ClusterUpdate) -> Iterator[pb.Topic]:
+    yield from map(topic_to_pb, value.topics)
+    yield from starmap(partial_topic_to_pb, value.changed_partitions.items())
+
+
 def _items(
-    value: ClusterUpdate, part_bytes: int, piece_partitions: int
+    value: ClusterUpdate, topics: Iterable[pb.Topic], part_bytes: int, piece_partitions: int
 ) -> Iterator[Mapping[str, Any]]:
     """Yields the items that cannot be split across parts, as fields of a snapshot or delta."""
     for broker in value.brokers:
@@ -73,21 +94,26 @@ def _items(
     deleted = () if value.is_snapshot else value.deleted_topic_ids
     for first in range(0, len(deleted), _PIECE_IDS):
         yield {"deleted_topic_ids": map(str, deleted[first : first + _PIECE_IDS])}
-    for topic in value.topics:
+    for topic in topics:
         for piece in _pieces(topic, part_bytes, piece_partitions):
             yield {"topics": [piece]}
 
 
-def _pieces(topic: TopicInfo, part_bytes: int, max_partitions: int) -> Iterator[pb.Topic]:
+def _pieces(whole: pb.Topic, part_bytes: int, max_partitions: int) -> Iterator[pb.Topic]:
     """Splits a large topic into pieces with the same id. Only the first has the configs and gaps."""
-    whole = topic_to_pb(topic)
-    if len(topic.partitions) <= max_partitions and whole.ByteSize() <= part_bytes:
+    if len(whole.partitions) <= max_partitions and whole.ByteSize() <= part_bytes:
         yield whole
         return
-    yield pb.Topic(topic_id=whole.topic_id, name=whole.name, configs=topic.configs, gaps=whole.gaps)
+    yield pb.Topic(
+        topic_id=whole.topic_id,
+        name=whole.name,
+        configs=whole.configs,
+        gaps=whole.gaps,
+        is_partial=whole.is_partial,
+    )
     largest_bytes = max((partition.ByteSize() for partition in whole.partitions), default=0)
     max_partitions = max(1, min(max_partitions, part_bytes // (largest_bytes + 1)))
-    for first in range(0, len(topic.partitions), max_partitions):
+    for first in range(0, len(whole.partitions), max_partitions):
         partitions = whole.partitions[first : first + max_partitions]
         yield pb.Topic(topic_id=whole.topic_id, name=whole.name, partitions=partitions)
 
@@ -126,6 +152,9 @@ def _first_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
     if value.is_snapshot:
         part.snapshot.cluster_id = value.cluster_id or ""
         part.snapshot.removed_broker_epoch = value.removed_broker_epoch
+    elif value.removed_broker_ids:
+        part.delta.removed_broker_ids.extend(value.removed_broker_ids)
+        part.delta.removed_broker_epoch = value.removed_broker_epoch
     return part
 
 

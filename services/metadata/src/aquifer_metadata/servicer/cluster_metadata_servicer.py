@@ -18,8 +18,8 @@ from aquifer_metadata.domain import ports
 from aquifer_metadata.domain.cluster import BrokerClaim, ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.producer_ids import check_block_size
 from aquifer_metadata.servicer import cluster_requests
-from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
 from aquifer_metadata.servicer.cluster_responses import fit_configs, fit_results
+from aquifer_metadata.servicer.cluster_watch_messages import ClusterWatchMessages
 
 _MAX_NAME_LENGTH = 500
 
@@ -43,6 +43,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
 
     def __init__(self, stores: ClusterStores) -> None:
         self._stores = stores
+        self._watch_messages = ClusterWatchMessages(stores.watch)
 
     async def AllocateBrokerId(
         self, request: pb.AllocateBrokerIdRequest, context: object
@@ -250,15 +251,10 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         )
         return fit_results(response)
 
-    async def WatchClusterMetadata(
+    def WatchClusterMetadata(
         self, request: pb.WatchClusterMetadataRequest, context: object
     ) -> AsyncIterator[pb.WatchClusterMetadataResponse]:
-        async for change in self._stores.watch.changes(request.from_version):
-            if not request.accepts_parts:
-                yield change_to_pb(change)
-                continue
-            for part in change_parts(change, fragments=request.accepts_fragments):
-                yield part
+        return self._watch_messages.stream(request)
 
     async def AllocateProducerIds(
         self, request: pb.AllocateProducerIdsRequest, context: object

@@ -304,10 +304,13 @@ class Topic(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     CONFIGS_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
+    IS_PARTIAL_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     name: _builtins.str
     """Name."""
+    is_partial: _builtins.bool
+    """Only in a delta for a watcher with `accepts_partial`: the message has just the id and the partitions that changed."""
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Partition]:
         """By partition number."""
@@ -328,10 +331,11 @@ class Topic(_message.Message):
         partitions: _abc.Iterable[Global___Partition] | None = ...,
         configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
+        is_partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "gaps", b"gaps", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "gaps", b"gaps", "is_partial", b"is_partial", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1362,6 +1366,7 @@ class WatchClusterMetadataRequest(_message.Message):
     FROM_VERSION_FIELD_NUMBER: _builtins.int
     ACCEPTS_PARTS_FIELD_NUMBER: _builtins.int
     ACCEPTS_FRAGMENTS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_PARTIAL_FIELD_NUMBER: _builtins.int
     from_version: _builtins.int
     """Last version received; 0 for none."""
     accepts_parts: _builtins.bool
@@ -1372,16 +1377,21 @@ class WatchClusterMetadataRequest(_message.Message):
     """With `accepts_parts`, whether the caller also reads `fragment`. Without it, a resource with more than 4 MiB of configs,
     which only earlier releases could store, fails the watch.
     """
+    accepts_partial: _builtins.bool
+    """With `accepts_parts`, whether the caller also reads `Topic.is_partial` and `ClusterDelta.removed_broker_ids`, and expects
+    empty parts while a change is being loaded. Without it, a delta has whole topics, and a broker's removal takes a snapshot.
+    """
     def __init__(
         self,
         *,
         from_version: _builtins.int = ...,
         accepts_parts: _builtins.bool = ...,
         accepts_fragments: _builtins.bool = ...,
+        accepts_partial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_fragments", b"accepts_fragments", "accepts_parts", b"accepts_parts", "from_version", b"from_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_fragments", b"accepts_fragments", "accepts_partial", b"accepts_partial", "accepts_parts", b"accepts_parts", "from_version", b"from_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1534,13 +1544,17 @@ class ClusterDelta(_message.Message):
     DELETED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
     BROKER_CONFIGS_FIELD_NUMBER: _builtins.int
     DEFAULTS_FIELD_NUMBER: _builtins.int
+    REMOVED_BROKER_IDS_FIELD_NUMBER: _builtins.int
+    REMOVED_BROKER_EPOCH_FIELD_NUMBER: _builtins.int
+    removed_broker_epoch: _builtins.int
+    """With `removed_broker_ids`, as in `ClusterSnapshot`."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
         """Brokers that changed."""
 
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___Topic]:
-        """Full state of the topics that were created or changed."""
+        """The topics that were created or changed; their full state unless `is_partial` is set."""
 
     @_builtins.property
     def deleted_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1554,6 +1568,10 @@ class ClusterDelta(_message.Message):
     def defaults(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterDefault]:
         """All defaults that decide when records are deleted, changed or not."""
 
+    @_builtins.property
+    def removed_broker_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Brokers whose registration was deleted. Only for a watcher with `accepts_partial`."""
+
     def __init__(
         self,
         *,
@@ -1562,10 +1580,12 @@ class ClusterDelta(_message.Message):
         deleted_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
         broker_configs: _abc.Mapping[_builtins.str, Global___BrokerConfigs] | None = ...,
         defaults: _abc.Iterable[Global___ClusterDefault] | None = ...,
+        removed_broker_ids: _abc.Iterable[_builtins.int] | None = ...,
+        removed_broker_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_configs", b"broker_configs", "brokers", b"brokers", "defaults", b"defaults", "deleted_topic_ids", b"deleted_topic_ids", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_configs", b"broker_configs", "brokers", b"brokers", "defaults", b"defaults", "deleted_topic_ids", b"deleted_topic_ids", "removed_broker_epoch", b"removed_broker_epoch", "removed_broker_ids", b"removed_broker_ids", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1593,7 +1613,7 @@ class WatchClusterMetadataResponse(_message.Message):
     a topic that is in both, and apply the result atomically. Only for callers that accept parts.
     """
     wal_epoch: _builtins.int
-    """Epoch of new WAL files. Set in the first part of every snapshot and delta."""
+    """Epoch of new WAL files. Set in the first part of every snapshot and delta that is not an empty one."""
     wal_floor: _builtins.int
     """Leaders refuse batches from WAL files up to this epoch. Sent with `wal_epoch`; unset: -1."""
     database_position: _builtins.str

@@ -253,7 +253,7 @@ class ClusterMetadataServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RemoveBroker(self, request, context):
-        """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
+        """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers without `accepts_partial` receive a snapshot.
 
         Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
         """

@@ -84,7 +84,7 @@ class ClusterMetadataServiceStub:
     Errors: only the common ones.
     """
     RemoveBroker: _grpc.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.RemoveBrokerRequest, _cluster_metadata_service_pb2.RemoveBrokerResponse]
-    """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
+    """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers without `accepts_partial` receive a snapshot.
 
     Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
     """
@@ -286,7 +286,7 @@ class ClusterMetadataServiceAsyncStub(ClusterMetadataServiceStub):
     Errors: only the common ones.
     """
     RemoveBroker: _aio.UnaryUnaryMultiCallable[_cluster_metadata_service_pb2.RemoveBrokerRequest, _cluster_metadata_service_pb2.RemoveBrokerResponse]  # type: ignore[assignment]
-    """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
+    """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers without `accepts_partial` receive a snapshot.
 
     Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
     """
@@ -521,7 +521,7 @@ class ClusterMetadataServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _cluster_metadata_service_pb2.RemoveBrokerRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_metadata_service_pb2.RemoveBrokerResponse, _abc.Awaitable[_cluster_metadata_service_pb2.RemoveBrokerResponse]]:
-        """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers receive a snapshot.
+        """Deletes the registration and the dynamic settings of a decommissioned broker. Watchers without `accepts_partial` receive a snapshot.
 
         Errors: NOT_FOUND (BROKER_NOT_FOUND); INVALID_ARGUMENT if the broker is alive or has replicas.
         """

@@ -204,6 +204,8 @@ cluster_change = Table(
     Column("topic_ids", ARRAY(Uuid), nullable=False),
     Column("deleted_topic_ids", ARRAY(Uuid), nullable=False),
     Column("broker_configs", ARRAY(Text), nullable=False),
+    # Partition numbers by topic id, for those of `topic_ids` of which nothing else changed.
+    Column("partitions", JSONB(none_as_null=True)),
 )
 
 broker = Table(
@@ -262,6 +264,12 @@ topic = Table(
     ),
     Index(
         "topic_paused", "topic_id", postgresql_where=text("configs ? 'aquifer.expiration.paused'")
+    ),
+    Index("topic_diskless", "topic_id", postgresql_where=text("configs ? 'diskless.enable'")),
+    Index(
+        "topic_of_metadata",
+        "topic_id",
+        postgresql_where=text("configs ? 'aquifer.metadata.topic.state'"),
     ),
 )
 

@@ -1,9 +1,10 @@
 """Broker registration, leases and the resulting leadership changes."""
 
-from collections.abc import Collection, Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from aquifer_core.bounds.stored import BROKERS
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE, BrokerInfo, Lease
@@ -13,7 +14,19 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
-from sqlalchemy import ColumnElement, Row, case, delete, exists, func, or_, select, text, update
+from sqlalchemy import (
+    ColumnElement,
+    Row,
+    case,
+    delete,
+    exists,
+    func,
+    or_,
+    select,
+    text,
+    true,
+    update,
+)
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -21,7 +34,7 @@ from aquifer_metadata.adapters.postgres.cluster import broker_claims, deleted_to
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_register
 from aquifer_metadata.adapters.postgres.cluster.defaults import brokers_changed
-from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition, move_homes
+from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     IS_COORDINATED,
     broker_from_row,
@@ -30,6 +43,8 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_brokers,
     load_partitions,
 )
+from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
+from aquifer_metadata.adapters.postgres.cluster.updates.renewals import Renewals
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
@@ -45,6 +60,9 @@ from aquifer_metadata.adapters.postgres.tables import (
 from aquifer_metadata.domain import leadership, stateless
 from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
 
+T = TypeVar("T")
+
+_CONCURRENT_CHANGES = 2
 _CONTROLLER_LOCK = 4_919_405_002
 """Key of the advisory lock that lets one replica expire leases at a time."""
 
@@ -74,6 +92,12 @@ class SqlBrokerStore:
         self._lease_ms = lease_ms
         self._stateless_lease_ms = stateless_lease_ms or lease_ms
         self._longest_lease = timedelta(milliseconds=lease_ms) + _OTHERS_LEASES
+        self._renewals = Renewals(
+            database, lease_ms=lease_ms, stateless_lease_ms=self._stateless_lease_ms
+        )
+        self._turns = asyncio.Semaphore(_CONCURRENT_CHANGES)
+        # By incarnation, the registrations that hold the cluster's lock.
+        self._registering: dict[str, asyncio.Task[Any]] = {}
 
     async def allocate_id(self) -> int:
 
@@ -85,7 +109,8 @@ class SqlBrokerStore:
                 if not await connection.scalar(select(_is_used(broker_id))):
                     return broker_id
 
-        allocated = await self._database.write(work)
+        async with self._turns:
+            allocated = await self._database.write(work)
         self._signal.changed(CLUSTER)
         return allocated
 
@@ -101,13 +126,18 @@ class SqlBrokerStore:
                 longest=self._longest_lease,
             )
 
-        await self._database.write(work)
+        if not await self._renewals.extend_claim(claim):
+            async with self._turns:
+                await self._database.write(work)
         return self._lease_ms
 
     async def register(self, broker_: BrokerInfo) -> Lease:
 
-        async def work(connection: AsyncConnection) -> Lease:
-            changes = await cluster_log.begin(connection)
+        async def work(changes: cluster_log.ClusterTransaction) -> Lease:
+            connection, task = changes.connection, asyncio.current_task()
+            assert task is not None
+            self._registering[broker_.incarnation] = task
+            task.add_done_callback(lambda _: self._registering.pop(broker_.incarnation, None))
             await check_not_recovering(connection)
             existing = await self._find(connection, broker_.broker_id, lock=True)
             if (
@@ -127,11 +157,17 @@ class SqlBrokerStore:
             await broker_claims.redeem(connection, broker_, existing, longest=self._longest_lease)
             return await self._registered(changes, existing, broker_)
 
-        registration = await self._database.write(work)
-        self._signal.changed(CLUSTER)
-        return registration
+        # A caller that missed the response must not queue again while its new lease runs out.
+        if (earlier := self._registering.get(broker_.incarnation)) is not None:
+            await asyncio.wait([earlier])
+        if (lease := await self._unchanged_registration(broker_)) is not None:
+            return lease
+        return await self._change(work)
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> RenewedLease:
+        if (renewed := await self._renewals.renew(broker_id, broker_epoch)) is not None:
+            return renewed
+        # The lease has ended, or a transaction is changing it.
         lease_end = case((_IS_STATELESS, self._lease_end(True)), else_=self._lease_end(False))
 
         async def work(connection: AsyncConnection) -> RenewedLease:
@@ -156,17 +192,13 @@ class SqlBrokerStore:
 
     async def unregister(self, broker_id: int, broker_epoch: int) -> None:
 
-        async def work(connection: AsyncConnection) -> bool:
-            changes = await cluster_log.begin(connection)
-            existing = await self._find(connection, broker_id, lock=True)
-            if existing is None or not existing.alive or existing.broker_epoch != broker_epoch:
-                return False
-            await _end_leases(changes, [broker_id], orderly=True)
-            await changes.finish()
-            return True
+        async def work(changes: cluster_log.ClusterTransaction) -> None:
+            existing = await self._find(changes.connection, broker_id, lock=True)
+            if existing is not None and existing.alive and existing.broker_epoch == broker_epoch:
+                await _end_leases(changes, [broker_id], orderly=True)
+                await changes.finish()
 
-        if await self._database.write(work):
-            self._signal.changed(CLUSTER)
+        await self._change(work)
 
     async def remove(self, broker_id: int) -> None:
 
@@ -195,21 +227,22 @@ class SqlBrokerStore:
         self._signal.changed(CLUSTER)
 
     async def lease_clock_s(self) -> float:
-        [(seconds,)] = await self._database.read(lambda connection: _CLOCK.rows(connection, {}))
+        [(seconds,)] = await self._database.reserved.read(partial(_CLOCK.rows, values={}))
         return float(seconds)
 
     async def shortest_lease_s(self) -> float | None:
-        [(seconds,)] = await self._database.read(lambda connection: _SHORTEST.rows(connection, {}))
+        [(seconds,)] = await self._database.reserved.read(partial(_SHORTEST.rows, values={}))
         return None if seconds is None else float(seconds)
 
-    async def expire_leases(self) -> Sequence[int]:
+    async def expire_leases(self, checked_s: float) -> Sequence[int]:
+        checked_at = func.least(func.to_timestamp(checked_s), func.now())
         too_late = func.now() + self._longest_lease
         overdue = select(broker.c.broker_id).where(
             broker.c.alive,
-            or_(broker.c.lease_expires_at < func.now(), broker.c.lease_expires_at > too_late),
+            or_(broker.c.lease_expires_at < checked_at, broker.c.lease_expires_at > too_late),
         )
         # A broker may have the id 0.
-        if await self._database.scalar(overdue) is None:
+        if await self._database.reserved.scalar(overdue) is None:
             return ()
 
         async def work(connection: AsyncConnection) -> Sequence[int]:
@@ -226,6 +259,46 @@ class SqlBrokerStore:
         if gone:
             self._signal.changed(CLUSTER)
         return gone
+
+    async def _change(self, work: Callable[[cluster_log.ClusterTransaction], Awaitable[T]]) -> T:
+        """Runs a transaction that may move many partitions.
+
+        Callers queue without a connection. Once it has the cluster's lock, the transaction is completed even if its
+        caller leaves; otherwise a cluster that is too large for the caller's deadline could never change.
+        """
+        has_lock = asyncio.Event()
+
+        async def transaction(connection: AsyncConnection) -> T:
+            changes = await cluster_log.begin(connection)
+            has_lock.set()
+            return await work(changes)
+
+        async def run() -> T:
+            async with self._turns:
+                result = await self._database.write(transaction)
+            self._signal.changed(CLUSTER)
+            return result
+
+        running = self._database.detach(run())
+        try:
+            return await asyncio.shield(running)
+        finally:
+            if not has_lock.is_set():
+                running.cancel()
+
+    async def _unchanged_registration(self, announced: BrokerInfo) -> Lease | None:
+        """Renews the lease without the cluster's lock, if the broker is registered as announced."""
+        query = select(broker, cluster.c.cluster_id).join(cluster, true())
+        query = query.where(broker.c.broker_id == announced.broker_id)
+        for row in await self._database.reserved.rows(query):
+            is_same = broker_values(broker_from_row(row)) == broker_values(announced)
+            if is_same and (renewed := await self._renewals.renew(row.broker_id, row.broker_epoch)):
+                return Lease(
+                    cluster_id=row.cluster_id,
+                    broker_epoch=row.broker_epoch,
+                    lease_ms=renewed.lease_ms,
+                )
+        return None
 
     async def _find(
         self, connection: AsyncConnection, broker_id: int, *, lock: bool = False
@@ -246,11 +319,10 @@ class SqlBrokerStore:
     ) -> Lease:
         """Handles a repeated registration: renews the lease and updates the broker, keeping its epoch."""
         brokers = await load_brokers(changes.connection)
-        lease_end = self._lease_end(announced.is_stateless)
         await changes.connection.execute(
             update(broker)
             .where(broker.c.broker_id == announced.broker_id)
-            .values(**broker_values(announced), lease_expires_at=lease_end)
+            .values(**broker_values(announced))
         )
         if broker_values(broker_from_row(existing)) != broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
@@ -262,7 +334,7 @@ class SqlBrokerStore:
             )
             await move_homes(changes, brokers_before=brokers)
         await changes.finish()
-        return self._registration(changes, announced, existing.broker_epoch)
+        return await self._granted(changes, announced, existing.broker_epoch)
 
     async def _registered(
         self,
@@ -305,11 +377,17 @@ class SqlBrokerStore:
         await move_homes(changes, registered=announced.broker_id, brokers_before=brokers)
         await brokers_changed(changes, orderly=True, before=before)
         await changes.finish()
-        return self._registration(changes, announced, broker_epoch)
+        return await self._granted(changes, announced, broker_epoch)
 
-    def _registration(
+    async def _granted(
         self, changes: cluster_log.ClusterTransaction, announced: BrokerInfo, broker_epoch: int
     ) -> Lease:
+        """Starts the lease. This comes last, because moving the partitions may have taken longer than a lease."""
+        await changes.connection.execute(
+            update(broker)
+            .where(broker.c.broker_id == announced.broker_id)
+            .values(lease_expires_at=self._lease_end(announced.is_stateless))
+        )
         lease_ms = self._length_ms(announced.is_stateless)
         return Lease(cluster_id=changes.cluster_id, broker_epoch=broker_epoch, lease_ms=lease_ms)
 

@@ -5,6 +5,7 @@ versions follow the order of commits. The log names what changed, not how: a rea
 """
 
 import uuid
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -28,12 +29,20 @@ _NOW_MS = cast(func.extract("epoch", func.now()) * 1000, BigInteger)
 
 CURRENT_WAL_EPOCH = _NOW_MS - _NOW_MS % cluster.c.wal_epoch_ms
 """Epochs are numbered by their start time, so the first change to a restored database raises the floor again."""
+SERVER_RUN: Final = "concat(pg_postmaster_start_time(), pg_stat_get_bgwriter_stat_reset_time())"
+"""SQL for a text that changes when PostgreSQL is replaced, restarts or crashes, and so whenever commits may have been lost."""
 _VERSION: Final = DriverStatement("SELECT version FROM cluster")
 
 
 @dataclass(slots=True)
 class ClusterTransaction:
-    """The changes of one transaction; `version` is the preceding version."""
+    """The changes of one transaction.
+
+    Attributes:
+        version: The preceding version.
+        topic_ids: Topics of which anything may have changed.
+        partitions: By topic id, the numbers of existing partitions whose state has changed.
+    """
 
     connection: AsyncConnection
     cluster_id: str
@@ -42,6 +51,12 @@ class ClusterTransaction:
     topic_ids: set[uuid.UUID] = field(default_factory=set)
     deleted_topic_ids: set[uuid.UUID] = field(default_factory=set)
     broker_configs: set[str] = field(default_factory=set)
+    partitions: dict[uuid.UUID, set[int]] = field(default_factory=dict)
+
+    def note_partitions(self, keys: Iterable[tuple[uuid.UUID, int]]) -> None:
+        """Records that the state of partitions, given as topic id and number, has changed."""
+        for topic_id, number in keys:
+            self.partitions.setdefault(topic_id, set()).add(number)
 
     async def finish(self, *, force: bool = False) -> int:
         """Logs the changes and returns the new version. Without changes or `force`, the version stays the same.
@@ -49,7 +64,9 @@ class ClusterTransaction:
         Every version also brings the WAL epoch and floor up to date, so a new leader learns the
         floor together with its election (rule W2 in docs/internals/wal.md).
         """
-        changes = (self.broker_ids, self.topic_ids, self.deleted_topic_ids, self.broker_configs)
+        # Release 0.4.0 and earlier read only `topic_ids`, and send those topics whole.
+        topic_ids = self.topic_ids | self.partitions.keys()
+        changes = (self.broker_ids, topic_ids, self.deleted_topic_ids, self.broker_configs)
         if not (force or any(changes)):
             return self.version
         version = self.version + 1
@@ -67,9 +84,15 @@ class ClusterTransaction:
             insert(cluster_change).values(
                 version=version,
                 broker_ids=sorted(self.broker_ids),
-                topic_ids=sorted(self.topic_ids - self.deleted_topic_ids),
+                topic_ids=sorted(topic_ids - self.deleted_topic_ids),
                 deleted_topic_ids=sorted(self.deleted_topic_ids),
                 broker_configs=sorted(self.broker_configs),
+                partitions={
+                    topic_id.hex: sorted(numbers)
+                    for topic_id, numbers in self.partitions.items()
+                    if topic_id not in self.topic_ids
+                }
+                or None,
             )
         )
         if version % _PRUNE_EVERY == 0:

@@ -3,8 +3,10 @@
 from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_rpc.telemetry import semconv
 from opentelemetry.metrics import Meter, get_meter
-from sqlalchemy import func, select
+from sqlalchemy import func, select, text
+from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster.change_log import SERVER_RUN
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import topic_partition
 
@@ -18,19 +20,34 @@ _COUNTS = {
         func.cardinality(topic_partition.c.isr) < _REPLICATION_FACTOR
     ),
 }
+# Most versions only advance the WAL epoch.
+_SINCE = text(f"""
+SELECT version, concat(cluster_id, {SERVER_RUN}), version - CAST(:version AS bigint) = (
+  SELECT count(*) FROM cluster_change WHERE version > :version AND topic_ids = '{{}}' AND deleted_topic_ids = '{{}}')
+FROM cluster
+""")
 
 
 class PartitionHealth:
-    """Counts offline and under-replicated partitions."""
+    """Counts offline and under-replicated partitions, whenever a topic has changed."""
 
     def __init__(self, database: Database, meter: Meter | None = None) -> None:
         self._database = database
         meter = meter or get_meter("aquifer_metadata")
         self._gauges = [meter.create_gauge(**metric.arguments) for metric in _COUNTS]
+        self._version, self._origin = 0, ""
+        self._counts = (0,) * len(_COUNTS)
 
     async def record(self) -> None:
         """Updates the gauges."""
-        query = select(*_COUNTS.values()).select_from(topic_partition)
-        [counts] = await self._database.rows(query)
-        for gauge, count in zip(self._gauges, counts, strict=True):
+        await self._database.read(self._count)
+        for gauge, count in zip(self._gauges, self._counts, strict=True):
             gauge.set(count)
+
+    async def _count(self, connection: AsyncConnection) -> None:
+        head = (await connection.execute(_SINCE, {"version": self._version})).one_or_none()
+        version, origin, is_unchanged = head or (0, "", False)
+        if origin != self._origin or not is_unchanged:
+            query = select(*_COUNTS.values()).select_from(topic_partition)
+            self._counts = tuple((await connection.execute(query)).one())
+        self._version, self._origin = version, origin

@@ -1,10 +1,9 @@
 """Applies the election rules to stored partitions, one transaction per batch."""
 
-import uuid
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
+from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     NO_LEADER,
@@ -23,7 +22,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.text.escaping import shortened
-from sqlalchemy import ColumnElement, Integer, any_, literal
+from sqlalchemy import ColumnElement, Integer, any_, literal, select
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -31,17 +30,19 @@ from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_groups
 from aquifer_metadata.adapters.postgres.cluster.rows import (
-    IS_COORDINATED,
     PartitionKey,
     StoredPartition,
+    has_homes,
     has_id_of,
     live_broker_epochs,
     load_brokers,
+    load_election_configs,
     load_partitions,
     names_one_of,
     to_uuid,
     update_partitions,
 )
+from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
@@ -71,49 +72,25 @@ async def apply_transition(
 
     `brokers_before` is needed if the transaction has changed a broker.
     """
-    live = await live_broker_epochs(changes.connection)
-    matching = await load_partitions(changes.connection, condition)
-    matching = [stored for stored in matching if not stored.coordinated]
-    routed = await _routing_of(changes, matching, brokers_before)
-    changed = {
-        stored.key: after
-        for stored in matching
-        if (after := routed(stored, transition(stored.state, live=live, unclean=stored.unclean)))
-        != stored.state
-    }
-    await _store(changes, changed)
-
-
-async def move_homes(
-    changes: ClusterTransaction,
-    *,
-    registered: int | None = None,
-    brokers_before: Sequence[BrokerInfo] | None = None,
-) -> None:
-    """Rebalances the leaders ("homes") of coordinated partitions over the brokers that can serve now.
-
-    Args:
-        registered: A broker that has just registered. Its partitions get a new leader epoch even if they stay.
-        brokers_before: The brokers before this transaction, if it changed them.
-    """
-    stored: defaultdict[uuid.UUID, list[StoredPartition]] = defaultdict(list)
-    for partition in await load_partitions(changes.connection, IS_COORDINATED):
-        if partition.coordinated:
-            stored[partition.key[0]].append(partition)
-    if not stored:
+    connection = changes.connection
+    of_topic = topic.c.topic_id == topic_partition.c.topic_id
+    affected = select(topic_partition.c.topic_id).join(topic, of_topic).where(condition)
+    configs = await load_election_configs(
+        connection, topic.c.topic_id.in_(affected.correlate(None))
+    )
+    if not (replicated := [key for key in configs if not has_homes(configs[key])]):
         return
-    brokers = await load_brokers(changes.connection)
-    routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
-    before = {
-        key: [partition.state for partition in partitions] for key, partitions in stored.items()
-    }
-    moved = homes.rehomed(before, homes.candidates(brokers), registered=registered)
-    changed = {
-        old.key: after
-        for topic_id, partitions in moved.items()
-        for old, new in zip(stored[topic_id], partitions, strict=True)
-        if (after := routing.coordinated(old.topic, old.state, new)) is not old.state
-    }
+    live = await live_broker_epochs(connection)
+    matching = await load_partitions(
+        connection, condition, has_id_of(topic_partition.c.topic_id, replicated)
+    )
+    routed = await _routing_of(changes, matching, brokers_before)
+    changed, slices = {}, TimeSlices()
+    for stored in matching:
+        after = routed(stored, transition(stored.state, live=live, unclean=stored.unclean))
+        if after != stored.state:
+            changed[stored.key] = after
+        await slices.pause()
     await _store(changes, changed)
 
 
@@ -180,6 +157,7 @@ class SqlPartitionStore:
             loaded = await _by_id(changes.connection, reports)
             results = await _apply_each(changes, zip(reports, loaded, strict=True), reported)
             await rewind_groups(changes.connection, resumed)
+            changes.topic_ids.update(log.topic_id for log in resumed)  # their gaps may have changed
             outcomes = zip(loaded, results, strict=True)
             if any(stored and stored.coordinated and result.changed for stored, result in outcomes):
                 await move_homes(changes)
@@ -283,7 +261,9 @@ async def _apply_each(
     changed: dict[PartitionKey, PartitionInfo] = {}
     results, requests = [], list(requests)
     routed = await _routing_of(changes, [stored for _, stored in requests if stored])
+    slices = TimeSlices()
     for request, stored in requests:
+        await slices.pause()
         if stored is None:
             results.append(PartitionResult(partition=None, error=_not_found(request)))
             continue
@@ -319,7 +299,7 @@ async def _store(
     changes: ClusterTransaction, changed: Mapping[PartitionKey, PartitionInfo]
 ) -> None:
     await update_partitions(changes.connection, changed.items())
-    changes.topic_ids.update(topic_id for topic_id, _ in changed)
+    changes.note_partitions(changed)
 
 
 async def _by_id(

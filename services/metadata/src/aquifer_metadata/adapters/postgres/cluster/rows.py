@@ -1,13 +1,14 @@
 """Rows of brokers, topics and partitions <-> domain values."""
 
-import asyncio
 import json
 import uuid
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
-from dataclasses import asdict
-from typing import Any, Final, NamedTuple
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, replace
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeVar
 
+from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, is_replica_topic
@@ -34,6 +35,7 @@ from sqlalchemy import (
     ColumnElement,
     Integer,
     Row,
+    Select,
     Text,
     Uuid,
     any_,
@@ -41,9 +43,10 @@ from sqlalchemy import (
     func,
     literal,
     select,
+    text,
     tuple_,
 )
-from sqlalchemy.dialects.postgresql import ARRAY, insert
+from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.batched_update import update_of_rows
@@ -60,7 +63,9 @@ from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 
 PartitionKey = tuple[uuid.UUID, int]
 
-_ROWS_PER_STEP = 1_000
+_T = TypeVar("_T")
+
+_ROWS_PER_STEP = 2_000
 _ELECTION_CONFIGS = (
     UNCLEAN_ELECTION,
     DISKLESS_ENABLE,
@@ -69,6 +74,13 @@ _ELECTION_CONFIGS = (
     READ_REPLICA_OF,
 )
 _UPDATE_PARTITIONS = update_of_rows(topic_partition, keep={topic_partition.c.resumed_at.name})
+_STATE_COLUMNS = ", ".join(
+    column.name for column in topic_partition.c if column is not topic_partition.c.resumed_at
+)
+_INSERT_PARTITIONS = text(f"""
+INSERT INTO topic_partition ({_STATE_COLUMNS})
+SELECT {_STATE_COLUMNS} FROM jsonb_populate_recordset(CAST(NULL AS topic_partition), CAST(:rows AS jsonb))
+""")
 
 IS_COORDINATED: Final = (
     topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id)) | IS_READ_REPLICA
@@ -150,21 +162,23 @@ def broker_values(value: BrokerInfo) -> dict[str, Any]:
     }
 
 
-def partition_from_row(row: Row[Any]) -> PartitionInfo:
-    """Converts a row of `topic_partition`."""
+def partition_from_row(row: Sequence[Any]) -> PartitionInfo:
+    """Converts a row that begins with the columns of `topic_partition`. Reading them by name would take twice as long."""
+    _, number, replicas, isr, leader, leader_epoch, partition_epoch, *rest = row
+    target, original, offline, last_known_isr, log_ends, is_recovering, *_ = rest
     return PartitionInfo(
-        partition=row.partition,
-        replicas=tuple(row.replicas),
-        isr=tuple(row.isr),
-        leader=row.leader,
-        leader_epoch=row.leader_epoch,
-        partition_epoch=row.partition_epoch,
-        target_replicas=tuple(row.target_replicas),
-        original_replicas=tuple(row.original_replicas),
-        offline_replicas=tuple(row.offline_replicas),
-        last_known_isr=tuple(row.last_known_isr),
-        log_ends={int(broker_id): LogEnd(**end) for broker_id, end in row.log_ends.items()},
-        leader_recovering=row.leader_recovering,
+        partition=number,
+        replicas=tuple(replicas),
+        isr=tuple(isr),
+        leader=leader,
+        leader_epoch=leader_epoch,
+        partition_epoch=partition_epoch,
+        target_replicas=tuple(target),
+        original_replicas=tuple(original),
+        offline_replicas=tuple(offline),
+        last_known_isr=tuple(last_known_isr),
+        log_ends={int(broker_id): LogEnd(**end) for broker_id, end in log_ends.items()},
+        leader_recovering=is_recovering,
     )
 
 
@@ -223,39 +237,88 @@ async def load_topics(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> tuple[TopicInfo, ...]:
     """Returns the topics that meet conditions on the topic table, with their partitions, sorted by name."""
-    topics = (
-        await connection.execute(select(topic).where(*conditions).order_by(topic.c.name))
-    ).all()
-    if not topics:
-        return ()
-    query = select(topic_partition).order_by(
-        topic_partition.c.topic_id, topic_partition.c.partition
+    topics = await load_bare_topics(connection, *conditions)
+    partitions: dict[uuid.UUID, list[PartitionInfo]] = {}
+    for step in _in_steps(topics):
+        query = select(topic_partition).where(has_id_of(topic_partition.c.topic_id, step))
+        partitions |= await _load_states(connection, query)
+    return tuple(
+        await TimeSlices().map(
+            lambda key: replace(topics[key], partitions=tuple(partitions.get(key, ()))), topics
+        )
     )
-    if conditions:
-        query = query.where(has_id_of(topic_partition.c.topic_id, [row.topic_id for row in topics]))
-    partitions: dict[uuid.UUID, list[PartitionInfo]] = defaultdict(list)
-    # Yields between steps so that a large cluster does not block the event loop. A server-side
-    # cursor would stay open if the call were cancelled.
-    for step in (await connection.execute(query)).partitions(_ROWS_PER_STEP):
-        for row in step:
-            partitions[row.topic_id].append(partition_from_row(row))
-        await asyncio.sleep(0)
+
+
+async def load_bare_topics(
+    connection: AsyncConnection, *conditions: ColumnElement[bool]
+) -> dict[uuid.UUID, TopicInfo]:
+    """Returns the topics that meet conditions on the topic table, without their partitions, by id in the order of names."""
+    query = select(topic.c.topic_id, topic.c.name, topic.c.configs).where(*conditions)
+    if not (rows := (await connection.execute(query.order_by(topic.c.name))).all()):
+        return {}
     gaps: dict[uuid.UUID, list[Gap]] = defaultdict(list)
     recorded = (
         select(offset_gap).join(topic, topic.c.topic_id == offset_gap.c.topic_id).where(*conditions)
     )
     for topic_id, *gap in await connection.execute(recorded.order_by(*offset_gap.primary_key)):
         gaps[topic_id].append(Gap(*gap))
-    return tuple(
-        TopicInfo(
-            topic_id=from_uuid(row.topic_id),
-            name=row.name,
-            partitions=tuple(partitions[row.topic_id]),
-            gaps=tuple(gaps[row.topic_id]),
-            configs=row.configs,
+
+    def convert(row: Sequence[Any]) -> tuple[uuid.UUID, TopicInfo]:
+        topic_id, name, configs = row
+        return topic_id, TopicInfo(
+            topic_id=from_uuid(topic_id),
+            name=name,
+            partitions=(),
+            gaps=tuple(gaps.get(topic_id, ())),
+            configs=configs,
         )
-        for row in topics
-    )
+
+    return dict(await TimeSlices().map(convert, rows))
+
+
+async def load_named_partitions(
+    connection: AsyncConnection, numbers: Mapping[uuid.UUID, Collection[int]]
+) -> Mapping[uuid.UUID, Sequence[PartitionInfo]]:
+    """Returns those of the named partitions that exist, by topic id and sorted by number."""
+    found: dict[uuid.UUID, list[PartitionInfo]] = {}
+    keys = ((topic_id, number) for topic_id in numbers for number in sorted(numbers[topic_id]))
+    for step in _in_steps(keys):
+        topic_ids, partitions = zip(*step, strict=True)
+        named = select(
+            func.unnest(literal(list(topic_ids), ARRAY(Uuid))),
+            func.unnest(literal(list(partitions), ARRAY(Integer))),
+        )
+        query = select(topic_partition).where(tuple_(*topic_partition.primary_key).in_(named))
+        for topic_id, states in (await _load_states(connection, query)).items():
+            found.setdefault(topic_id, []).extend(states)
+    return found
+
+
+async def _load_states(
+    connection: AsyncConnection, query: Select[Any]
+) -> defaultdict[uuid.UUID, list[PartitionInfo]]:
+    states: defaultdict[uuid.UUID, list[PartitionInfo]] = defaultdict(list)
+    async for rows in _partition_pages(connection, query):
+        for row in rows:
+            states[row[0]].append(partition_from_row(row))
+    return states
+
+
+async def _partition_pages(
+    connection: AsyncConnection, query: Select[Any]
+) -> AsyncIterator[Sequence[Row[Any]]]:
+    """Yields the rows of a query of `topic_partition` in the order of their keys, a few at a time.
+
+    The driver converts a whole result without a pause, and a server-side cursor would stay open if the call were cancelled.
+    """
+    key = tuple_(*topic_partition.primary_key)
+    page = query = query.order_by(*topic_partition.primary_key).limit(_ROWS_PER_STEP + 1)
+    while True:
+        rows = (await connection.execute(page)).all()
+        yield rows
+        if len(rows) <= _ROWS_PER_STEP:
+            return
+        page = query.where(key > (rows[-1].topic_id, rows[-1].partition))
 
 
 async def load_partitions(
@@ -268,28 +331,46 @@ async def load_partitions(
         select(topic_partition, topic.c.name)
         .join(topic, topic.c.topic_id == topic_partition.c.topic_id)
         .where(*conditions)
-        .order_by(topic_partition.c.topic_id, topic_partition.c.partition)
     )
-    rows = (await connection.execute(query)).all()
-    # Read once per topic: joined to the partitions, large configs would be unpacked for each of them.
-    topics = await load_some_configs(
-        connection, _ELECTION_CONFIGS, has_id_of(topic.c.topic_id, {row.topic_id for row in rows})
-    )
-    return [
-        StoredPartition(
-            (row.topic_id, row.partition),
-            row.name,
-            partition_from_row(row),
-            is_true(topics[row.topic_id], UNCLEAN_ELECTION)
-            and registered.issuperset(row.replicas)
-            and not may_have_placeholders(topics[row.topic_id]),
-            may_have_placeholders(topics[row.topic_id]),
-            is_coordinated(topics[row.topic_id]) or is_replica_topic(topics[row.topic_id]),
-            diskless_mode(topics[row.topic_id]) == "leader",
-        )
+    states = [
+        (row[0], row[-1], partition_from_row(row))
+        async for rows in _partition_pages(connection, query)
         for row in rows
-        if row.topic_id in topics
     ]
+    # Read once per topic: joined to the partitions, large configs would be unpacked for each of them.
+    topics = await load_election_configs(
+        connection, has_id_of(topic.c.topic_id, {topic_id for topic_id, _, _ in states})
+    )
+
+    def stored(topic_id: uuid.UUID, name: str, state: PartitionInfo) -> StoredPartition:
+        configs = topics[topic_id]
+        is_diskless = may_have_placeholders(configs)
+        return StoredPartition(
+            (topic_id, state.partition),
+            name,
+            state,
+            is_true(configs, UNCLEAN_ELECTION)
+            and registered.issuperset(state.replicas)
+            and not is_diskless,
+            is_diskless,
+            has_homes(configs),
+            diskless_mode(configs) == "leader",
+        )
+
+    present = (found for found in states if found[0] in topics)
+    return await TimeSlices().map(lambda found: stored(*found), present)
+
+
+def has_homes(configs: Mapping[str, str]) -> bool:
+    """Whether the partitions of a topic have a single serving broker instead of replicas."""
+    return is_coordinated(configs) or is_replica_topic(configs)
+
+
+async def load_election_configs(
+    connection: AsyncConnection, condition: ColumnElement[bool]
+) -> dict[uuid.UUID, dict[str, str]]:
+    """Returns the configs that decide how leaders are chosen, as `load_some_configs` does."""
+    return await load_some_configs(connection, _ELECTION_CONFIGS, condition)
 
 
 async def load_some_configs(
@@ -297,26 +378,36 @@ async def load_some_configs(
 ) -> dict[uuid.UUID, dict[str, str]]:
     """Returns the values of some config keys by topic id, for the topics that meet a condition. Unset keys are left out."""
     query = select(topic.c.topic_id, *(topic.c.configs[key].astext for key in keys))
-    return {
-        topic_id: {key: value for key, value in zip(keys, values, strict=True) if value is not None}
-        for topic_id, *values in await connection.execute(query.where(condition))
-    }
+
+    def convert(row: Sequence[Any]) -> tuple[uuid.UUID, dict[str, str]]:
+        topic_id, *values = row
+        pairs = zip(keys, values, strict=True)
+        return topic_id, {key: value for key, value in pairs if value is not None}
+
+    return dict(await TimeSlices().map(convert, await connection.execute(query.where(condition))))
 
 
 async def insert_partitions(
     connection: AsyncConnection, partitions: Iterable[tuple[uuid.UUID, PartitionInfo]]
 ) -> None:
     """Adds partitions, each given with its topic's id."""
-    await connection.execute(
-        insert(topic_partition), [partition_values(*partition) for partition in partitions]
-    )
+    for step in _in_steps(partitions):
+        await connection.execute(_INSERT_PARTITIONS, {"rows": _as_json(step)})
 
 
 async def update_partitions(
     connection: AsyncConnection, changed: Collection[tuple[PartitionKey, PartitionInfo]]
 ) -> None:
-    """Writes the changed state of partitions in one statement, since a broker's lease or deadline waits for it."""
-    if not changed:
-        return
-    rows = [partition_values(topic_id, value) for (topic_id, _), value in changed]
-    await connection.execute(_UPDATE_PARTITIONS, {"rows": json.dumps(rows, default=str)})
+    """Writes the changed state of partitions, many to a statement, since a broker's deadline waits for it."""
+    for step in _in_steps((topic_id, state) for (topic_id, _), state in changed):
+        await connection.execute(_UPDATE_PARTITIONS, {"rows": _as_json(step)})
+
+
+def _as_json(partitions: Iterable[tuple[uuid.UUID, PartitionInfo]]) -> str:
+    return json.dumps([partition_values(*partition) for partition in partitions], default=str)
+
+
+def _in_steps(items: Iterable[_T]) -> Iterator[list[_T]]:
+    rest = iter(items)
+    while step := list(islice(rest, _ROWS_PER_STEP)):
+        yield step

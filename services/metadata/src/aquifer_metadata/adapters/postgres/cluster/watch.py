@@ -1,38 +1,71 @@
-"""Streams cluster changes."""
+"""Streams cluster changes. Each is read once, for all watchers of this process."""
 
-from collections.abc import AsyncIterator, Sequence
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from dataclasses import replace
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
 
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
-from sqlalchemy import select
+from sqlalchemy import Row, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
-from aquifer_metadata.adapters.postgres.cluster.rows import (
-    from_uuid,
-    has_id_of,
-    load_brokers,
-    load_topics,
-)
+from aquifer_metadata.adapters.postgres.cluster.change_log import SERVER_RUN
+from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.cluster.updates.deltas import load_delta
+from aquifer_metadata.adapters.postgres.cluster.updates.topic_image import TopicImage
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.tables import (
-    broker,
-    broker_config,
-    cluster,
-    cluster_change,
-    topic,
-)
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.tables import broker_config, cluster
 
-_MAX_VERSIONS_PER_DELTA = 1000
-_MAX_WATCHERS_PER_POLL = 10_000
+T = TypeVar("T")
+
+_MAX_WATCHERS_PER_READ: Final = 10_000
+_KEPT_DELTAS: Final = 64
+_KEPT_S: Final = 15.0
+_HEAD: Final = DriverStatement(f"SELECT version, concat(cluster_id, {SERVER_RUN}) FROM cluster")
+
+
+class _Position(NamedTuple):
+    """What a watcher has, and which deltas it understands."""
+
+    version: int
+    accepts_partial: bool
+
+
+class _KeptDelta(NamedTuple):
+    update: ClusterUpdate
+    read_s: float
+
+
+class _Reads:
+    """Runs reads one after another. A read continues if its caller leaves, and saves the next one most of the work."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._running: asyncio.Task[Any] | None = None
+
+    async def run(self, read: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Calls must not overlap."""
+        if self._running is not None:
+            await asyncio.wait([self._running])
+        running = self._database.detach(read())
+        self._running = running
+        result = await asyncio.shield(running)
+        self._running = None
+        return result
 
 
 class SqlClusterWatch:
-    """Implements `ClusterWatch`. Versions a watcher missed arrive as one delta that holds their sum."""
+    """Implements `ClusterWatch`.
+
+    Recent deltas are kept for watchers that are slightly behind. One that is further behind gets the sum of what it missed.
+    Snapshots are read apart from deltas, so that a starting broker does not delay the others.
+    """
 
     def __init__(
         self,
@@ -48,19 +81,29 @@ class SqlClusterWatch:
         self._clock = clock
         self._poll_s = poll_s
         self._heartbeat_s = heartbeat_s
-        self._versions = RequestBatcher(
-            self._read_version,
+        batched: Any = partial(
+            RequestBatcher,
             most_at_once=1,
-            most_together=_MAX_WATCHERS_PER_POLL,
+            most_together=_MAX_WATCHERS_PER_READ,
             is_of_one=lambda _: False,
         )
+        self._versions: RequestBatcher[None, int] = batched(self._read_version)
+        self._deltas: RequestBatcher[_Position, ClusterUpdate | None] = batched(self._read_deltas)
+        self._snapshots: RequestBatcher[None, ClusterUpdate] = batched(self._read_snapshot)
+        self._version, self._origin = 0, ("", 0)
+        self._kept: dict[_Position, _KeptDelta] = {}
+        self._image = TopicImage()
+        self._delta_reads, self._snapshot_reads = _Reads(database), _Reads(database)
+        self._snapshot = ClusterUpdate(version=0, is_snapshot=True, cluster_id="")
 
-    async def changes(self, from_version: int) -> AsyncIterator[ClusterUpdate]:
+    async def changes(
+        self, from_version: int, *, accepts_partial: bool = False
+    ) -> AsyncGenerator[ClusterUpdate, None]:
         version = from_version
         last_sent_s = self._clock.monotonic_s()
         with self._signal.subscribe(CLUSTER) as subscription:
             while True:
-                change = await self._next(version)
+                change = await self._next(_Position(version, accepts_partial))
                 if change is not None:
                     yield change
                     version = change.version
@@ -72,67 +115,80 @@ class SqlClusterWatch:
                 # All watchers poll at the same moments, so that one statement serves them.
                 await subscription.wait(self._poll_s - self._clock.monotonic_s() % self._poll_s)
 
-    async def _read_version(self, watchers: Sequence[None]) -> list[int]:
-        return [await self._database.read(cluster_log.current_version)] * len(watchers)
-
-    async def _next(self, version: int) -> ClusterUpdate | None:
-        if await self._versions.answer(None) == version:
+    async def _next(self, position: _Position) -> ClusterUpdate | None:
+        if await self._versions.answer(None) == position.version:
             return None
+        delta = await self._deltas.answer(position) if position.version else None
+        return delta or await self._snapshots.answer(None)
 
-        async def work(connection: AsyncConnection) -> ClusterUpdate:
-            row = (await connection.execute(select(cluster))).one_or_none()
-            if row is None:
-                return await _snapshot(connection, 0)
-            delta = await _delta(connection, version, row.version)
-            update = delta or replace(
-                await _snapshot(connection, row.version),
-                removed_broker_epoch=row.removed_broker_epoch,
-            )
-            return replace(
-                update,
-                wal_epoch=row.wal_epoch,
-                wal_floor=row.wal_floor,
-                defaults=tuple(ClusterDefault(**default) for default in row.defaults),
-            )
+    async def _read_version(self, watchers: Sequence[None]) -> list[int]:
+        """Also forgets the deltas that are old, or may be of another history than the database's."""
+        rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
+        version, server = rows[0] if rows else (0, "")
+        origin = server, self._database.connections_opened
+        is_continued = origin == self._origin and version >= self._version
+        recent = list(self._kept.items())[-_KEPT_DELTAS:] if is_continued else []
+        oldest_s = self._clock.monotonic_s() - _KEPT_S
+        self._kept = {position: kept for position, kept in recent if kept.read_s > oldest_s}
+        self._version, self._origin = version, origin
+        return [version] * len(watchers)
 
-        return await self._database.snapshot(work)
+    async def _read_deltas(self, positions: Sequence[_Position]) -> list[ClusterUpdate | None]:
+        return await self._delta_reads.run(partial(self._load_deltas, positions))
+
+    async def _read_snapshot(self, watchers: Sequence[None]) -> list[ClusterUpdate]:
+        load = partial(self._database.snapshot, self._load_snapshot)
+        return [await self._snapshot_reads.run(load)] * len(watchers)
+
+    async def _load_deltas(self, positions: Sequence[_Position]) -> list[ClusterUpdate | None]:
+        origin = self._origin
+        found = {position: kept.update for position, kept in self._kept.items()}
+        missing = set(positions) - found.keys()
+
+        async def work(connection: AsyncConnection) -> dict[_Position, ClusterUpdate]:
+            head = (await connection.execute(select(cluster))).one_or_none()
+            loaded = {}
+            for position in missing:
+                version, accepts_partial = position
+                if head and (
+                    delta := await load_delta(
+                        connection, version, head, accepts_partial=accepts_partial
+                    )
+                ):
+                    loaded[position] = _completed(delta, head)
+            return loaded
+
+        if missing:
+            loaded, now_s = await self._database.snapshot(work), self._clock.monotonic_s()
+            found |= loaded
+            if origin == self._origin:
+                self._kept |= {key: _KeptDelta(update, now_s) for key, update in loaded.items()}
+        return [found.get(position) for position in positions]
+
+    async def _load_snapshot(self, connection: AsyncConnection) -> ClusterUpdate:
+        head = (await connection.execute(select(cluster))).one_or_none()
+        configs = await connection.execute(select(broker_config))
+        loaded = ClusterUpdate(
+            version=head.version if head else 0,
+            is_snapshot=True,
+            cluster_id=head.cluster_id if head else "",
+            removed_broker_epoch=head.removed_broker_epoch if head else 0,
+            broker_configs={row.name: row.configs for row in configs},
+            brokers=await load_brokers(connection),
+            topics=await self._image.load(connection),
+        )
+        loaded = _completed(loaded, head) if head else loaded
+        # The same object is not encoded again.
+        if loaded.topics is not self._snapshot.topics or loaded != self._snapshot:
+            self._snapshot = loaded
+        return self._snapshot
 
 
-async def _snapshot(connection: AsyncConnection, version: int) -> ClusterUpdate:
-    configs = await connection.execute(select(broker_config))
-    return ClusterUpdate(
-        version=version,
-        is_snapshot=True,
-        cluster_id=await connection.scalar(select(cluster.c.cluster_id)) or "",
-        brokers=await load_brokers(connection),
-        topics=await load_topics(connection),
-        broker_configs={row.name: row.configs for row in configs},
-    )
-
-
-async def _delta(connection: AsyncConnection, after: int, until: int) -> ClusterUpdate | None:
-    """Returns the changes in (after, until]; None if they were pruned, are too many or remove a broker."""
-    if not 0 < after < until <= after + _MAX_VERSIONS_PER_DELTA:
-        return None
-    logged = (
-        await connection.execute(select(cluster_change).where(cluster_change.c.version > after))
-    ).all()
-    if len(logged) != until - after:
-        return None
-    broker_ids = {broker_id for row in logged for broker_id in row.broker_ids}
-    brokers = await load_brokers(connection, broker.c.broker_id.in_(broker_ids))
-    if len(brokers) < len(broker_ids):
-        return None
-    topic_ids = {topic_id for row in logged for topic_id in row.topic_ids}
-    deleted = {topic_id for row in logged for topic_id in row.deleted_topic_ids}
-    names = {name for row in logged for name in row.broker_configs}
-    configs = await connection.execute(select(broker_config).where(broker_config.c.name.in_(names)))
-    changed = {row.name: row.configs for row in configs}
-    return ClusterUpdate(
-        version=until,
-        brokers=brokers,
-        # A topic whose deletion was undone is in both lists.
-        topics=await load_topics(connection, has_id_of(topic.c.topic_id, topic_ids)),
-        deleted_topic_ids=tuple(from_uuid(topic_id) for topic_id in sorted(deleted)),
-        broker_configs={name: changed.get(name, {}) for name in names},
+def _completed(update: ClusterUpdate, head: Row[Any]) -> ClusterUpdate:
+    """Adds what every update carries from the row of `cluster`."""
+    return replace(
+        update,
+        wal_epoch=head.wal_epoch,
+        wal_floor=head.wal_floor,
+        defaults=tuple(ClusterDefault(**default) for default in head.defaults),
     )

@@ -16,8 +16,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
-from aquifer_metadata.adapters.postgres.cluster.partitions import move_homes
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid, update_partitions
+from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
 from aquifer_metadata.adapters.postgres.conversion.store import IS_CONVERTING, load_situations
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database

@@ -1,7 +1,8 @@
 """Connection pool, transactions and retries during PostgreSQL outages."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+import copy
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final, Self, TypeVar
@@ -60,6 +61,7 @@ _SNAPSHOT: Final[Mapping[str, Any]] = {
     "postgresql_readonly": True,
 }
 _RETURN_S = 5.0
+_DETACHED_TIMEOUTS: Final = 6
 _CONTENDED_CONNECTIONS: Final = 2
 _NOTIFY = text("SELECT pg_notify(:channel, :payload)")
 _OUTAGE_CLASSES = ("08", "53", "57P", "58")
@@ -74,6 +76,7 @@ class DatabaseOptions:
         dsn: `postgresql://user:password@host:port/name?...`, as libpq takes it.
         pooling: `transaction` behind a transaction pooler, `session` otherwise; `auto` detects a pooler.
         pool_size: maximum connections for statements.
+        reserved_connections: further connections, which only `Database.reserved` uses.
         pool_wait_s: timeout for acquiring a connection.
         connect_timeout_s: connection timeout.
         statement_timeout_ms: statement timeout.
@@ -91,14 +94,22 @@ class DatabaseOptions:
     lock_timeout_ms: int = 5_000
     attempts: int = 4
     retry_after_ms: int = 500
+    reserved_connections: int = 0
+
+
+@dataclass(slots=True)
+class _Seen:
+    """What the connections of a pool have revealed."""
+
+    connections_opened: int = 0
+    is_pooled: bool = False
 
 
 class Database:
     """A pool of tested connections, with transactions that are retried where that is safe.
 
     Attributes:
-        connections_opened: A count. While it is unchanged and `is_pooled` is false, statements reach the same run of the same server.
-        is_pooled: A transaction pooler was seen, behind which the server may change at any time.
+        reserved: The same database for short statements that a lease depends on. They do not queue behind others for a connection.
 
     Raises from `read`, `snapshot` and `write`:
         RemoteStorageUnavailableError: PostgreSQL does not respond (DATABASE_UNAVAILABLE).
@@ -120,7 +131,7 @@ class Database:
                 "timezone": "UTC",
             },
             pool_size=options.pool_size,
-            max_overflow=0,
+            max_overflow=options.reserved_connections,
             pool_timeout=options.pool_wait_s,
             pool_use_lifo=True,
             # Most work is a single read, so autocommit is the default.
@@ -133,14 +144,33 @@ class Database:
         self._returns = TaskOwner(on_failure=lambda _: None)  # the waiter, if any, gets the error
         self._contended = asyncio.Semaphore(_CONTENDED_CONNECTIONS)
         self._commits = Commits(self.parameters, timeout_s=options.statement_timeout_ms / 1000 + 1)
-        self.connections_opened = 0
-        self.is_pooled = False
+        self._detached = TaskOwner(on_failure=lambda _: None)
+        self._seen = _Seen()
         event.listen(self.engine.sync_engine, "connect", self._opened)
+        # Both shares come from one pool, so that they notice a change of the server together.
+        self._share: asyncio.Semaphore | None = None
+        self.reserved: Database = self
+        if options.reserved_connections:
+            self.reserved = copy.copy(self)
+            self.reserved.reserved = self.reserved
+            self.reserved._share = asyncio.Semaphore(options.reserved_connections)
+            self._share = asyncio.Semaphore(options.pool_size)
+
+    @property
+    def connections_opened(self) -> int:
+        """A count. While it is unchanged and `is_pooled` is false, statements reach the same run of the same server."""
+        return self._seen.connections_opened
+
+    @property
+    def is_pooled(self) -> bool:
+        """Whether a transaction pooler was seen, behind which the server may change at any time."""
+        return self._seen.is_pooled
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
+        await self._detached.close()
         self._pool.close()
         await self._commits.close()
         await self._returns.drain(_RETURN_S)  # releases whose callers were cancelled
@@ -202,6 +232,23 @@ class Database:
         """Runs one autocommit write. It is not retried if the response is lost."""
         return await self._repeat(work, commits=True)
 
+    def detach(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Starts work that may outlive its caller, who awaits it through `asyncio.shield`.
+
+        Under overload, work that ended with each caller's deadline would be repeated for ever. It
+        has six statement timeouts instead, and ends when the database is closed.
+        """
+
+        async def bounded() -> T:
+            try:
+                async with asyncio.timeout(_DETACHED_TIMEOUTS * timeout_s):
+                    return await work
+            except TimeoutError as error:
+                raise self._unavailable("the database is too slow") from error
+
+        timeout_s = self.options.statement_timeout_ms / 1000
+        return self._detached.start(bounded(), if_cancelled=work.close)
+
     async def _repeat(
         self,
         work: Work[T],
@@ -232,6 +279,7 @@ class Database:
         try:
             async with AsyncExitStack() as stack:
                 with self._pool.wait():
+                    await self._take_share(stack)
                     connection = await _connected(self.engine)
                 stack.push_async_callback(self._release, connection)
                 # Behind a pooler even one statement needs a transaction, which carries the timeouts.
@@ -239,7 +287,7 @@ class Database:
                 if pooled or transaction is not None:
                     await _make_transactional(connection, transaction or _WRITE)
                 if pooled:
-                    self.is_pooled = True
+                    self._seen.is_pooled = True
                     await connection.run_sync(apply_local_settings)
                 committing = commits
                 async with _discarded_if_read_only(connection):
@@ -260,8 +308,18 @@ class Database:
         except OSError as error:
             raise self._unavailable(f"the database cannot be reached: {error}") from error
 
+    async def _take_share(self, release: AsyncExitStack) -> None:
+        if self._share is None:
+            return
+        try:
+            async with asyncio.timeout(self.options.pool_wait_s):
+                await self._share.acquire()
+        except TimeoutError:
+            raise PoolTimeoutError from None
+        release.callback(self._share.release)
+
     def _opened(self, *_connection: object) -> None:
-        self.connections_opened += 1
+        self._seen.connections_opened += 1
 
     async def _release(self, connection: AsyncConnection) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""

@@ -184,6 +184,7 @@ class SqlJournalStore:
 
     def __init__(self, database: Database) -> None:
         self._database = database
+        self._reserved = database.reserved
 
     async def describe(self) -> Shards:
         return await self._database.read(_shards)
@@ -192,8 +193,8 @@ class SqlJournalStore:
         self, owner: str, address: str, problem: str = "", impediment: str = ""
     ) -> Shards:
         values = {"owner": owner, "address": address, "problem": problem, "impediment": impediment}
-        await self._database.write_once(lambda connection: _CLAIM.rows(connection, values))
-        return await self.describe()
+        await self._reserved.write_once(lambda connection: _CLAIM.rows(connection, values))
+        return await self._reserved.read(_shards)
 
     async def release(self, lease: Lease) -> None:
         await self._database.execute(_RELEASE, lease._asdict())
@@ -209,10 +210,10 @@ class SqlJournalStore:
                 "wal_epoch": added.wal_epoch,
                 "data": added.data,
             }
-            if await self._database.write_once(lambda connection: _APPEND.rows(connection, values)):
+            if await self._reserved.write_once(lambda connection: _APPEND.rows(connection, values)):
                 return
         head = lease._asdict() | (added.head if added else previous)._asdict()
-        if not await self._database.read(lambda connection: _HAS_HEAD.rows(connection, head)):
+        if not await self._reserved.read(lambda connection: _HAS_HEAD.rows(connection, head)):
             raise _deposed(lease)
 
     async def require_round(self, shard: int, sequence: int) -> None:

@@ -21,7 +21,8 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 
 STATE_IN_USE: Final = text(f"""
-SELECT configs ->> '{STATE_CONFIG}' FROM topic WHERE configs ->> '{STATE_CONFIG}' <> '{TopicState.RETIRED}'
+SELECT configs ->> '{STATE_CONFIG}' FROM topic
+WHERE configs ? '{STATE_CONFIG}' AND configs ->> '{STATE_CONFIG}' <> '{TopicState.RETIRED}'
 """)
 # Apache Kafka clusters may share the database. They have no topic rows and record no partition deletions.
 _IS_OURS: Final = text("""

@@ -3,7 +3,7 @@
 from typing import Final
 
 from aquifer_core.config.topic import DISKLESS_ENABLE
-from sqlalchemy import exists, select, update
+from sqlalchemy import exists, literal_column, select, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
@@ -11,11 +11,11 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import cluster, journal_shard, topic, wal_file
 
-# The files of a deleted coordinated topic are recorded nowhere, and still wait for the floor.
+# The files of a deleted coordinated topic are recorded nowhere, and still wait for the floor. The key is a literal, for its index.
 _IN_USE: Final = (
     exists(wal_file.select())
     | exists(journal_shard.select())
-    | exists().where(topic.c.configs.has_key(DISKLESS_ENABLE))
+    | exists().where(topic.c.configs.has_key(literal_column(f"'{DISKLESS_ENABLE}'")))
 )
 _DUE: Final = select((cluster.c.wal_epoch < change_log.CURRENT_WAL_EPOCH) & _IN_USE)
 _COUNT_IDLE_VERSION: Final = update(cluster).values(idle_versions=cluster.c.idle_versions + 1)

@@ -1,0 +1,75 @@
+"""Reads what has changed between two versions of the cluster."""
+
+import uuid
+from collections import defaultdict
+from typing import Any, Final
+
+from aquifer_core._concurrency.time_slices import TimeSlices
+from aquifer_core.cluster_metadata.topology import ClusterUpdate
+from sqlalchemy import Row, select
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    from_uuid,
+    has_id_of,
+    load_brokers,
+    load_named_partitions,
+    load_topics,
+)
+from aquifer_metadata.adapters.postgres.tables import broker, broker_config, cluster_change, topic
+
+_MAX_VERSIONS: Final = 1000
+
+
+async def load_delta(
+    connection: AsyncConnection, after: int, head: Row[Any], *, accepts_partial: bool
+) -> ClusterUpdate | None:
+    """Returns the sum of the changes since a version, up to that of `head`, the row of `cluster`.
+
+    Returns None if they were pruned or are too many or, without `accepts_partial`, remove a broker.
+    """
+    if not 0 < after < head.version <= after + _MAX_VERSIONS:
+        return None
+    logged = (
+        await connection.execute(select(cluster_change).where(cluster_change.c.version > after))
+    ).all()
+    if len(logged) != head.version - after:
+        return None
+    broker_ids = {broker_id for row in logged for broker_id in row.broker_ids}
+    brokers = (
+        await load_brokers(connection, broker.c.broker_id.in_(broker_ids)) if broker_ids else ()
+    )
+    removed = sorted(broker_ids - {present.broker_id for present in brokers})
+    if removed and not accepts_partial:
+        return None
+    whole: set[uuid.UUID] = set()
+    numbers: defaultdict[uuid.UUID, set[int]] = defaultdict(set)
+    slices = TimeSlices()
+    for row in logged:
+        # A replica of release 0.4.0 or earlier logs no partitions.
+        named = (row.partitions or {}) if accepts_partial else {}
+        for topic_id in row.topic_ids:
+            if topic_id.hex in named:
+                numbers[topic_id].update(named[topic_id.hex])
+            else:
+                whole.add(topic_id)
+        await slices.pause()
+    partitions = await load_named_partitions(
+        connection, {topic_id: numbers[topic_id] for topic_id in sorted(numbers.keys() - whole)}
+    )
+    deleted = {topic_id for row in logged for topic_id in row.deleted_topic_ids}
+    configs: dict[str, dict[str, str]] = {name: {} for row in logged for name in row.broker_configs}
+    if configs:
+        query = select(broker_config).where(broker_config.c.name.in_(configs))
+        configs |= {row.name: row.configs for row in await connection.execute(query)}
+    return ClusterUpdate(
+        version=head.version,
+        brokers=brokers,
+        removed_broker_ids=tuple(removed),
+        removed_broker_epoch=head.removed_broker_epoch if removed else 0,
+        # A topic whose deletion was undone is in both lists.
+        topics=await load_topics(connection, has_id_of(topic.c.topic_id, whole)) if whole else (),
+        deleted_topic_ids=tuple(from_uuid(topic_id) for topic_id in sorted(deleted)),
+        changed_partitions={from_uuid(key): tuple(states) for key, states in partitions.items()},
+        broker_configs=configs,
+    )

@@ -1,0 +1,135 @@
+"""Rebalances the leaders ("homes") of coordinated partitions.
+
+Balancing needs every partition's home, and nothing else of most. So homes are read as one array for each topic, and
+moved by one statement for thousands. Only partitions with further state, which are rare, are loaded whole.
+"""
+
+import uuid
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer_core._concurrency.time_slices import TimeSlices
+from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    PartitionKey,
+    has_homes,
+    has_id_of,
+    load_brokers,
+    load_election_configs,
+    load_named_partitions,
+    update_partitions,
+)
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.tables import topic
+from aquifer_metadata.domain import homes
+from aquifer_metadata.domain.routing import Routing
+
+_TOPICS_PER_STEP: Final = 500
+_MOVES_PER_STEP: Final = 5_000
+_IS_PLAIN: Final = f"""isr = replicas AND (leader = {NO_LEADER} OR replicas = ARRAY[leader]) AND NOT leader_recovering
+  AND log_ends = '{{}}' AND target_replicas || original_replicas || offline_replicas || last_known_isr = '{{}}'"""
+_HOMES: Final = text(f"""
+SELECT topic_id, name, coalesce(numbers, '{{}}'), coalesce(homes, '{{}}'), coalesce(unusual, '{{}}')
+FROM (
+  SELECT topic_id, name FROM topic t
+  WHERE (CAST(:after AS uuid) IS NULL OR topic_id > :after) AND (
+    EXISTS (SELECT FROM read_replica) OR (SELECT true FROM coordinated_log l WHERE l.topic_id = t.topic_id LIMIT 1))
+  ORDER BY topic_id LIMIT {_TOPICS_PER_STEP}) t, LATERAL (
+  SELECT array_agg(partition ORDER BY partition) AS numbers, array_agg(leader ORDER BY partition) AS homes,
+    array_agg(partition) FILTER (WHERE NOT ({_IS_PLAIN})) AS unusual
+  FROM topic_partition p WHERE p.topic_id = t.topic_id) partitions
+ORDER BY topic_id
+""")
+# This is what `Rehoming.moved` and `Routing.coordinated` do to a plain partition, if they change it.
+_REPLICAS: Final = f"CASE WHEN home = {NO_LEADER} THEN replicas ELSE ARRAY[home] END"
+_MOVE: Final = DriverStatement(f"""
+UPDATE topic_partition p SET leader = home, replicas = {_REPLICAS}, isr = {_REPLICAS},
+  leader_epoch = leader_epoch + 1, partition_epoch = partition_epoch + 1
+FROM unnest(CAST(%(topic_ids)b AS uuid[]), CAST(%(numbers)b AS int[]), CAST(%(homes)b AS int[])) m (topic_id, partition, home)
+WHERE (p.topic_id, p.partition) = (m.topic_id, m.partition) RETURNING NULL
+""")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Topic:
+    """The homes of a topic, in the order of `numbers`, and the whole state of its partitions that are not plain."""
+
+    topic_id: uuid.UUID
+    name: str
+    numbers: Sequence[int]
+    homes: Sequence[int]
+    unusual: dict[int, PartitionInfo]
+
+
+async def move_homes(
+    changes: ClusterTransaction,
+    *,
+    registered: int | None = None,
+    brokers_before: Sequence[BrokerInfo] | None = None,
+) -> None:
+    """Spreads the coordinated partitions over the brokers that can serve now, in steps.
+
+    Args:
+        registered: A broker that has just registered. Its partitions get a new leader epoch even if they stay.
+        brokers_before: The brokers before this transaction, if it changed them.
+    """
+    connection = changes.connection
+    if not (topics := await _load(connection)):
+        return
+    brokers = await load_brokers(connection)
+    routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
+    unusual = (state for stored in topics for state in stored.unusual.values())
+    rehoming = homes.Rehoming(homes.candidates(brokers), unusual, registered=registered)
+    balanced, slices = [list(stored.homes) for stored in topics], TimeSlices()
+    for _ in rehoming.balance(balanced):
+        await slices.pause()
+    moves: list[tuple[uuid.UUID, int, int]] = []
+    states: dict[PartitionKey, PartitionInfo] = {}
+    for stored, new_homes in zip(topics, balanced, strict=True):
+        for number, old, new in zip(stored.numbers, stored.homes, new_homes, strict=True):
+            if (before := stored.unusual.get(number)) is not None:
+                after = routing.coordinated(stored.name, before, rehoming.moved(before, new))
+                if after is not before:
+                    states[stored.topic_id, number] = after
+            elif new != old or new == registered or routing.reroutes(stored.name, number, new):
+                moves.append((stored.topic_id, number, new))
+            await slices.pause()
+    for first in range(0, len(moves), _MOVES_PER_STEP):
+        topic_ids, numbers, targets = zip(*moves[first : first + _MOVES_PER_STEP], strict=True)
+        values = {"topic_ids": list(topic_ids), "numbers": list(numbers), "homes": list(targets)}
+        await _MOVE.rows(connection, values)
+        changes.note_partitions(zip(topic_ids, numbers, strict=True))
+    await update_partitions(connection, states.items())
+    changes.note_partitions(states)
+
+
+async def _load(connection: AsyncConnection) -> list[_Topic]:
+    topics: list[_Topic] = []
+    after: uuid.UUID | None = None
+    while rows := (await connection.execute(_HOMES, {"after": after})).all():
+        configs = await load_election_configs(
+            connection, has_id_of(topic.c.topic_id, (row.topic_id for row in rows))
+        )
+        unusual = await load_named_partitions(
+            connection, {topic_id: numbers for topic_id, *_, numbers in rows}
+        )
+        topics += (
+            _Topic(
+                topic_id=topic_id,
+                name=name,
+                numbers=numbers,
+                homes=leaders,
+                unusual={state.partition: state for state in unusual.get(topic_id, ())},
+            )
+            for topic_id, name, numbers, leaders, _ in rows
+            if has_homes(configs[topic_id])
+        )
+        if len(rows) < _TOPICS_PER_STEP:
+            break
+        after = rows[-1].topic_id
+    return topics

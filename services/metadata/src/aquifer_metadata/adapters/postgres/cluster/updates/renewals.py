@@ -1,0 +1,82 @@
+"""Renews the leases and claims of brokers on the reserved connections, without waiting for any lock."""
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
+from aquifer_core.runtime.gathered import RequestBatcher
+
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
+
+_MAX_BATCH: Final = 1_000
+_LENGTH_MS: Final = f"""CASE WHEN '{STATELESS_FEATURE}' = ANY (features)
+  THEN CAST(%(stateless_lease_ms)s AS bigint) ELSE CAST(%(lease_ms)s AS bigint) END"""
+_RENEW: Final = DriverStatement(f"""
+UPDATE broker SET lease_expires_at = clock_timestamp() + interval '1 millisecond' * {_LENGTH_MS}
+WHERE broker_id IN (
+  SELECT broker_id FROM broker WHERE alive AND (broker_id, broker_epoch) IN (
+    SELECT * FROM unnest(CAST(%(broker_ids)s AS int[]), CAST(%(broker_epochs)s AS bigint[])))
+  FOR UPDATE SKIP LOCKED)
+RETURNING broker_id, broker_epoch, {_LENGTH_MS}, (SELECT version FROM cluster)
+""")
+# A claim in its last moments is left to the cluster's lock, under which another process may be taking it.
+_EXTEND_CLAIM: Final = DriverStatement("""
+UPDATE broker_claim SET expires_at = clock_timestamp() + interval '1 millisecond' * %(lease_ms)s
+WHERE broker_id IN (
+  SELECT broker_id FROM broker_claim
+  WHERE (broker_id, incarnation, lock_id) = (%(broker_id)s, %(incarnation)s, %(lock_id)s)
+    AND expires_at > clock_timestamp() + interval '1 millisecond' * %(lease_ms)s / 4
+  FOR UPDATE SKIP LOCKED)
+RETURNING broker_id
+""")
+
+_Registration = tuple[int, int]
+"""A broker's id and epoch."""
+
+
+class Renewals:
+    """The usual case of a renewal. Concurrent heartbeats share one statement."""
+
+    def __init__(self, database: Database, *, lease_ms: int, stateless_lease_ms: int) -> None:
+        self._database = database.reserved
+        self._lengths = {"lease_ms": lease_ms, "stateless_lease_ms": stateless_lease_ms}
+        self._batcher: RequestBatcher[_Registration, RenewedLease | None] = RequestBatcher(
+            self._renew_all, most_at_once=2, most_together=_MAX_BATCH, is_of_one=lambda _: False
+        )
+
+    async def renew(self, broker_id: int, broker_epoch: int) -> RenewedLease | None:
+        """Renews a lease; None if it has ended, or its row is locked.
+
+        A renewal that has arrived is written even if its caller stops waiting, since that is the fault of a slow service.
+        """
+
+        async def work() -> RenewedLease | None:
+            # A later one would keep a dead broker for too long.
+            async with asyncio.timeout(self._lengths["lease_ms"] / 1000):
+                return await self._batcher.answer((broker_id, broker_epoch))
+
+        return await asyncio.shield(self._database.detach(work()))
+
+    async def extend_claim(self, claim: BrokerClaim) -> bool:
+        """Extends a claim that the process holds; False if it holds none that is safe to extend."""
+        values = {
+            "broker_id": claim.broker_id,
+            "incarnation": claim.incarnation,
+            "lock_id": claim.lock_id,
+            "lease_ms": self._lengths["lease_ms"],
+        }
+        return bool(await self._database.read(partial(_EXTEND_CLAIM.rows, values=values)))
+
+    async def _renew_all(self, asked: Sequence[_Registration]) -> list[RenewedLease | None]:
+        broker_ids, broker_epochs = map(list, zip(*asked, strict=True))
+        values = {"broker_ids": broker_ids, "broker_epochs": broker_epochs, **self._lengths}
+        rows = await self._database.read(partial(_RENEW.rows, values=values))
+        renewed = {
+            (broker_id, broker_epoch): RenewedLease(lease_ms=lease_ms, version=version)
+            for broker_id, broker_epoch, lease_ms, version in rows
+        }
+        return [renewed.get(registration) for registration in asked]

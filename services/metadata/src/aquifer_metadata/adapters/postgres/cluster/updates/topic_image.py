@@ -1,0 +1,114 @@
+"""Keeps the topics of the latest snapshot, so that the next one loads only the rows that have changed.
+
+A row is recognised by the transaction that wrote it (`xmin`), not by the log of changes. A snapshot is therefore
+always what the database holds, even after a restore, an edit by hand, or a switch to another cluster's database.
+"""
+
+import uuid
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from aquifer_core._concurrency.time_slices import TimeSlices
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.change_log import SERVER_RUN
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    has_id_of,
+    load_bare_topics,
+    load_named_partitions,
+)
+from aquifer_metadata.adapters.postgres.tables import topic
+
+_TOPICS_PER_STEP: Final = 200
+_WRITER: Final = "CAST(CAST(xmin AS text) AS bigint)"
+_DIGEST: Final = f"concat(count(*), '/', sum(hashint8extended({_WRITER}, 0)))"
+# Transaction ids repeat only in another run of the server.
+_SUMMARY: Final = text(f"""
+SELECT concat({SERVER_RUN}, (SELECT cluster_id FROM cluster)),
+  concat_ws(' ', (SELECT {_DIGEST} FROM topic), (SELECT {_DIGEST} FROM topic_partition), (SELECT {_DIGEST} FROM offset_gap))
+""")
+_STAMPS: Final = text(f"""
+SELECT topic_id, name, concat({_WRITER}, ' ', (SELECT {_DIGEST} FROM offset_gap g WHERE g.topic_id = t.topic_id)),
+  coalesce(numbers, '{{}}'), coalesce(writers, '{{}}')
+FROM (SELECT topic_id, name, xmin FROM topic WHERE name > :after ORDER BY name LIMIT {_TOPICS_PER_STEP}) t, LATERAL (
+  SELECT array_agg(partition ORDER BY partition) AS numbers, array_agg({_WRITER} ORDER BY partition) AS writers
+  FROM topic_partition p WHERE p.topic_id = t.topic_id) partitions
+ORDER BY name
+""")
+
+
+class _Stamp(NamedTuple):
+    """Who wrote a topic's rows: `own` stands for its configs and gaps, and `writers` follow the partitions' `numbers`."""
+
+    own: str
+    numbers: Sequence[int]
+    writers: Sequence[int]
+
+    def changed_since(self, before: "_Stamp") -> Sequence[int]:
+        """The partitions to load again."""
+        if self.numbers != before.numbers:
+            return self.numbers
+        writers = zip(self.numbers, self.writers, before.writers, strict=True)
+        return [number for number, writer, earlier in writers if writer != earlier]
+
+
+_UNKNOWN: Final = _Stamp("", (), ())
+
+
+class TopicImage:
+    """All topics, as last read. A topic that has not changed stays the same object."""
+
+    def __init__(self) -> None:
+        self._origin = self._digest = ""
+        self._sorted: tuple[TopicInfo, ...] = ()
+        self._topics: dict[uuid.UUID, TopicInfo] = {}
+        self._stamps: dict[uuid.UUID, _Stamp] = {}
+
+    async def load(self, connection: AsyncConnection) -> tuple[TopicInfo, ...]:
+        """Returns the topics that a snapshot transaction sees, sorted by name.
+
+        Calls must not overlap. One that is interrupted leaves less to do for the next.
+        """
+        origin, digest = (await connection.execute(_SUMMARY)).one()
+        if (origin, digest) == (self._origin, self._digest):
+            return self._sorted
+        if origin != self._origin:
+            self._topics, self._stamps = {}, {}
+        self._origin, self._digest = origin, ""
+        present: list[uuid.UUID] = []
+        after = ""
+        while rows := (await connection.execute(_STAMPS, {"after": after})).all():
+            stamps = {topic_id: _Stamp(*stamp) for topic_id, _, *stamp in rows}
+            present += stamps
+            await self._update(
+                connection,
+                {key: stamp for key, stamp in stamps.items() if stamp != self._stamps.get(key)},
+            )
+            after = rows[-1].name
+        for topic_id in self._topics.keys() - present:
+            del self._topics[topic_id], self._stamps[topic_id]
+        self._sorted, self._digest = tuple(map(self._topics.__getitem__, present)), digest
+        return self._sorted
+
+    async def _update(
+        self, connection: AsyncConnection, stamps: Mapping[uuid.UUID, _Stamp]
+    ) -> None:
+        before = {key: self._stamps.get(key, _UNKNOWN) for key in stamps}
+        rewritten = [key for key in stamps if stamps[key].own != before[key].own]
+        bare = {}
+        if rewritten:
+            bare = await load_bare_topics(connection, has_id_of(topic.c.topic_id, rewritten))
+        changed = await load_named_partitions(
+            connection, {key: stamps[key].changed_since(before[key]) for key in sorted(stamps)}
+        )
+        slices = TimeSlices()
+        for key, stamp in stamps.items():
+            known = self._topics.get(key)
+            kept = known.partitions if known and stamp.numbers == before[key].numbers else ()
+            updated = replace(bare.get(key) or self._topics[key], partitions=kept)
+            self._topics[key] = updated.with_partitions(changed.get(key, ()))
+            self._stamps[key] = stamp
+            await slices.pause()

@@ -1,0 +1,111 @@
+"""The messages of the cluster watch, which are encoded once for all watchers."""
+
+import asyncio
+import weakref
+from collections.abc import AsyncGenerator, Callable, Iterable
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Final, Generic, TypeVar
+
+from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core._concurrency.time_slices import TimeSlices
+from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
+from aquifer_rpc.convert.cluster import topic_to_pb
+
+from aquifer_metadata.domain.ports import ClusterWatch
+from aquifer_metadata.servicer.cluster_change_parts import (
+    change_parts,
+    change_to_pb,
+    partial_topic_to_pb,
+)
+
+_K = TypeVar("_K")
+_V = TypeVar("_V")
+
+_LOADING_S: Final = 7.0
+"""Longer than the interval of heartbeats, and half of the silence after which a broker restarts its watch."""
+
+
+class _ByIdentity(Generic[_K, _V]):
+    """Computes a value once for each object, and keeps it for as long as the object exists."""
+
+    def __init__(self, compute: Callable[[_K], _V]) -> None:
+        self._compute = compute
+        self._values: dict[int, tuple[weakref.ref[_K], _V]] = {}
+
+    def of(self, owner: _K) -> _V:
+        key, values = id(owner), self._values
+        if key not in values:
+            values[key] = weakref.ref(owner, lambda _: values.pop(key)), self._compute(owner)
+        _, value = values[key]
+        return value
+
+
+@dataclass(slots=True)
+class _Encodings:
+    """The encoded messages of one change, by whether the caller accepts parts and fragments."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    messages: dict[tuple[bool, bool], list[bytes]] = field(default_factory=dict)
+
+
+class ClusterWatchMessages:
+    """Serves the streams of `WatchClusterMetadata`. A slow watcher holds only the change that it is being sent."""
+
+    def __init__(self, watch: ClusterWatch) -> None:
+        self._watch = watch
+        self._changes = _ByIdentity[ClusterUpdate, _Encodings](lambda _: _Encodings())
+        # Successive snapshots share the topics that have not changed.
+        self._topics = _ByIdentity[TopicInfo, bytes](
+            lambda topic: topic_to_pb(topic).SerializeToString()
+        )
+
+    async def stream(
+        self, request: pb.WatchClusterMetadataRequest
+    ) -> AsyncGenerator[pb.WatchClusterMetadataResponse, None]:
+        """The responses to a request, without end. Each is the caller's own, and may be changed."""
+        accepts_partial = request.accepts_parts and request.accepts_partial
+        changes = self._watch.changes(request.from_version, accepts_partial=accepts_partial)
+
+        async def next_messages() -> list[bytes]:
+            return await self._encoded(await anext(changes), request)
+
+        async with aclosing(changes):
+            while True:
+                loading = asyncio.create_task(next_messages())
+                try:
+                    while not loading.done():
+                        await asyncio.wait([loading], timeout=_LOADING_S)
+                        if accepts_partial and not loading.done():
+                            yield pb.WatchClusterMetadataResponse(continues=True)
+                finally:
+                    if loading.cancel():
+                        await asyncio.gather(loading, return_exceptions=True)
+                for message in loading.result():
+                    yield pb.WatchClusterMetadataResponse.FromString(message)
+
+    async def _encoded(
+        self, change: ClusterUpdate, request: pb.WatchClusterMetadataRequest
+    ) -> list[bytes]:
+        encodings = self._changes.of(change)
+        form = request.accepts_parts, request.accepts_fragments
+        async with encodings.lock:
+            if form not in encodings.messages:
+                encodings.messages[form] = await self._encode(change, *form)
+            return encodings.messages[form]
+
+    async def _encode(
+        self, change: ClusterUpdate, accepts_parts: bool, accepts_fragments: bool
+    ) -> list[bytes]:
+        slices = TimeSlices()
+        encoded = await slices.map(self._topics.of, change.topics)
+        topics = await slices.map(pb.Topic.FromString, encoded)
+        topics += await slices.map(
+            lambda changed: partial_topic_to_pb(*changed), change.changed_partitions.items()
+        )
+        messages: Iterable[pb.WatchClusterMetadataResponse] = (
+            change_parts(change, fragments=accepts_fragments, topics=topics)
+            if accepts_parts
+            else [change_to_pb(change, topics)]
+        )
+        return await slices.map(lambda message: message.SerializeToString(), messages)

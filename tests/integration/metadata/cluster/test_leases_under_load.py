@@ -1,0 +1,129 @@
+"""Leases do not depend on the cluster's lock, on free connections, or on how long a change takes."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import psycopg
+import pytest
+from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
+from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_core.ids import KafkaUuid
+from aquifer_metadata.adapters.postgres.cluster import brokers, change_log
+from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
+from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.app import running_server
+from aquifer_rpc.channel import connect
+from fixtures.broker.cluster_steps import broker_epochs, new_process
+from fixtures.metadata.metadata_service import metadata_settings, set_lease_ends
+from fixtures.polling import eventually
+
+WAITING = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+
+
+@asynccontextmanager
+async def holding(dsn, *statements):
+    async with await psycopg.AsyncConnection.connect(dsn) as connection:
+        for statement in statements:
+            await connection.execute(statement)
+        yield
+
+
+async def test_leases_are_renewed_while_the_cluster_is_locked_and_the_pool_is_full(metadata_dsn):
+    """Afterwards, the requests that piled up are served."""
+    settings = metadata_settings(metadata_dsn)
+    patient = {"lock_timeout_ms": 120_000, "statement_timeout_ms": 120_000, "pool_wait_s": 120}
+    settings = settings.model_copy(
+        update={"database": settings.database.model_copy(update=patient)}
+    )
+    async with (
+        running_server(settings) as server,
+        connect(f"127.0.0.1:{server.port}") as channel,
+        await psycopg.AsyncConnection.connect(metadata_dsn, autocommit=True) as observer,
+        asyncio.TaskGroup() as piled_up,
+    ):
+        metadata, journal = GrpcClusterMetadata(channel), GrpcJournalStore(channel)
+        broker, claim = new_process(1), (2, str(KafkaUuid.random()), "lock")
+        lease = await metadata.register_broker(broker)
+        await metadata.claim_broker_id(*claim)
+
+        async def is_pool_full():
+            [(waiting,)] = await (await observer.execute(WAITING)).fetchall()
+            return waiting >= settings.database.pool_size
+
+        async with holding(metadata_dsn, "SELECT FROM cluster FOR UPDATE"):
+            await observer.execute(
+                "UPDATE broker_claim SET expires_at = now() + interval '5 minutes'"
+            )
+            for _ in range(2 * settings.database.pool_size):
+                piled_up.create_task(metadata.report_replicas(1, lease.broker_epoch, []))
+            await eventually(is_pool_full)
+
+            assert await metadata.heartbeat(1, lease.broker_epoch) == lease.lease_ms
+            assert await metadata.register_broker(broker) == lease
+            assert await metadata.claim_broker_id(*claim) == lease.lease_ms
+            assert (
+                await journal.claim("coordinator", "127.0.0.1:1")
+            ).cluster_id == lease.cluster_id
+
+
+async def test_a_locked_broker_delays_no_other_heartbeat(metadata_dsn, metadata_channel):
+    metadata = GrpcClusterMetadata(metadata_channel)
+    for broker_id in (1, 2):
+        await metadata.register_broker(new_process(broker_id))
+    epochs = await broker_epochs(metadata)
+    async with holding(metadata_dsn, "SELECT FROM broker WHERE broker_id = 1 FOR UPDATE"):
+        blocked = [asyncio.create_task(metadata.heartbeat(1, epochs[1])) for _ in range(10)]
+        assert await metadata.heartbeat(2, epochs[2]) > 0
+    await asyncio.gather(*blocked, return_exceptions=True)
+
+
+@pytest.fixture
+async def store(metadata_database):
+    await change_log.initialize_cluster(metadata_database)
+    return SqlBrokerStore(metadata_database, ChangeSignal(metadata_database), lease_ms=600_000)
+
+
+async def test_a_registration_that_outlasts_its_caller_is_completed_once(
+    store, metadata_database, monkeypatch
+):
+    """Otherwise a cluster whose partitions take longer to move than the deadline could never get a broker."""
+    is_moving, may_finish, moves = asyncio.Event(), asyncio.Event(), []
+
+    async def move_slowly(changes, **_):
+        is_moving.set()
+        await may_finish.wait()
+        moves.append(changes.version)
+
+    monkeypatch.setattr(brokers, "move_homes", move_slowly)
+    broker = new_process(1)
+    first = asyncio.create_task(store.register(broker))
+    await is_moving.wait()
+    first.cancel()
+    await asyncio.wait([first])
+    may_finish.set()
+
+    [stored] = await eventually(lambda: metadata_database.read(load_brokers))
+    assert (await store.register(broker)).broker_epoch == stored.broker_epoch
+    assert len(moves) == 1
+
+
+async def test_a_heartbeat_that_has_arrived_counts_though_its_caller_left(store, metadata_dsn):
+    lease = await store.register(new_process(1))
+    await set_lease_ends(metadata_dsn, in_s=-1)
+    heartbeat = asyncio.create_task(store.heartbeat(1, lease.broker_epoch))
+    await asyncio.sleep(0)
+    heartbeat.cancel()
+
+    async def is_renewed():
+        return await store.shortest_lease_s() > 0
+
+    await eventually(is_renewed)
+
+
+async def test_a_lease_that_ends_during_a_pause_after_the_check_is_kept(store, metadata_dsn):
+    await store.register(new_process(1))
+    checked_s = await store.lease_clock_s()
+    await set_lease_ends(metadata_dsn, in_s=0)
+    assert not await store.expire_leases(checked_s)
+    assert await store.expire_leases(await store.lease_clock_s()) == [1]
