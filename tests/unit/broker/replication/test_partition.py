@@ -5,6 +5,7 @@ import shutil
 from dataclasses import replace
 
 import pytest
+from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.synced_epoch import read_log_end
 from aquifer_broker.log.values import AppendOrigin
@@ -121,6 +122,26 @@ async def test_lag_of_an_idle_follower_starts_with_the_next_append(broker):
     for broker.now_s, proposals in ((109, 0), (111, 1)):
         broker.partition.check_followers()
         assert len(broker.proposals) == proposals
+
+
+async def test_a_settled_leader_reports_whatever_calls_for_a_check_of_its_followers(broker):
+    changed = ChangedLogs()
+    changed.watch(TIP, broker.partition.waiters)
+
+    def settle(offset):
+        for replica_id in (2, 3):
+            broker.fetch(replica_id, offset)
+        changed.take()
+        assert broker.partition.is_settled
+        assert not changed.take()
+
+    settle(0)
+    await broker.append()
+    assert (changed.take(), broker.partition.is_settled) == ([TIP], False)
+    for offset, is_synced in ((0, True), (1, False)):
+        settle(1)
+        broker.fetch(2, offset, is_synced=is_synced)
+        assert (changed.take(), broker.partition.is_settled) == ([TIP], False)
 
 
 async def test_offset_refilled_in_a_later_epoch_is_not_acknowledged(broker):

@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -13,7 +14,7 @@ from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from fixtures.manager.tasks import TIP, TaskWorld
 from fixtures.manager.telemetry import NoTelemetry
-from fixtures.manager.world import Fault, SimulatedLog
+from fixtures.manager.world import Fault, SimulatedLog, partition
 
 
 @pytest.fixture
@@ -289,3 +290,32 @@ async def test_cancelled_reader_leaves_no_thread_using_the_files(world: TaskWorl
     assert await waiting == [(0, 99)]
     assert left == [99]
     assert reading.cancelled()
+
+
+async def test_only_indexes_in_use_and_a_fixed_share_of_the_others_are_compared(
+    world: TaskWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tips, lineage = [partition(number=number) for number in range(300)], [LeaderEpochEntry(0, 0)]
+    compared: list[set[TopicIdPartition]] = []
+    summarize = world.metadata.partition_summaries
+
+    async def counted(partitions: list[tuple[TopicIdPartition, int | None]]) -> object:
+        compared.append({tip for tip, _ in partitions})
+        return await summarize(partitions)
+
+    async def skip_turn(_: TopicIdPartition) -> None:
+        """Spares the test 300 index files."""
+
+    monkeypatch.setattr(world.metadata, "partition_summaries", counted)
+    monkeypatch.setattr(world.indexes, "_turn", skip_turn)
+    # The metadata in memory cannot replace segments, so it would not be asked.
+    monkeypatch.setattr(world.indexes, "_summaries", world.metadata)
+    for tip in tips:
+        world.indexes.set_target(tip, lineage, 0, 99)
+    world.indexes.note_read(tips[-1], lineage, 100)
+    for _ in range(4):
+        await world.indexes.update()
+        await world.indexes.update()
+        await world.clock.sleep(10)
+    assert list(map(len, compared)) == [300, 101, 101, 100]
+    assert set().union(*compared[1:]) == set(tips)

@@ -10,6 +10,7 @@ from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import connect
+from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.suite_tls import client_settings
@@ -165,7 +166,7 @@ class TieringComponents:
         )
         roles = HostedRoles(self._partitions)
         if metadata.uses_metadata_topic:
-            await starting.enter_async_context(subscription_loop(metadata, self._tiered_partitions))
+            await starting.enter_async_context(self._subscriptions(metadata))
         self.broker_logs = BrokerLogs(roles.find, storage, config.read(DisklessSettings).segment_ms)
         servicer = BrokerLogServicer(self.broker_logs, self.log_usages, self._led)
         self._server = BrokerLogServer(self._config, servicer, self._is_broker_ready)
@@ -190,6 +191,17 @@ class TieringComponents:
                 released_tails=self._released_tails,
             )
         )
+
+    def _subscriptions(self, metadata: RemoteLogMetadataManager) -> SupervisedLoop:
+        version = 0
+
+        def changed(*_: object) -> None:
+            nonlocal version
+            version += 1
+
+        self._partitions.add_listener(LeadershipListener(on_hosted=changed, on_stopped=changed))
+        self._logs.on_config_changed(changed)
+        return subscription_loop(metadata, self._tiered_partitions, lambda: version)
 
     def _tiered_partitions(self) -> list[TopicIdPartition]:
         hosted = self._partitions.hosted()

@@ -8,16 +8,24 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 
 def subscription_loop(
-    metadata: RemoteLogMetadataManager, assigned: Callable[[], Iterable[TopicIdPartition]]
+    metadata: RemoteLogMetadataManager,
+    assigned: Callable[[], Iterable[TopicIdPartition]],
+    version: Callable[[], object] = object,
 ) -> SupervisedLoop:
-    """A loop that reports added and removed partitions. Fencing is left to the leaders' tasks."""
+    """A loop that reports added and removed partitions. Fencing is left to the leaders' tasks.
+
+    The partitions are compared only when `version` returns another value; by default, always.
+    """
     reported: set[TopicIdPartition] = set()
+    reported_version = object()
 
     async def report() -> None:
-        nonlocal reported
+        nonlocal reported, reported_version
+        if (current_version := version()) == reported_version:
+            return
         current = set(assigned())
         await metadata.on_partition_leadership_changes({}, current - reported)
         await metadata.on_stop_partitions(reported - current)
-        reported = current
+        reported, reported_version = current, current_version
 
     return SupervisedLoop("metadata subscriptions", report, interval_s=1.0)

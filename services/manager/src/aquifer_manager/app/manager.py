@@ -233,7 +233,9 @@ class Manager:
             registered = parts.registry.partitions
             await stack.enter_async_context(
                 subscription_loop(
-                    metadata, lambda: (partition.topic_id_partition for partition in registered())
+                    metadata,
+                    lambda: (partition.topic_id_partition for partition in registered()),
+                    lambda: parts.registry.version,
                 )
             )
         if channels:

@@ -16,10 +16,15 @@ from aquifer_manager.domain.scheduling.tasks import TaskKey
 
 
 class Registry:
-    """Brokers, leases and partitions, in memory only. Brokers announce them again to a new manager."""
+    """Brokers, leases and partitions, in memory only. Brokers announce them again to a new manager.
+
+    Attributes:
+        version: rises whenever a partition is added or removed.
+    """
 
     def __init__(self, *, lease_ms: int, clock: Clock) -> None:
         self.lease_ms = lease_ms
+        self.version = 0
         self._clock = clock
         self._brokers: dict[int, Broker] = {}
         self._partitions: dict[TopicIdPartition, RegisteredPartition] = {}
@@ -258,6 +263,7 @@ class Registry:
                 work=PartitionWork(topic_id_partition=tip),
             )
             self._partitions[tip] = partition
+            self.version += 1
             self._by_topic_id.setdefault(tip.topic_id, set()).add(tip)
         return partition
 
@@ -284,6 +290,7 @@ class Registry:
         followed = partition.followers.pop(broker_id, None) is not None
         if partition.leader_broker_id is None and not partition.followers:
             del self._partitions[tip]
+            self.version += 1
             self._forget_topic(tip)
         return led or followed
 
