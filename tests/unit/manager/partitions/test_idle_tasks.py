@@ -142,6 +142,7 @@ async def test_idle_partitions_cost_only_the_sweep(cluster: Cluster) -> None:
     tips = [partition(number=number) for number in range(600)]
     await cluster.lead(tips, rewrite=REWRITE)
     assert cluster.faults.calls.count("on_partition_leadership_changes") <= 10
+    assert cluster.faults.calls.count("partition_summaries") <= 20
     cluster.leader.changed(*tips)
     assert await cluster.runs_in(1) == {}
     described, calls = cluster.leader.described, len(cluster.faults.calls)

@@ -119,7 +119,7 @@ class LeaderLogs:
         async with work.beginning:
             if not work.announced:
                 with suppress(AquiferError):
-                    await self._begin(assignment, 0)
+                    await self._begin(assignment, 0, is_ahead=True)
 
     def update_index(self, assignment: Assignment, log: LogDescription) -> None:
         """Report the highest remote offset to the partition's local remote index."""
@@ -164,7 +164,9 @@ class LeaderLogs:
         summary = await self._summaries.summary(assignment.topic_id_partition)
         return -1 if summary is None else summary.highest_end_offset
 
-    async def _begin(self, assignment: Assignment, max_segments: int) -> LogDescription | None:
+    async def _begin(
+        self, assignment: Assignment, max_segments: int, *, is_ahead: bool = False
+    ) -> LogDescription | None:
         """Starts a leader epoch. Returns the log's description from offset 0, or None if raising its log start has outdated that."""
         work, tip = assignment.work, assignment.topic_id_partition
         log = await self.describe(assignment, max_segments=max_segments)
@@ -187,6 +189,8 @@ class LeaderLogs:
             work.copied_offset = highest
         if recorded is not None:
             work.recorded_log_start = max(work.recorded_log_start, min(recorded, log_start))
+        if is_ahead and summary is not None and not summary.segments:
+            work.empty_summary = summary
         if highest >= 0:
             self._activate(assignment, TaskType.REWRITE)
         if work.failed:

@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import dataclass, field
 
+from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.local_log import LogDescription
@@ -80,6 +81,7 @@ class PartitionWork:
         probing: the last copy failed, so one at a time is tried until one succeeds.
         reported_s: monotonic time at which the highest remote offset was last reported to the broker.
         idle_plan: retention has nothing to delete for now.
+        empty_summary: a summary without segments from the start of the leader epoch, which serves the first expiration run.
         rewrite_blocked_ms: since when something has prevented a rewrite that is due.
         observed: last known state of the local log with its rolled segments.
         lagging: base offset of the oldest segment that is not remote, and when that was seen first, by the wall clock.
@@ -100,6 +102,7 @@ class PartitionWork:
     probing: bool = False
     reported_s: float = float("-inf")
     idle_plan: IdlePlan | None = None
+    empty_summary: PartitionSummary | None = None
     rewrite_wait: RewriteWait | None = None
     rewrite_blocked_ms: int | None = None
     observed: LogDescription | None = None
@@ -122,7 +125,7 @@ class PartitionWork:
         self.announced = False
         self.copied_offset = None
         self.recorded_log_start = -1
-        self.idle_plan = self.rewrite_wait = None
+        self.idle_plan = self.rewrite_wait = self.empty_summary = None
 
     @property
     def highest_remote_offset(self) -> int:
@@ -167,7 +170,7 @@ class PartitionWork:
         if metadata.segment_id.id not in self.in_progress:
             return
         self.in_progress.discard(metadata.segment_id.id)
-        self.idle_plan = None
+        self.idle_plan = self.empty_summary = None
         self.copied_segments += 1
         self.copied_bytes += metadata.segment_size_bytes
         if self.copied_offset is not None and self.leader_epoch == leader_epoch:

@@ -165,7 +165,10 @@ class ExpirationTask:
         work, policy = assignment.work, self._policy(assignment, log)
         known, work.idle_plan = work.idle_plan, None
         tip = assignment.topic_id_partition
-        summary = None if policy.in_progress else await self._summaries.summary(tip)
+        empty, work.empty_summary = work.empty_summary, None
+        if empty is not None and log.highest_remote_offset >= 0:
+            empty = None
+        summary = None if policy.in_progress else empty or await self._summaries.summary(tip)
         if summary is None:
             return await self._plan(assignment, log, policy)
         if known and is_still_empty(known, log, policy, summary, expiry_time_ms(self._clock)):
