@@ -9,6 +9,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
@@ -40,6 +41,8 @@ _SPLIT_AFTER_S: Final = 1.0
 _REPORT_AFTER_S: Final = 2.0
 _REPORT_FOR_S: Final = 10.0
 _LIMITED_SHARE: Final = 0.1
+# A file waits half an interval at most, and the response still has to reach the producer.
+_AWAITED_ROUND_TRIP_INTERVALS: Final = 1.25
 _CLIENT_ID_LENGTH: Final = 200
 
 
@@ -115,6 +118,7 @@ class _Window:
         size: The requests in flight with which it last stalled; 0 if it has had more since.
         has_true_times: Fresh batches have had different timestamps, so those are times of sending.
         refuted_s: When an early upload last disproved a backlog that was inferred from request sizes.
+        resumes_s: When it may send again after a stall; -inf once it has.
     """
 
     def __init__(self, client_id: str) -> None:
@@ -123,7 +127,7 @@ class _Window:
         self.in_flight: deque[_Sent] = deque()
         self.in_flight_bytes = 0
         self.has_true_times = False
-        self.responded_s = self.refuted_s = -inf
+        self.responded_s = self.refuted_s = self.resumes_s = -inf
         self.backlog: _Backlog | None = None
         self.pacing = ProducerPacing()
         self._arrived_s = self._released_s = -inf
@@ -133,7 +137,13 @@ class _Window:
         self._ended_full = False
         self._fresh_at_ms: int | None = None
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether records wait for a response. With a window of one, it may have nothing to send before it has that."""
+        return len(self.in_flight) == self.size > 1
+
     def add(self, batches: Batches, now_s: float, now_ms: int, interval_s: float) -> None:
+        self.resumes_s = -inf
         fresh_s = max(interval_s, _MIN_FRESH_S)
         sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
         self.pacing.note_request(now_s, interval_s, is_full=sent.is_full)
@@ -207,6 +217,8 @@ class ProducerWindows:
         self._behind: TTLCache[tuple[str, str, str], ProducerBehind] = TTLCache(
             CLIENTS_BEHIND.most, _REPORT_FOR_S, self._now_s
         )
+        for writer in writers:
+            writer.is_expected = partial(self._is_expected, writer)
 
     def reconfigure(self, settings: DisklessSettings) -> None:
         """Applies the limits on uploads, here and in the writers."""
@@ -241,14 +253,15 @@ class ProducerWindows:
         """Notes the response to the oldest request of `sent`. Returns the milliseconds for which the producer should pause."""
         if (window := self._windows.get(client)) is None or not window.in_flight:
             return 0
-        now_s = self._now_s()
-        # With a window of one, it may have nothing to send before it has the response.
-        is_stalled = len(window.in_flight) == window.size > 1
+        now_s, is_stalled = self._now_s(), window.is_stalled
         window.remove(now_s)
         if not (client.may_pause and self._settings.paces_producers):
             return 0
         closes_s = min(writer.next_closing_s() for writer in self._writers)
-        return int(1000 * window.pacing.pause_s(now_s, closes_s, is_stalled=is_stalled))
+        pause_s = window.pacing.pause_s(now_s, closes_s, is_stalled=is_stalled)
+        if is_stalled:
+            window.resumes_s = now_s + pause_s
+        return int(1000 * pause_s)
 
     def check(self) -> None:
         """Records the metric and forgets closed connections. Call it every second."""
@@ -262,6 +275,18 @@ class ProducerWindows:
         """The producers that had been behind for 2 s at some time in the last 10 s."""
         self.check()
         return list(self._behind.values())
+
+    def _is_expected(self, writer: WalWriter, client: Client, closed_s: float) -> bool:
+        """Whether a paced producer holds records back, because it is paused or waits for the file that closed at that time."""
+        window, interval_s = self._windows.get(client), self._settings.interval_s
+        if window is None or window.backlog is not None or client.gone:
+            return False
+        if not (client.may_pause and self._settings.paces_producers):
+            return False
+        if window.is_stalled:
+            is_near = writer.round_trip_s < _AWAITED_ROUND_TRIP_INTERVALS * interval_s
+            return is_near and window.in_flight[0].arrived_s <= closed_s
+        return self._now_s() < window.resumes_s + interval_s / 2
 
     def _judge(self, window: _Window, batches: Batches, now_s: float) -> None:
         """Starts, continues or ends the backlog of a window that has just become full."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from operator import attrgetter
-from typing import Final
+from typing import Any, Final
 
 import structlog
 from aquifer_core._concurrency.task_owner import TaskOwner
@@ -144,6 +144,7 @@ class WalWriter:
 
     Attributes:
         round_trip_s: The time from the closing of the latest acknowledged file until its last result.
+        is_expected: Whether a connection that wrote to the file that closed at a time is about to write again.
     """
 
     def __init__(
@@ -160,6 +161,7 @@ class WalWriter:
         """`on_stored` must not block."""
         self.buffer = WeightedSemaphore(settings.buffer_bytes)
         self.round_trip_s = 0.0
+        self.is_expected: Callable[[Any, float], bool] = lambda _connection, _closed_s: False
         self.adds_to_transactions = committer.adds_to_transactions
         self._settings = settings
         self._file_bytes = settings.file_bytes
@@ -180,6 +182,7 @@ class WalWriter:
         )
         self._has_failed = False
         self._open: _File | None = None
+        self._last_connections: list[Hashable] = []
         self._uploading_bytes = 0
         self._closed_s = self._due_s = self._closed_early_s = -inf
         self._timer: asyncio.TimerHandle | None = None
@@ -291,16 +294,27 @@ class WalWriter:
     def _close_due_file(self, arriving: Iterable[WriteRequest] | None = None) -> None:
         """Closes the open file, unless uploads are backlogged: a small file would then only cost another request.
 
-        It also waits briefly for the rest of the requests that it has begun, which would else need the next file too.
+        It also waits briefly for the rest of the requests that it has begun, and for those that it expects.
+        Their records would else wait for a whole further interval.
         """
         self._timer = None
         if (file := self._open) is None or self._uploading_bytes > self._backlog_bytes:
             return
         arriving = [request for request in arriving or file.requests if request.is_arriving]
-        if arriving and self._loop.time() < self._due_s + self._settings.interval_s / 2:
+        may_wait = self._loop.time() < self._due_s + self._settings.interval_s / 2
+        if may_wait and (arriving or self._expects_request()):
             self._timer = self._loop.call_later(_ARRIVAL_POLL_S, self._close_due_file, arriving)
         else:
             self._close_file()
+
+    def _expects_request(self) -> bool:
+        """Whether a connection of the previous file is about to write. A file that was brought forward expects nothing."""
+        connections = self._last_connections
+        if self._due_s < self._closed_s + self._settings.interval_s:
+            return False
+        while connections and not self.is_expected(connections[-1], self._closed_s):
+            connections.pop()
+        return bool(connections)
 
     def _close_file(self) -> None:
         if (file := self._open) is None:
@@ -312,6 +326,7 @@ class WalWriter:
         if file.closed_s < self._closed_s + _EARLY_SHARE * self._settings.interval_s:
             self._closed_early_s = file.closed_s
         self._closed_s = file.closed_s
+        self._last_connections = list({request.connection: None for request in file.requests})
         telemetry.record_stage("gather", self._closed_s - file.opened_s)
         self._uploading_bytes += file.size_bytes
         self._tasks.start(self._upload(file))
