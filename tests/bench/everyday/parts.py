@@ -2,11 +2,13 @@
 
 A part is a side, a load, or SIDE_LOAD. Every chosen pair gets a new cluster, whose rounds follow one warm-up.
 AQUIFER_BENCH_ROUNDS sets the rounds; AQUIFER_BENCH_SCALE below 1 shortens warm-up and measurement.
+With AQUIFER_BENCH_FLOOR (see `floor.py`), the servers' cores at 1,000 partitions are also compared with the floor's.
 """
 
 from collections import defaultdict
 
 from aquifer_standalone.kafka.installation import KafkaUnavailableError, install
+from bench.everyday.floor import FLOOR_LOAD, measure_floor
 from bench.everyday.trial import COORDINATED_LOADS, LOADS, SIDES, measure_trial
 from bench.rounds import round_count, round_ratios, with_range
 from rich.console import Console
@@ -41,6 +43,10 @@ async def measure(parts):
             console.out(f"{side}_{load}: {shown}", highlight=False)
             found.update({f"{side}_{load}_{name}": value for name, value in measured.items()})
         yield figures(rounds)
+    if any(load == FLOOR_LOAD for _, load in pairs) and (cores := await measure_floor()):
+        for found in rounds:
+            found[f"floor_{FLOOR_LOAD}_cores"] = cores
+        yield figures(rounds)
 
 
 def figures(rounds):
@@ -59,6 +65,8 @@ def _ratios():
     for side in SIDES:
         p99 = f"{side}_paced_{{}}p_ack_ms_p99".format
         yield f"{side}_p99_1000p_over_30p", p99(1000), p99(30)
+        cores = f"{{}}_{FLOOR_LOAD}_cores".format
+        yield f"{side}_cores_1000p_over_floor", cores(side), cores("floor")
     for load in COORDINATED_LOADS:
         p99 = "coordinated_{}_ack_ms_p99".format
         yield f"coordinated_p99_{load}_over_30p", p99(load), p99("paced_30p")
