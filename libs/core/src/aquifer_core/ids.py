@@ -93,10 +93,13 @@ class TopicIdPartition:
         return f"{self.topic_id}:{self.topic}-{self.partition}"
 
 
+_shared_uuid = lru_cache(maxsize=1 << 12)(KafkaUuid)
+
+
 @lru_cache(maxsize=1 << 15)
 def shared_partition(topic_id: bytes, topic: str, partition: int) -> TopicIdPartition:
     """One object for each partition that is named for every batch. The length of `topic` must be checked."""
-    return TopicIdPartition(KafkaUuid(topic_id), topic, partition)
+    return TopicIdPartition(_shared_uuid(topic_id), topic, partition)
 
 
 @dataclass(frozen=True, slots=True, order=True)

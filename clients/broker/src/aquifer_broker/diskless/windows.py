@@ -14,8 +14,8 @@ from math import inf
 from typing import Final, NamedTuple
 
 from aquifer_core.bounds.text import CLIENTS_BEHIND
-from aquifer_core.formats.batches.batch_layout import Field
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.batch_layout import LOG_OVERHEAD_BYTES, Field
+from aquifer_core.formats.batches.record_batch import BatchHeader
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.text.escaping import shortened
@@ -46,23 +46,8 @@ _AWAITED_ROUND_TRIP_INTERVALS: Final = 1.25
 _CLIENT_ID_LENGTH: Final = 200
 
 
-class SentBatch(NamedTuple):
-    """A batch without its records, which may stay in memory only while the WAL buffer counts them."""
-
-    partition: TopicIdPartition
-    size_bytes: int
-    base_timestamp_ms: int
-    max_timestamp_ms: int
-    producer_id: int
-
-    @classmethod
-    def of(cls, partition: TopicIdPartition, batch: RecordBatch) -> "SentBatch":
-        """Copies the fields of the header."""
-        header = batch.header
-        timestamps = header[Field.BASE_TIMESTAMP], header[Field.MAX_TIMESTAMP]
-        return cls(partition, batch.size_bytes, *timestamps, header[Field.PRODUCER_ID])
-
-
+SentBatch = tuple[TopicIdPartition, BatchHeader]
+"""A batch without its records, which may stay in memory only while the WAL buffer counts them."""
 Batches = Sequence[SentBatch]
 
 
@@ -184,8 +169,9 @@ class _Window:
     def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
         """Summarizes a request. It also notes a partition that lags while others do not, until a batch of it is recent again."""
         total_bytes, is_fresh, has_large, lagging = 0, False, False, None
-        for partition, size_bytes, base_ms, max_ms, _ in batches:
-            age_ms = now_ms - max_ms
+        for partition, header in batches:
+            size_bytes = LOG_OVERHEAD_BYTES + header[Field.LENGTH]
+            age_ms = now_ms - (max_ms := header[Field.MAX_TIMESTAMP])
             total_bytes += size_bytes
             if size_bytes >= _LARGE_BATCH_BYTES:
                 has_large = True
@@ -193,7 +179,7 @@ class _Window:
                     lagging = partition
                     continue
             if not is_fresh and -fresh_ms < age_ms < fresh_ms:
-                is_fresh = now_ms - base_ms < _LONG_WAIT_MS
+                is_fresh = now_ms - header[Field.BASE_TIMESTAMP] < _LONG_WAIT_MS
                 self.has_true_times |= self._fresh_at_ms not in (None, max_ms)
                 self._fresh_at_ms = max_ms
             if self._lagging is not None and partition == self._lagging:
@@ -364,10 +350,11 @@ def _helpful_setting(batches: Batches, size_bytes: int, now_ms: int) -> str:
     """The producer's setting that limits a request of a full window."""
     if len(batches) > 1:
         return "max.request.size" if size_bytes >= _FULL_REQUEST_BYTES else "batch.size"
-    (batch,) = batches
+    ((_, header),) = batches
+    max_ms = header[Field.MAX_TIMESTAMP]
     # A batch that reaches up to the present had room for all that there was.
-    span_ms = batch.max_timestamp_ms - batch.base_timestamp_ms
-    if size_bytes >= _LARGE_BATCH_BYTES and abs(now_ms - batch.max_timestamp_ms) >= span_ms:
+    span_ms = max_ms - header[Field.BASE_TIMESTAMP]
+    if size_bytes >= _LARGE_BATCH_BYTES and abs(now_ms - max_ms) >= span_ms:
         return "batch.size"
     # librdkafka needs a request for each partition. Idempotence allows no more than five.
-    return "" if batch.producer_id >= 0 else "max.in.flight.requests.per.connection"
+    return "" if header[Field.PRODUCER_ID] >= 0 else "max.in.flight.requests.per.connection"

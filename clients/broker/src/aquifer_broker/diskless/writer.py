@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import secrets
+from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -12,6 +13,7 @@ from typing import Any, Final
 
 import structlog
 from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core._tuples import from_fields
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.batch_layout import Field
@@ -49,8 +51,14 @@ _FAILURE_MEMORY_S: Final = 60.0
 _OK: Final = ErrorCode.none
 _TIMED_OUT: Final = CommitResult(ErrorCode.request_timed_out)
 
+_coordinates: Final = from_fields(Coordinates)
+_section: Final = from_fields(WalSection)
+_stored_batch: Final = from_fields(StoredBatch)
+
 _StreamKey = tuple[bytes, int, Hashable]
 """Topic id, partition and sender."""
+NewBatch = tuple[TopicIdPartition, BatchHeader, bytes]
+"""A validated batch with its partition and header."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -80,13 +88,15 @@ class WriteRequest:
             self._done.set_result(None)
         return self._done
 
-    def track(self, write: "Write", on_deadline: Callable[[Sequence["Write"]], None]) -> None:
-        """Notes that the writer has buffered a batch, and starts the request's timer."""
+    def track(
+        self, writes: Iterable["Write"], on_deadline: Callable[[Sequence["Write"]], None]
+    ) -> None:
+        """Notes that the writer buffers batches, and starts the request's timer."""
         if not self._open:
             self._timer = asyncio.get_running_loop().call_at(
                 self.deadline_s, lambda: on_deadline(tuple(self._open))
             )
-        self._open[write] = None
+        self._open.update(dict.fromkeys(writes))
 
     def untrack(self, write: "Write") -> None:
         """Notes that a batch has its result, and completes the request after the last."""
@@ -191,34 +201,46 @@ class WalWriter:
         """Applies the limits on uploads, from the next file on."""
         self._settings = settings
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether every batch has its result."""
+        return not self._streams
+
     async def add(
         self, partition: TopicIdPartition, batch: RecordBatch, request: WriteRequest
     ) -> Write:
         """Buffers a validated batch, waiting for room."""
-        header = batch.header
+        header, data = batch.header, _detached(batch)
         write = Write(partition, _key(partition, header, request.connection), request, header)
-        refusal, size_bytes = self._committer.refusal(), LOG_OVERHEAD_BYTES + header[Field.LENGTH]
+        refusal, size_bytes = self._committer.refusal(), len(data)
         if refusal is None and not self.buffer.try_acquire(size_bytes + _ENTRY_BYTES):
             refusal = await self._await_room(size_bytes + _ENTRY_BYTES, request.deadline_s)
-        if refusal is not None:
+        if refusal is None:
+            self._gather([write], [data], request)
+        else:
             self._note_failure(write, refusal)
             _set_result(write, refusal)
-            return write
-        self._streams.setdefault(write.key, {})[write] = None
-        request.track(write, self._time_out)
-        if self._open is not None and self._open.size_bytes + size_bytes > self._file_bytes:
-            self._close_file()
-        if (file := self._open) is None:
-            file = self._open = _File(self._loop.time())
-            self._close_at(max(file.opened_s, self._closed_s + self._settings.interval_s))
-        write.file = file
-        file.batches.append((write, _detached(batch, size_bytes)))
-        file.requests[request] = None
-        file.size_bytes += size_bytes
-        file.without_result += 1
-        if file.size_bytes >= self._file_bytes or len(file.batches) >= _MAX_FILE_BATCHES:
-            self._close_file()
         return write
+
+    async def add_all(self, batches: Sequence[NewBatch], request: WriteRequest) -> list[Write]:
+        """Like `add` for each of one or more batches, but in one step if there is room for all."""
+        contents = [data for _, _, data in batches]
+        weight = sum(map(len, contents)) + _ENTRY_BYTES * len(contents)
+        if (
+            self._committer.refusal() is not None
+            or weight > self.buffer.capacity
+            or not self.buffer.try_acquire(weight)
+        ):
+            return [
+                await self.add(partition, RecordBatch.with_header(data, header), request)
+                for partition, header, data in batches
+            ]
+        writes = [
+            Write(partition, _key(partition, header, request.connection), request, header)
+            for partition, header, _ in batches
+        ]
+        self._gather(writes, contents, request)
+        return writes
 
     def next_closing_s(self) -> float:
         """When the next file will close: infinity while the writer is idle, and the past while files close early."""
@@ -274,6 +296,27 @@ class WalWriter:
         if writes:
             await asyncio.wait([write.future() for write in writes], timeout=timeout_s)
         self._time_out(writes)
+
+    def _gather(
+        self, writes: Sequence[Write], contents: Sequence[bytes], request: WriteRequest
+    ) -> None:
+        """Puts batches for which the buffer has room into the open file, and closes each file that they fill."""
+        request.track(writes, self._time_out)
+        streams, max_bytes = self._streams, self._file_bytes
+        for entry in zip(writes, contents, strict=True):
+            write, size_bytes = entry[0], len(entry[1])
+            streams.setdefault(write.key, {})[write] = None
+            if (file := self._open) is None or file.size_bytes + size_bytes > max_bytes:
+                self._close_file()
+                file = self._open = _File(self._loop.time())
+                self._close_at(max(file.opened_s, self._closed_s + self._settings.interval_s))
+            write.file = file
+            file.batches.append(entry)
+            file.requests[request] = None
+            file.size_bytes += size_bytes
+            file.without_result += 1
+            if file.size_bytes >= max_bytes or len(file.batches) >= _MAX_FILE_BATCHES:
+                self._close_file()
 
     async def _await_room(self, size_bytes: int, deadline_s: float) -> CommitResult | None:
         try:
@@ -359,30 +402,43 @@ class WalWriter:
 
     async def _put(self, file_id: WalFileId, file: _File) -> None:
         groups = self._by_partition(file)
-        sections = [
-            WalSection(group[0][0].partition, [data for _, data in group]) for group in groups
-        ]
+        sections = [section for section, _ in groups]
         started_s = self._loop.time()
         async with asyncio.timeout(_PUT_TIMEOUT_S):
             await self._store.put(file_id, sections)
         position, file.stored_s = 0, self._loop.time()
-        for write, data in itertools.chain.from_iterable(groups):
-            write.stored = Coordinates(file_id, position, len(data), write.header[Field.CRC])
-            position += len(data)
+        for _, writes in groups:
+            for write in writes:
+                size_bytes = LOG_OVERHEAD_BYTES + write.header[Field.LENGTH]
+                write.stored = _coordinates(
+                    (file_id, position, size_bytes, write.header[Field.CRC])
+                )
+                position += size_bytes
         telemetry.record_stage("put", file.stored_s - started_s)
         telemetry.PUTS.add(1, {semconv.OUTCOME.key: "ok"})
         telemetry.PUT_BYTES.add(position)
         self._on_stored(file_id, sections)
 
-    def _by_partition(self, file: _File) -> list[list[tuple[Write, bytes]]]:
+    def _by_partition(self, file: _File) -> list[tuple[WalSection, list[Write]]]:
         """Groups a file's batches by partition. Partitions of one leader are adjacent, so that it reads them with one request."""
-        groups: dict[tuple[int, bytes, int], list[tuple[Write, bytes]]] = {}
+        topics: dict[bytes, dict[int, tuple[list[bytes], list[Write]]]] = defaultdict(dict)
+        for write, data in file.batches:
+            topic_id, number, _ = write.key
+            if (group := topics[topic_id].get(number)) is None:
+                topics[topic_id][number] = [data], [write]
+            else:
+                group[0].append(data)
+                group[1].append(write)
+        by_leader: dict[int, list[tuple[WalSection, list[Write]]]] = defaultdict(list)
         leaders = Leaders(self._view)
-        for entry in file.batches:
-            partition = entry[0].partition
-            place = leaders.of(partition)[0], partition.topic_id.raw, partition.partition
-            groups.setdefault(place, []).append(entry)
-        return [groups[place] for place in sorted(groups)]
+        for _, groups in sorted(topics.items()):
+            for number in sorted(groups):
+                contents, writes = groups[number]
+                partition = writes[0].partition
+                by_leader[leaders.of(partition)[0]].append(
+                    (_section((partition, contents)), writes)
+                )
+        return [group for leader in sorted(by_leader) for group in by_leader[leader]]
 
     def _commit_stored(self, file: _File) -> None:
         """Commits a file's batches in its order, then those of later files that waited for it."""
@@ -398,14 +454,16 @@ class WalWriter:
                     if predecessor is None and self._has_failed and self._follows_failure(write):
                         predecessor = coordinates
                     ready.append(
-                        StoredBatch(
-                            write.partition,
-                            write.header,
-                            encode_placeholder(write.header, coordinates[0], coordinates[1]),
-                            coordinates,
-                            predecessor,
-                            write.request.options,
-                            partial(self._complete, write),
+                        _stored_batch(
+                            (
+                                write.partition,
+                                write.header,
+                                encode_placeholder(write.header, coordinates[0], coordinates[1]),
+                                coordinates,
+                                predecessor,
+                                write.request.options,
+                                partial(self._complete, write),
+                            )
                         )
                     )
                 predecessor = coordinates
@@ -459,10 +517,10 @@ class WalWriter:
         write.request.untrack(write)
 
 
-def _detached(batch: RecordBatch, size_bytes: int) -> bytes:
+def _detached(batch: RecordBatch) -> bytes:
     """Copies a batch only if it is a view that would keep a larger buffer in memory."""
     owner = (data := batch.data).obj
-    return owner if isinstance(owner, bytes) and len(owner) == size_bytes else bytes(data)
+    return owner if isinstance(owner, bytes) and len(owner) == len(data) else bytes(data)
 
 
 def _key(partition: TopicIdPartition, header: BatchHeader, connection: Hashable) -> _StreamKey:

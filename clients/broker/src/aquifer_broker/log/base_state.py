@@ -1,7 +1,9 @@
 """The state that every kind of log has."""
 
 from dataclasses import dataclass
+from typing import Final
 
+from aquifer_core._tuples import from_fields
 from aquifer_core.errors import OffsetOutOfRangeError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache
@@ -9,6 +11,8 @@ from aquifer_core.producers.state import ProducerState
 
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.values import FetchIsolation, LogOffsets
+
+_log_offsets: Final = from_fields(LogOffsets)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -60,13 +64,15 @@ class BaseState:
 
     def offsets(self) -> LogOffsets:
         """All offsets at this moment."""
-        return LogOffsets(
-            self.log_start_offset,
-            self.local_log_start_offset,
-            self.high_watermark,
-            self.last_stable_offset,
-            self.log_end_offset,
-            self.highest_offset_in_remote_storage,
+        return _log_offsets(
+            (
+                self.log_start_offset,
+                self.local_log_start_offset,
+                self.high_watermark,
+                self.last_stable_offset,
+                self.log_end_offset,
+                self.highest_offset_in_remote_storage,
+            )
         )
 
     def check_local(self, offset: int) -> None:

@@ -305,9 +305,11 @@ def _sized(write_length: Writer, *, nullable: bool) -> Writer:
 
 
 def _array(write_item: Writer, write_length: Writer) -> Writer:
+    null, empty = _encoded(write_length, -1), _encoded(write_length, 0)
+
     def write(out: Output, values: Any) -> None:
-        if values is None:
-            write_length(out, -1)
+        if not values:
+            out.tail += null if values is None else empty
             return
         if type(values) is Encoded:
             out.write(values)

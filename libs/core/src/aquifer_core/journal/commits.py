@@ -3,8 +3,10 @@
 import struct
 from collections.abc import Iterable
 from enum import IntEnum
+from itertools import starmap
 from typing import Final, NamedTuple
 
+from aquifer_core._tuples import from_fields
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.logs import KEY_BYTES, LogKey
 from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES
@@ -67,21 +69,21 @@ class EndRequest(NamedTuple):
 
 def encode_commits(commits: Iterable[Commit]) -> bytes:
     """Packs commits into the bytes field of a `CommitBatches` request."""
-    return b"".join([_COMMIT.pack(*commit) for commit in commits])
+    return b"".join(starmap(_COMMIT.pack, commits))
 
 
 def decode_commits(data: bytes) -> list[Commit]:
     """Inverts `encode_commits`; raises `InvalidRequestError`."""
     if len(data) % _COMMIT.size:
         raise InvalidRequestError(f"commits take {_COMMIT.size} bytes each; got {len(data)} bytes")
-    return list(map(Commit._make, _COMMIT.iter_unpack(data)))
+    return list(map(from_fields(Commit), _COMMIT.iter_unpack(data)))
 
 
 def encode_results(results: Iterable[Result]) -> bytes:
     """Packs results into the bytes field of a `CommitBatches` or `WriteMarkers` response."""
-    return b"".join([_RESULT.pack(*result) for result in results])
+    return b"".join(starmap(_RESULT.pack, results))
 
 
 def decode_results(data: bytes) -> list[Result]:
     """Inverts `encode_results`."""
-    return list(map(Result._make, _RESULT.iter_unpack(data)))
+    return list(map(from_fields(Result), _RESULT.iter_unpack(data)))

@@ -5,16 +5,16 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from aquifer_core._tuples import from_fields
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import KEY_BYTES, LogKey
 
 # Packed, because there is one of each for almost every batch.
-_POSITION: Final = struct.Struct(f">{KEY_BYTES}sqq?iqqi")
 _BOUNDS: Final = struct.Struct(">iqqi")
-_POSITION_AND_BYTES: Final = struct.Struct(f">{KEY_BYTES}sqq?{_BOUNDS.size}s")
+_POSITION: Final = struct.Struct(f">{KEY_BYTES}sqq?{_BOUNDS.size}s")
 _UPDATE: Final = struct.Struct(f">{KEY_BYTES}sqqI{_BOUNDS.size}s")
-_NO_BOUNDS: Final = Bounds()
+_NO_BOUNDS: Final = _BOUNDS.pack(*Bounds())
 
 
 class Position(NamedTuple):
@@ -51,7 +51,13 @@ def encode_positions(positions: Iterable[Position]) -> bytes:
     """Packs positions into the bytes field of a `FollowLogs` request."""
     return b"".join(
         [
-            _POSITION.pack(key, offset, version, bounds is not None, *(bounds or _NO_BOUNDS))
+            _POSITION.pack(
+                key,
+                offset,
+                version,
+                bounds is not None,
+                _BOUNDS.pack(*bounds) if bounds else _NO_BOUNDS,
+            )
             for key, offset, version, bounds in positions
         ]
     )
@@ -63,9 +69,10 @@ def decode_positions(data: bytes) -> list[Position]:
         raise InvalidRequestError(
             f"positions take {_POSITION.size} bytes each; got {len(data)} bytes"
         )
+    position = from_fields(Position)
     return [
-        tuple.__new__(Position, (key, offset, version, _bounds(bounds) if has_bounds else None))
-        for key, offset, version, has_bounds, bounds in _POSITION_AND_BYTES.iter_unpack(data)
+        position((key, offset, version, _bounds(packed) if has_bounds else None))
+        for key, offset, version, has_bounds, packed in _POSITION.iter_unpack(data)
     ]
 
 
@@ -83,12 +90,12 @@ def encode_updates(updates: Iterable[Update]) -> bytes:
 
 def decode_updates(data: bytes) -> list[Update]:
     """Inverts `encode_updates`."""
-    updates, end = [], 0
+    updates, end, update = [], 0, from_fields(Update)
     while end < len(data):
         key, version, end_offset, size_bytes, packed = _UPDATE.unpack_from(data, end)
         start = end + _UPDATE.size
         end = start + size_bytes
-        updates.append(Update(key, version, _bounds(packed), end_offset, data[start:end]))
+        updates.append(update((key, version, _bounds(packed), end_offset, data[start:end])))
     return updates
 
 

@@ -17,7 +17,6 @@ from aquifer_core.formats.batches.batch_layout import (
     MAGIC,
     TIMESTAMP_TYPE_MASK,
     TRANSACTIONAL_MASK,
-    Field,
     TimestampType,
 )
 from aquifer_core.formats.batches.checksum import Buffer, crc32c
@@ -96,12 +95,22 @@ def make_placeholder(batch: RecordBatch, file: WalFileId, position: int) -> Reco
 def encode_placeholder(header: BatchHeader, file: WalFileId, position: int) -> bytes:
     """As `make_placeholder`, from the batch's header."""
     offset, length, leader_epoch, magic, crc, attributes = header[:6]
+    delta, base_ms, max_ms, producer_id, producer_epoch, sequence, _ = header[6:]
+    wal_epoch, broker_id, broker_epoch, file_sequence = file
     checked = _CHECKED.pack(
         attributes & ~CODEC_MASK | PLACEHOLDER_MASK,
-        *header[Field.LAST_OFFSET_DELTA : Field.RECORD_COUNT],
+        delta,
+        base_ms,
+        max_ms,
+        producer_id,
+        producer_epoch,
+        sequence,
         1,
         _PREFIX,
-        *file,
+        wal_epoch,
+        broker_id,
+        broker_epoch,
+        file_sequence,
         position,
         LOG_OVERHEAD_BYTES + length,
         crc,

@@ -102,7 +102,27 @@ async def test_a_fetch_reads_and_returns_only_partitions_that_changed(probe, con
     assert await answered(task) == {2: (1, [0])}
     assert await consumer.fetch({2: 1}) == {}
     assert await consumer.fetch() == {}
-    assert reads == [2, 2]
+    assert reads == [2]
+
+
+async def test_a_consumer_that_keeps_up_costs_one_read_for_each_change(tmp_path, reads):
+    async with DisklessBrokers(tmp_path) as cluster:
+        await cluster.open(1)
+        probe = Probe(cluster.nodes[1].port("PLAINTEXT"), "t")
+        await probe.topic(partitions=4, configs={"diskless.enable": "true"})
+        async with KafkaWire(probe.port) as wire:
+            consumer = SessionConsumer(wire)
+            assert await consumer.fetch(START) == EMPTY
+            await write(probe, 1, 2, 3)
+            assert await consumer.fetch() == dict.fromkeys((1, 2, 3), (1, [0]))
+            await write(probe, 2)
+            reads.clear()
+            # Partition 1 is taken, 2 has moved on, and 3 is asked for again.
+            assert await consumer.fetch({1: 1, 2: 1}) == {2: (2, [1]), 3: (1, [0])}
+            assert sorted(reads) == [2, 3]
+            await write(probe, 1)
+            assert await consumer.fetch({2: 2, 3: 1}) == {1: (2, [1])}
+            assert await consumer.fetch({1: 2, 3: 0}) == {3: (1, [0])}
 
 
 async def test_a_fetch_without_a_session_does_not_read_idle_partitions_again(

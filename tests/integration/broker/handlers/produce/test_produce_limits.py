@@ -3,8 +3,10 @@
 import asyncio
 import datetime
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
+from aquifer_broker.handlers.produce import admission, handler
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.bounds import records as bounds
 from aquifer_core.formats.batches.batch_layout import CompressionCodec
@@ -62,6 +64,25 @@ async def test_limits_of_a_diskless_topic(tmp_path, monkeypatch):
     async with DisklessBrokers(tmp_path) as brokers:
         await brokers.open(1)
         await check_limits(await brokers.create(1, diskless_enable="true"), monkeypatch)
+
+
+async def test_plain_diskless_batches_are_validated_in_runs(tmp_path, monkeypatch):
+    alone = Mock(wraps=admission.validate_client_batch_async)
+    runs = Mock(wraps=admission.plain_headers)
+    monkeypatch.setattr(admission, "validate_client_batch_async", alone)
+    monkeypatch.setattr(admission, "plain_headers", runs)
+    monkeypatch.setattr(handler, "_RUN_BATCHES", 40)
+    async with DisklessBrokers(tmp_path) as brokers:
+        await brokers.open(1)
+        topic, plain = await brokers.create(1, diskless_enable="true"), raw_batch()
+        answers = await produce(topic, [plain] * 100)
+        assert [answer.base_offset for answer in answers] == list(range(0, 300, 3))
+        assert (runs.call_count, alone.call_count) == (3, 0)
+
+        compressed = raw_batch(records_at(BASE_MS), CompressionCodec.ZSTD)
+        answers = await produce(topic, [plain, compressed, plain[:-1] + b"x", plain])
+        assert [answer.base_offset for answer in answers] == [300, 303, -1, 304]
+        assert answers[2].error_code is ErrorCode.corrupt_message
 
 
 async def test_refused_batches_use_up_the_cpu_time_too(topic, monkeypatch):

@@ -11,6 +11,7 @@ from typing import Final
 import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core._tuples import from_fields
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK, Field
@@ -50,6 +51,9 @@ _MESSAGES: Final[dict[int, str]] = {
     ErrorCode.invalid_txn_state: "an earlier transaction of this producer is open in the partition;"
     " if it hangs, end it with kafka-transactions.sh abort",
 }
+
+_commit: Final = from_fields(Commit)
+_commit_result: Final = from_fields(CommitResult)
 
 
 @dataclass(slots=True, eq=False)
@@ -136,12 +140,15 @@ class CoordinatorCommitter:
     def commit(self, batches: Sequence[StoredBatch]) -> None:
         span = trace.get_current_span()
         for partition, header, placeholder, stored, predecessor, options, on_result in batches:
-            commit = Commit(
-                log_key(partition.topic_id, partition.partition),
-                placeholder,
-                predecessor is not None,
-                predecessor.encode() if predecessor else b"",
-                partition.topic in options.log_append_time_topics,
+            commit = _commit(
+                (
+                    log_key(partition.topic_id, partition.partition),
+                    placeholder,
+                    predecessor is not None,
+                    predecessor.encode() if predecessor else b"",
+                    partition.topic in options.log_append_time_topics,
+                    False,
+                )
             )
             pending = self._pending[stored] = _Pending(
                 partition.topic, stored, header, commit, options, on_result, span
@@ -244,7 +251,7 @@ class CoordinatorCommitter:
                 if has_unverified:
                     self._unverified.pop(pending.producer, None)
                 self._complete(
-                    pending, CommitResult(_OK, None, base_offset, time_ms, log_start_offset)
+                    pending, _commit_result((_OK, None, base_offset, time_ms, log_start_offset))
                 )
             elif code == Code.EARLY:
                 pending.stop_timer()
@@ -285,7 +292,8 @@ class CoordinatorCommitter:
 
     def _complete(self, pending: _Pending, result: CommitResult) -> None:
         if self._pending.pop(pending.stored, None) is not None:
-            pending.stop_timer()
+            if pending.timer is not None:
+                pending.stop_timer()
             pending.on_result(result)
 
 

@@ -4,6 +4,7 @@ from itertools import dropwhile
 from math import inf
 from typing import Final
 
+from aquifer_core._tuples import from_fields
 from aquifer_core.errors import CorruptDataError, NotLeaderError
 from aquifer_core.journal.entries import Bounds, batch_of, offset_of, split_entries
 from aquifer_core.journal.following import Position, Update
@@ -12,6 +13,8 @@ from aquifer_core.journal.logs import log_key
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.follower import RemoteBootstrap
+
+_position: Final = from_fields(Position)
 
 
 class DivergedError(CorruptDataError):
@@ -58,14 +61,14 @@ class FollowedLog:
         """The tail's end and version, with the bounds that it proposes."""
         offset = self.log.log_end_offset - self._is_unverified
         version = self._version if self.updated_in >= self.wanted_in else -1
-        return Position(self.key, offset, version, self.proposal())
+        return _position((self.key, offset, version, self.proposal()))
 
     def proposal(self) -> Bounds | None:
         """The bounds to propose, if the journal lacks them. Any tail may raise the log start; the rest is up to the home."""
         recorded, partition = self.journal_bounds, self.partition
         if recorded is None:
             return Bounds(partition.leader_epoch) if partition.is_assigned_leader else None
-        bounds, epoch = recorded, partition.leader_epoch
+        bounds, epoch = recorded, partition.info.leader_epoch
         if self.wanted_start > recorded.log_start_offset:
             bounds = bounds._replace(log_start_offset=self.wanted_start)
         if partition.is_assigned_leader and epoch >= recorded.leader_epoch:

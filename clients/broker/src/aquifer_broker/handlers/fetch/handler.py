@@ -195,6 +195,7 @@ class _ConsumerFetch:
                     read = await fetch_pass.read(target)
                 entry.read = read
                 entry.watch(read.hosted)
+            entry.has_moved = False
             if not read.is_idle:
                 if read.error is not ErrorCode.topic_authorization_failed:
                     reads.append(read)

@@ -88,6 +88,31 @@ class PartitionRead:
             or self.preferred_replica is not None
         )
 
+    def continues_at(self, offset: int) -> bool:
+        """Whether the checks of this read also hold for one at an offset, where it has reached the bound."""
+        hosted, basis, target = self.hosted, self.basis, self.target
+        return (
+            self.end_offset == offset
+            and hosted is not None
+            and basis is not None
+            and basis[0] is hosted.role
+            and basis[1] is hosted.info
+            # An older epoch may end before this offset.
+            and (
+                target.last_fetched_epoch in (-1, self.leader_epoch)
+                or target.fetch_offset == offset
+            )
+        )
+
+    def rest_at(self, offset: int) -> bool:
+        """Becomes the idle read at an offset, if it `continues_at` it. The partition must not have changed since."""
+        if not self.continues_at(offset):
+            return False
+        self.target.fetch_offset, self.is_idle, self.available_bytes = offset, True, 0
+        if self.aborted:
+            self.aborted = ()
+        return True
+
 
 class FetchPass:
     """Reads targets in order within one byte budget; the first batch of the response always fits (KIP-74).
@@ -191,19 +216,10 @@ class FetchPass:
         Returns:
             False if it takes a `read`.
         """
-        hosted, basis = read.hosted, read.basis
-        if hosted is None or basis is None or read.end_offset != offset:
+        hosted = read.hosted
+        if hosted is None or self._is_draining or not read.continues_at(offset):
             return False
-        if basis[0] is not hosted.role or basis[1] is not hosted.info or self._is_draining:
-            return False
-        target = read.target
-        # An older epoch may end before this offset.
-        if target.fetch_offset != offset and target.last_fetched_epoch not in (
-            -1,
-            read.leader_epoch,
-        ):
-            return False
-        target.fetch_offset, read.offsets = offset, hosted.log.offsets
+        read.target.fetch_offset, read.offsets = offset, hosted.log.offsets
         try:
             return self._read_at_once(read, hosted, read.offsets)
         except AquiferError:
@@ -212,11 +228,12 @@ class FetchPass:
     def _read_at_once(self, read: PartitionRead, hosted: Partition, offsets: LogOffsets) -> bool:
         """Completes a read that finds nothing, or all that there is in memory."""
         log, offset = hosted.log, read.target.fetch_offset
-        bound, is_behind = (
-            offsets.bound(self._isolation),
-            log.acknowledged_end > offsets.high_watermark,
-        )
-        if is_behind or offset < offsets.local_log_start_offset or not hosted.serves_consumers:
+        bound = offsets.bound(self._isolation)
+        if (
+            log.acknowledged_end > offsets.high_watermark
+            or offset < offsets.local_log_start_offset
+            or not hosted.serves_consumers
+        ):
             return False
         if offset >= bound:
             if offset > offsets.log_end_offset or not log.is_online:

@@ -12,6 +12,8 @@ from aquifer_broker.handlers.fetch.read import PartitionRead
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import TopicKey
 from aquifer_broker.protocol.messages.fetch import (
+    DIVERGENCE_SINCE,
+    LEADER_EPOCH_SINCE,
     FetchPartition,
     FetchRequest,
     PartitionResponse,
@@ -21,6 +23,8 @@ from aquifer_broker.replication.partition import Partition
 
 PAUSE_EVERY: Final = 64
 _RANK: Final = attrgetter("rank")
+
+_Terms = Callable[[FetchPartition], object]
 
 
 class SessionEntry:
@@ -33,6 +37,7 @@ class SessionEntry:
         read: The last read; between fetches, only one that reached the bound, without its records.
         answer: The response for an idle `read`, kept for the next full fetch.
         sent: The high watermark and log start that the consumer knows.
+        has_moved: The partition has reported a change since `read`.
     """
 
     __slots__ = (
@@ -40,6 +45,7 @@ class SessionEntry:
         "_session",
         "_unsubscribe",
         "answer",
+        "has_moved",
         "key",
         "position",
         "rank",
@@ -56,6 +62,7 @@ class SessionEntry:
         self.read: PartitionRead | None = None
         self.answer: PartitionResponse | None = None
         self.sent: tuple[int, int] | None = None
+        self.has_moved = False
         self._session = session
         self._hosted: Partition | None = None
         self._unsubscribe: Callable[[], None] | None = None
@@ -69,7 +76,7 @@ class SessionEntry:
             self._unsubscribe = None if hosted is None else hosted.subscribe(self._on_moved)
 
     def _on_moved(self) -> None:
-        session = self._session
+        session, self.has_moved = self._session, True
         session.changed.add(self)
         if session.on_moved is not None:
             session.on_moved(self)
@@ -126,13 +133,13 @@ class FetchSession:
     async def update(self, call: Call[FetchRequest], *, is_full: bool) -> None:
         """Applies what a request names and forgets."""
         self.is_full, self.answered = is_full, []
-        first_rank, named = next(self._ranks), 0
+        first_rank, named, terms_of = next(self._ranks), 0, _terms_in(call.version)
         for number, requested in enumerate(call.body.topics, 1):
             if requested.partitions:
                 key = key_of(requested, call.version)
                 entries = self._entries_of(key)
                 for position in requested.partitions:
-                    self._name(entries, key, position)
+                    self._name(entries, key, position, terms_of)
                     if not (named := named + 1) % PAUSE_EVERY:
                         await call.pace.pause()
             if not number % PAUSE_EVERY:
@@ -162,7 +169,11 @@ class FetchSession:
         return entries
 
     def _name(
-        self, entries: dict[int, SessionEntry], key: TopicKey, position: FetchPartition
+        self,
+        entries: dict[int, SessionEntry],
+        key: TopicKey,
+        position: FetchPartition,
+        terms_of: _Terms,
     ) -> None:
         entry = entries.pop(position.partition, None)
         if entry is None:
@@ -170,10 +181,20 @@ class FetchSession:
             self.size += 1
             self.changed.add(entry)
         elif (before := entry.position).fetch_offset != position.fetch_offset or before != position:
-            if _terms_of(before) != _terms_of(position):
-                entry.read = None
             entry.position = position
-            self.changed.add(entry)
+            if type(before) is not type(position) or terms_of(before) != terms_of(position):
+                entry.read = None
+            # The usual step of a consumer: it has taken all records, and no more have come.
+            if (
+                entry.read is not None
+                and entry.sent is not None
+                and not entry.has_moved
+                and entry.read.rest_at(position.fetch_offset)
+            ):
+                entry.answer = None
+                self.changed.discard(entry)
+            else:
+                self.changed.add(entry)
         entries[position.partition] = entry
         if self.is_full or not entry.rank:
             entry.rank = next(self._ranks)
@@ -195,10 +216,11 @@ class FetchSession:
             del self.topics[entry.key]
 
 
-def _terms_of(position: FetchPartition) -> tuple[int, int, int]:
-    """All that a read depends on but the offset. Older versions have no epochs."""
-    return (
-        position.partition_max_bytes,
-        getattr(position, "current_leader_epoch", -1),
-        getattr(position, "last_fetched_epoch", -1),
-    )
+def _terms_in(version: int) -> _Terms:
+    """Gets all that a read depends on but the offset. Older versions have no epochs."""
+    names = ["partition_max_bytes"]
+    if version >= LEADER_EPOCH_SINCE:
+        names.append("current_leader_epoch")
+    if version >= DIVERGENCE_SINCE:
+        names.append("last_fetched_epoch")
+    return attrgetter(*names)

@@ -27,7 +27,9 @@ async def wait_for_records(
 
     def on_moved(entry: SessionEntry) -> None:
         # An append that is not committed yet must not cost a switch of tasks.
-        if entry not in moved and _has_news(entry.read, isolation):
+        if moved:
+            moved.add(entry)
+        elif _has_news(entry.read, isolation):
             moved.add(entry)
             wakeup.set()
 

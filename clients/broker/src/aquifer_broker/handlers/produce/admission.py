@@ -2,15 +2,17 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from aquifer_core.bounds.records import BATCHES_PER_PARTITION
-from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.formats.batches.record_batch import BatchHeader, RecordBatch
 from aquifer_core.ports import Clock
 
 from aquifer_broker.log.append.client_batch import validate_client_batch_async
-from aquifer_broker.log.append.request_work import RequestWork
+from aquifer_broker.log.append.lanes import INLINE
+from aquifer_broker.log.append.plain_batches import plain_headers
+from aquifer_broker.log.append.request_work import RequestBudgetError, RequestWork
 from aquifer_broker.log.append.validation import check_append_size
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import InvalidRecordError, InvalidTimestampError
@@ -42,6 +44,20 @@ class BatchAdmission:
         if self._repeats:
             BATCHES_PER_PARTITION.check(self._repeats[key, index])
 
+    async def validate_plain(
+        self, batches: Iterable[bytes | None], config: LogConfig
+    ) -> list[BatchHeader]:
+        """Returns the headers of the leading batches that pass all checks unchanged. The next one needs `check_repeats` and `validate`."""
+        if self._repeats or self._lock is not None:
+            return []
+        if self._work.has_had_its_turn():
+            await self._work.let_others_run()
+        try:
+            self._work.check_budget()
+        except RequestBudgetError:
+            return []
+        return self._work.run_inline(INLINE, plain_headers, batches, config, self._now_ms)
+
     async def validate(self, records: bytes, config: LogConfig) -> RecordBatch:
         """Checks the format, size, timestamps, keys and transactional id. The sequencer checks producer and transaction state.
 
@@ -71,14 +87,13 @@ class BatchAdmission:
 def _batches_by_partition(
     body: ProduceRequest, version: int
 ) -> Mapping[tuple[TopicKey, int], int] | None:
-    """Counts the batches of each partition. Returns None if the whole request is too short to exceed the limit."""
-    total = 0
-    for topic in body.topic_data:
-        total += len(topic.partition_data)
-    if total <= BATCHES_PER_PARTITION.most:
+    """Counts the batches of each partition. Returns None if none exceeds the limit."""
+    indexes = [data.index for topic in body.topic_data for data in topic.partition_data]
+    if len(indexes) - len(set(indexes)) < BATCHES_PER_PARTITION.most:
         return None
-    return Counter(
+    counts = Counter(
         (key_of(topic, version), data.index)
         for topic in body.topic_data
         for data in topic.partition_data
     )
+    return counts if max(counts.values()) > BATCHES_PER_PARTITION.most else None

@@ -1,15 +1,15 @@
 """The diskless partitions of a Produce request."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity
-from aquifer_core.errors import NotLeaderError, UnavailableError
-from aquifer_core.formats.batches.record_batch import RecordBatch, TimestampType
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.errors import AquiferError, NotLeaderError, UnavailableError
+from aquifer_core.formats.batches.record_batch import BatchHeader, RecordBatch, TimestampType
+from aquifer_core.ids import TopicIdPartition, shared_partition
 from kio.schema.errors import ErrorCode
 from opentelemetry import trace
 
@@ -24,12 +24,17 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.dispatch import Call
 from aquifer_broker.protocol.entities import millis
-from aquifer_broker.protocol.messages.produce import PartitionResponse, ProduceRequest
+from aquifer_broker.protocol.messages.produce import (
+    PartitionProduceData,
+    PartitionResponse,
+    ProduceRequest,
+)
 from aquifer_broker.transactions.appender import IMPLICIT_ADD_FROM_VERSION, checked_id
 from aquifer_broker.transactions.errors import TransactionError
 
 _DEFAULT_TIMEOUT_S: Final = 30.0
 _MAX_TIMEOUT_S: Final = 120.0
+_UNAVAILABLE: Final = ErrorCode.kafka_storage_error
 _INTERRUPTED: Final = CommitResult(ErrorCode.request_timed_out)
 _NOT_ADDED: Final = CommitResult(
     ErrorCode.not_enough_replicas, "the partition is not in the transaction yet; retry"
@@ -72,6 +77,33 @@ class DisklessWrites:
             self._configured = topic, (config, writer)
         return self._configured[1]
 
+    def config_for_runs(self, topic: TopicInfo) -> LogConfig | None:
+        """The config of `destination`, unless that fails or a batch may have to `drain` first."""
+        try:
+            config, writer = self.destination(topic)
+        except AquiferError:
+            return None
+        former = self._services.wal_writers.get(Sequencer.LEADER, writer)
+        return config if former is writer or former.is_empty else None
+
+    async def add_run(
+        self,
+        call: Call[ProduceRequest],
+        topic: TopicInfo,
+        run: Sequence[tuple[PartitionProduceData, BatchHeader]],
+    ) -> list[Callable[[], PartitionResponse]]:
+        """Like `add`, for validated batches that are outside a transaction and stored as they were sent."""
+        topic_id, name = topic.topic_id.raw, topic.name
+        batches = [
+            (shared_partition(topic_id, name, data.index), header, data.records or b"")
+            for data, header in run
+        ]
+        request = self._request = self._request or self._begin(call.body, call.version)
+        _, writer = self.destination(topic)
+        writes = await writer.add_all(batches, request)
+        self.batches += [(write.partition, write.header) for write in writes]
+        return [partial(_response, write) for write in writes]
+
     async def add(
         self,
         call: Call[ProduceRequest],
@@ -80,7 +112,7 @@ class DisklessWrites:
         batch: RecordBatch,
     ) -> Callable[[], PartitionResponse]:
         """Buffers a validated batch. The function returned gives its response once the future of `seal` is done."""
-        self.batches.append(SentBatch.of(partition, batch))
+        self.batches.append((partition, batch.header))
         request = self._request = self._request or self._begin(call.body, call.version)
         if batch.is_transactional and not writer.adds_to_transactions:
             return await self._add_transactional(writer, partition, batch, request)
@@ -173,17 +205,21 @@ def _response(write: Write, *, was_added: bool = False) -> PartitionResponse:
     assert result is not None
     if was_added and result.error is ErrorCode.transaction_abortable:
         result = _NOT_ADDED
-    # Many clients do not retry KAFKA_STORAGE_ERROR, and another broker may well succeed.
-    is_unavailable = result.error is ErrorCode.kafka_storage_error
-    return {
+    error, message, base_offset, log_append_time_ms, log_start_offset = result
+    response: PartitionResponse = {
         "index": write.partition.partition,
-        "error_code": ErrorCode.not_leader_or_follower if is_unavailable else result.error,
-        "base_offset": result.base_offset,
-        "log_append_time": result.log_append_time_ms,
-        "log_start_offset": result.log_start_offset,
+        # Many clients do not retry KAFKA_STORAGE_ERROR, and another broker may well succeed.
+        "error_code": ErrorCode.not_leader_or_follower if error is _UNAVAILABLE else error,
+        "base_offset": base_offset,
+        "log_start_offset": log_start_offset,
         "record_errors": (),
-        "error_message": result.message,
     }
+    # Fields that are left out are the quickest to encode.
+    if log_append_time_ms >= 0:
+        response["log_append_time"] = log_append_time_ms
+    if message is not None:
+        response["error_message"] = message
+    return response
 
 
 @lru_cache(maxsize=1024)

@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 import structlog
@@ -52,6 +53,9 @@ logger = structlog.get_logger(__name__)
 
 _ALL: Final = -1
 _ACKS: Final = (0, 1, _ALL)
+# The batches of a run are validated and buffered in one step of the event loop.
+_RUN_BATCHES: Final = 256
+_ERROR_CODE: Final = itemgetter("error_code")
 
 _Outcome = PartitionResponse | Callable[[], PartitionResponse]
 """A partition's response, or a function that returns it. Either is final once the request's commits have ended."""
@@ -93,18 +97,8 @@ class ProduceHandler:
             target.kind.is_diskless for target in targets
         ):
             call.client.may_pause = False
-        appends = (
-            self._append(
-                call, target, data, admission=admission, commits=commits, diskless=diskless
-            )
-            for topic, target in zip(body.topic_data, targets, strict=True)
-            for data in topic.partition_data
-        )
-        # Concurrent appends of a transaction share one verification request.
-        outcomes = (
-            [await append for append in appends]
-            if body.transactional_id is None
-            else await asyncio.gather(*appends)
+        outcomes = await self._append_all(
+            call, targets, admission=admission, commits=commits, diskless=diskless
         )
         stored = diskless.seal()
         if body.acks == 0:
@@ -138,14 +132,71 @@ class ProduceHandler:
         batches: Sequence[SequencedBatch],
     ) -> ProduceResponse:
         results = [outcome() if callable(outcome) else outcome for outcome in outcomes]
-        self._gaps.propagate_errors(batches, results)
+        has_errors = any(map(_ERROR_CODE, results))
+        if has_errors:
+            self._gaps.propagate_errors(batches, results)
         rest = iter(results)
         response: ProduceResponse = {
             "responses": [topic_response(key, [*islice(rest, count)]) for key, count in topics]
         }
-        if named := named_endpoints(self._services, listener, results):
+        if has_errors and (named := named_endpoints(self._services, listener, results)):
             response["node_endpoints"] = named
         return response
+
+    async def _append_all(
+        self,
+        call: Call[ProduceRequest],
+        targets: Sequence[_Target],
+        *,
+        admission: BatchAdmission,
+        commits: PendingCommits,
+        diskless: DisklessWrites,
+    ) -> list[_Outcome]:
+        append = partial(
+            self._append, call, admission=admission, commits=commits, diskless=diskless
+        )
+        named = zip(targets, [topic.partition_data for topic in call.body.topic_data], strict=True)
+        if call.body.transactional_id is not None:
+            # Concurrent appends of a transaction share one verification request.
+            return await asyncio.gather(
+                *(append(target, data) for target, batches in named for data in batches)
+            )
+        outcomes: list[_Outcome] = []
+        for target, batches in named:
+            plain = await self._append_plain(call, target, batches, admission, diskless)
+            outcomes += plain
+            for data in batches[len(plain) :]:
+                outcomes.append(await append(target, data))
+        return outcomes
+
+    async def _append_plain(
+        self,
+        call: Call[ProduceRequest],
+        target: _Target,
+        batches: Sequence[PartitionProduceData],
+        admission: BatchAdmission,
+        diskless: DisklessWrites,
+    ) -> list[_Outcome]:
+        """Appends the leading batches of a diskless topic in runs, as long as nothing speaks against one. `_append` takes the rest."""
+        topic, kind, view = target.topic, target.kind, self._services.view
+        outcomes: list[_Outcome] = []
+        if not (kind.is_diskless and isinstance(topic, TopicInfo) and call.body.acks in _ACKS):
+            return outcomes
+        while (start := len(outcomes)) < len(batches) and not view.is_draining:
+            if (config := diskless.config_for_runs(topic)) is None:
+                break
+            run = batches[start : start + _RUN_BATCHES]
+            headers = await admission.validate_plain([data.records for data in run], config)
+            taken = []
+            for data, header in zip(run, headers, strict=False):
+                info = topic.partition(data.index)
+                if info is None or kind.has_moved(view, call, topic, info, self._node_id):
+                    break
+                taken.append((data, header))
+            if not taken:
+                break
+            outcomes += await diskless.add_run(call, topic, taken)
+        return outcomes
 
     async def _append(
         self,
@@ -252,9 +303,10 @@ def _in_window(
     windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
 ) -> ProduceResponse:
     pause_ms, response = windows.responded(client), respond()
-    results = (result for topic in response["responses"] for result in topic["partition_responses"])
     # After an error, the producer may need this connection for metadata.
-    if pause_ms and not any(result["error_code"] for result in results):
+    if pause_ms and not any(
+        any(map(_ERROR_CODE, topic["partition_responses"])) for topic in response["responses"]
+    ):
         response["throttle_time"] = pause_ms
     return response
 

@@ -202,7 +202,7 @@ def _validate_records(
     if attributes & TIMESTAMP_TYPE_MASK:
         raise InvalidTimestampError("a producer must not set the timestamp type to LogAppendTime")
     deltas.discard(_NO_TIMESTAMP - base_ms)
-    first_ms, last_ms = _allowed_timestamps(config, now_ms)
+    first_ms, last_ms = allowed_timestamps(config, now_ms)
     newest_ms = base_ms + max(deltas) if deltas else _NO_TIMESTAMP
     is_in_time = not deltas or (first_ms <= base_ms + min(deltas) and newest_ms <= last_ms)
     if not is_in_time or (not keyed and config.compact):
@@ -258,7 +258,7 @@ def _compressed(meter: LaneMeter, codec: CompressionCodec, data: bytes, config: 
     return compress_records(codec, data, level, config.max_message_bytes)
 
 
-def _allowed_timestamps(config: LogConfig, now_ms: int) -> tuple[int, int]:
+def allowed_timestamps(config: LogConfig, now_ms: int) -> tuple[int, int]:
     """The earliest and the latest record timestamp that the topic accepts now."""
     if config.message_timestamp_type is _LOG_APPEND_TIME:
         return -LONG_MAX - 1, LONG_MAX

@@ -17,4 +17,4 @@ def crc32c(data: Buffer, crc: int = 0) -> int:
         data: The bytes to check, which are not copied.
         crc: The running checksum to continue from.
     """
-    return int(_extended(data, crc))
+    return _extended(data, crc)  # type: ignore[no-any-return]

@@ -49,6 +49,10 @@ def scan_records(  # noqa: C901, PLR0912, PLR0915
                 at += 2
             elif byte >= 0x80 and byte << 8 | data[at + 2] == previous_wide:
                 at += 3
+            elif not byte & 0x81:
+                previous = byte
+                at += 2
+                deltas.add(byte >> 1)
             else:
                 if byte < 0x80:
                     previous = byte

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer_core._concurrency.loading_cache import LoadingCache
-from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFile, WalSection
+from aquifer_core.cluster_metadata.wal import MAX_WAL_FILE_BYTES, WalFile
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,
@@ -267,19 +267,21 @@ def _check_sections(sizes: Sequence[tuple[TopicIdPartition, int]]) -> None:
 
 async def _receive(
     sizes: Sequence[tuple[TopicIdPartition, int]], data: AsyncIterator[memoryview]
-) -> list[WalSection]:
+) -> list[tuple[TopicIdPartition, list[memoryview]]]:
     sections = []
-    rest = memoryview(b"")
+    piece, start = memoryview(b""), 0
     for partition, size in sizes:
-        pieces, missing = [], size
-        while missing:
-            rest = rest or await anext(data, rest)
-            if not rest:
+        pieces, end = [], start + size
+        while end > len(piece):
+            if start < len(piece):
+                pieces.append(piece[start:])
+            start, end = 0, end - len(piece)
+            if not (piece := await anext(data, memoryview(b""))):
                 raise InvalidRequestError("the WAL file is shorter than its sections")
-            pieces.append(rest[:missing])
-            rest, missing = rest[missing:], missing - len(pieces[-1])
-        sections.append(WalSection(partition, pieces))
-    if rest or await anext(data, None) is not None:
+        pieces.append(piece[start:end])
+        sections.append((partition, pieces))
+        start = end
+    if start < len(piece) or await anext(data, None) is not None:
         raise InvalidRequestError("the WAL file is longer than its sections")
     return sections
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from aquifer_core._tuples import from_fields
 from aquifer_core.errors import (
     CorruptDataError,
     ErrorReason,
@@ -40,6 +41,9 @@ class Section(NamedTuple):
     position: int
     size: int
     crc: int
+
+
+_section: Final = from_fields(Section)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,11 +142,11 @@ def encode(
     position = 0
     for partition, pieces in sections:
         stored = pieces if cipher is None else [cipher.seal(_content_position(position), pieces)]
-        crc, size = 0, sum(map(len, pieces))
+        crc, size = 0, len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
         for piece in stored:
             crc = crc32c(piece, crc)
         body += stored
-        entries.append(Section(partition, position, size, crc))
+        entries.append(_section((partition, position, size, crc)))
         position += size
     footer = Footer(identity=identity, key=key, sections=entries)
     return WalObject(b"".join([*body, encode_footer(footer)]), footer, cipher, is_verified=True)
@@ -220,12 +224,12 @@ def _parse(identity: str, reader: _Reader) -> Footer:
     named, key_id, algorithm = (reader.prefixed().decode() for _ in range(3))
     key = WrappedKey(key_id=key_id, algorithm=algorithm, data=reader.prefixed())
     sections = []
-    position, at = 0, reader.at
+    data, position, at = reader.data, 0, reader.at
     for _ in range(count):
-        topic_id, number, size, crc, length = _SECTION.unpack_from(reader.data, at)
+        topic_id, number, size, crc, length = _SECTION.unpack_from(data, at)
         at += _SECTION.size + length
-        partition = shared_partition(topic_id, reader.data[at - length : at].decode(), number)
-        sections.append(Section(partition, position, size, crc))
+        partition = shared_partition(topic_id, data[at - length : at].decode(), number)
+        sections.append(_section((partition, position, size, crc)))
         position += size
     reader.at = at
     return Footer(identity=named, key=key if key.data else None, sections=sections)
