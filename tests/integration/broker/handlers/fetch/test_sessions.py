@@ -3,6 +3,7 @@
 import dataclasses
 import errno
 import random
+from uuid import UUID
 
 import pytest
 from aquifer_broker.handlers.fetch import session_cache
@@ -123,6 +124,23 @@ async def test_a_consumer_that_keeps_up_costs_one_read_for_each_change(tmp_path,
             await write(probe, 1)
             assert await consumer.fetch({2: 2, 3: 1}) == {1: (2, [1])}
             assert await consumer.fetch({1: 2, 3: 0}) == {3: (1, [0])}
+
+
+@pytest.mark.parametrize("version", [12, 15])
+async def test_a_changed_topic_is_read_again_and_no_other(broker, probe, consumer, reads, version):
+    topic_id = UUID(bytes=broker.view.topic("t").topic_id.raw)
+    consumer = SessionConsumer(consumer.wire, "t", topic_id, version=version)
+    await consumer.fetch(START)
+    reads.clear()
+    await Probe(probe.port, "other").topic()
+    assert (await consumer.fetch(), reads) == ({}, [])
+
+    change = {"name": "segment.ms", "config_operation": 0, "value": "3600000"}
+    resource = {"resource_type": 2, "resource_name": "t", "configs": [change]}
+    request = {"resources": [resource], "validate_only": False}
+    await consumer.wire.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, request)
+    await eventually(lambda: "segment.ms" in broker.view.topic("t").configs)
+    assert (await consumer.fetch(), sorted(reads)) == ({}, [0, 1, 2, 3])
 
 
 async def test_a_fetch_without_a_session_does_not_read_idle_partitions_again(

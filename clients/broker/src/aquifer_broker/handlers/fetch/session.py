@@ -1,7 +1,7 @@
 """The partitions that one consumer fetches, and which of them have changed since its last fetch."""
 
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Final
 
@@ -118,11 +118,12 @@ class FetchSession:
         """Gives the other partitions their turn at a limited response."""
         entry.rank = next(self._ranks)
 
-    def invalidate(self) -> None:
-        """Makes the next pass look up and read every partition."""
-        for entry in self.entries():
-            entry.topic = entry.read = entry.answer = None
-            self.changed.add(entry)
+    def invalidate(self, keys: Iterable[TopicKey] | None = None) -> None:
+        """Makes the next pass look up and read every partition of these topics, or of all."""
+        for key in self.topics.keys() if keys is None else self.topics.keys() & keys:
+            for entry in self.topics[key].values():
+                entry.topic = entry.read = entry.answer = None
+                self.changed.add(entry)
 
     def take_back_answer(self) -> None:
         """Marks the entries of a response as unsent, because the consumer does not get it."""

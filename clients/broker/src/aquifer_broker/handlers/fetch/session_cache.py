@@ -2,20 +2,23 @@
 
 import secrets
 import time
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain, islice
 from typing import Any, Final, cast
 
 from aquifer_core.bounds.requests import FETCH_SESSION_PARTITIONS
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.view import ClusterChange
 from aquifer_broker.cluster.zones import zone_of
 from aquifer_broker.handlers.fetch.session import FetchSession
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.client import Client
 from aquifer_broker.protocol.dispatch import Call
+from aquifer_broker.protocol.entities import TopicKey, to_uuid
 from aquifer_broker.protocol.messages.fetch import (
     RACK_SINCE,
     SESSIONS_SINCE,
@@ -35,6 +38,8 @@ _SESSION_WEIGHT: Final = 4
 """A session itself takes the memory of this many partitions."""
 _REREAD_S: Final = 20.0
 """Idle partitions are read this often, which keeps the tails of coordinated ones open."""
+_REMEMBERED_TOPIC_CHANGES: Final = 1024
+"""A session that has missed more reads all its partitions again."""
 
 NextFetch = Callable[[Call[FetchRequest]], Awaitable[Any]]
 
@@ -46,6 +51,7 @@ class _Slot:
     Attributes:
         client: The connection that last used it; None once that has ended or turned to another session.
         cache_key: All that a read depends on, but that no partition reports.
+        topic_changes: The number of changes of single topics that it has taken into account.
     """
 
     session: FetchSession = field(default_factory=FetchSession)
@@ -57,6 +63,7 @@ class _Slot:
     is_busy: bool = False
     used_s: float = 0.0
     cache_key: tuple[object, ...] = ()
+    topic_changes: int = 0
 
 
 class SessionCache:
@@ -75,9 +82,11 @@ class SessionCache:
         self._by_client: OrderedDict[Client, _Slot] = OrderedDict()
         self._suspended: OrderedDict[_Slot, None] = OrderedDict()
         self._weight = 0
-        self._changes = 0
-        services.view.on_change(self._on_change)
-        services.logs.on_config_changed(self._on_change)
+        self._changes = self._topic_changes = 0
+        # The keys of each changed topic, the latest first.
+        self._changed_topics: deque[tuple[TopicKey, ...]] = deque(maxlen=_REMEMBERED_TOPIC_CHANGES)
+        services.view.on_change(self._on_cluster_change)
+        services.logs.on_config_changed(self._on_log_config_change)
         services.logs.on_log_dir_offline(self._on_change)
 
     def session_of(self, client: Client) -> FetchSession:
@@ -161,9 +170,12 @@ class SessionCache:
             body.isolation_level,
             hash(body.rack_id) if version >= RACK_SINCE else None,
         )
-        if cache_key != slot.cache_key:
+        missed, slot.topic_changes = self._topic_changes - slot.topic_changes, self._topic_changes
+        if cache_key != slot.cache_key or missed > len(self._changed_topics):
             slot.cache_key = cache_key
             slot.session.invalidate()
+        elif missed:
+            slot.session.invalidate(chain.from_iterable(islice(self._changed_topics, missed)))
 
     def _on_throttled(self, slot: _Slot, response: FetchResponse) -> None:
         slot.session.take_back_answer()
@@ -229,6 +241,20 @@ class SessionCache:
     def _on_hurry(self, slot: _Slot) -> None:
         if slot.client is not None and slot.client.gone and not slot.is_busy:
             self._suspend(slot)
+
+    def _on_cluster_change(self, change: ClusterChange) -> None:
+        if change.brokers_changed or change.configs_changed or change.defaults_changed:
+            self._on_change(change)
+        for topic in (*change.topics, *change.deleted_topics):
+            self._note_topic(topic.name, to_uuid(topic.topic_id))
+
+    def _on_log_config_change(self, name: str) -> None:
+        topic = self._services.view.topic(name)
+        self._note_topic(name, to_uuid(topic.topic_id) if topic else None)
+
+    def _note_topic(self, *keys: TopicKey) -> None:
+        self._topic_changes += 1
+        self._changed_topics.appendleft(keys)
 
     def _on_change(self, _what: object) -> None:
         self._changes += 1
