@@ -1,12 +1,13 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `membership`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `membership`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
 python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
 python -m bench merge           its parts are replay and compaction, which take about five minutes each
+python -m bench rebuild         AQUIFER_BENCH_SEGMENTS sets its size
 python -m bench replica         its parts are cold and many
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
@@ -51,6 +52,7 @@ from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
 from bench.new_broker import measure as measure_new_broker
 from bench.pauses import measure as measure_pauses
+from bench.rebuild import measure as measure_rebuild
 from bench.replica import PARTS as REPLICA_PARTS
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
@@ -92,6 +94,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "transactions": {"": measure_transactions},
     "deletion": {"": measure_deletion},
     "trash": {"": measure_trash},
+    "rebuild": {"": measure_rebuild},
     "share": {"": measure_share},
     "growth": {"": measure_growth},
     "kafka": {"": measure_kafka},
@@ -123,6 +126,7 @@ LONG = frozenset(
         "manager",
         "membership",
         "merge",
+        "rebuild",
         "replica",
         "stores",
         "tracing",

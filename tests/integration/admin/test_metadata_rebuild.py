@@ -1,5 +1,6 @@
 """`aquifer metadata rebuild`: the database is lost, the bucket is all that is left."""
 
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
@@ -9,17 +10,25 @@ from urllib.parse import urlsplit
 import builders
 import psycopg
 import pytest
+from aquifer_admin.recovery import procedure, rebuilding, segment_writer, spooled_lists
+from aquifer_admin.recovery.clients import Clients
+from aquifer_admin.services.connection import ConnectionOptions, Session
+from aquifer_admin.services.peer import Peer
 from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManager
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_metadata.app import running_server as running_metadata
 from aquifer_rpc.settings import GrpcServerSettings
+from aquifer_storage.adapters.s3.bulk_reads import S3BulkReader
+from aquifer_storage.adapters.s3.client import S3Options
+from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.app import running_server as running_storage
 from aquifer_storage.settings import S3Settings, StorageSettings
 from contract.remote_storage_manager import joined
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.stack.admin_command import AdminCommand
+from fixtures.storage.many_segments import fill_store
 from fixtures.storage.object_store import S3Endpoint
 from psycopg import sql
 from pydantic import SecretStr
@@ -218,3 +227,53 @@ async def test_an_empty_segment_is_restored_and_the_commands_accept_it(suite: Su
         for verb in ("describe", "verify", "warm"):
             outcome = await admin.run("segments", verb, "--", str(row.segment_id.id))
             assert outcome.code == 0, outcome
+
+
+async def test_a_rebuild_reads_each_manifest_once_and_writes_in_bulk(
+    suite, s3_server, bucket, monkeypatch
+):
+    objects = S3ObjectStore(
+        S3Options(
+            endpoint=s3_server.endpoint,
+            bucket=bucket,
+            access_key=s3_server.access_key,
+            secret_key=s3_server.secret_key,
+        )
+    )
+    await fill_store(suite.storage, objects, "cluster/", PARTITIONS, 30)
+    await objects.close()
+    monkeypatch.setattr(segment_writer, "_SEGMENTS_PER_REQUEST", 70)
+    monkeypatch.setattr(rebuilding, "_SEGMENTS_PER_PAGE", 50)
+    monkeypatch.setattr(spooled_lists, "_MEMORY_BYTES", 100)
+    calls, ask, read, get = Counter(), Peer.ask, Peer.read, S3BulkReader.get
+
+    def counted(original):
+        def call(peer, method, request, **options):
+            calls[type(request).__name__.removesuffix("Request")] += 1
+            return original(peer, method, request, **options)
+
+        return call
+
+    def counted_get(store, key, *arguments):
+        calls["manifests"] += key.endswith(".manifest")
+        return get(store, key, *arguments)
+
+    monkeypatch.setattr(Peer, "ask", counted(ask))
+    monkeypatch.setattr(Peer, "read", counted(read))
+    monkeypatch.setattr(S3BulkReader, "get", counted_get)
+    async with running_metadata(metadata_settings(suite.dsn)) as server:
+        addresses = {"metadata": (f"127.0.0.1:{server.port}",), "storage": (suite.storage_address,)}
+        async with Session(ConnectionOptions(**addresses, manager=(), timeout_s=60)) as session:
+            clients = Clients.of(session)
+            for appends, listings in ((2, 0), (0, 4)):
+                calls.clear()
+                plan = await procedure.plan(clients, segments_only=True)
+                assert (await procedure.apply(clients, plan)).is_complete
+                assert (calls["manifests"], calls["AddRemoteLogSegmentMetadata"]) == (120, 0)
+                assert calls["AppendRebuiltSegments"] == appends
+                assert calls["ListRemoteLogSegments"] == listings
+    async with suite.metadata() as (metadata, _):
+        rows = await rows_of(metadata)
+        assert [row.start_offset for row in rows] == [*range(0, 3000, 100)] * 4
+        assert {row.state for row in rows} == {RemoteLogSegmentState.COPY_SEGMENT_FINISHED}
+        assert await metadata.remote_log_segment_metadata(PARTITIONS[0], 2, 2550) == rows[25]

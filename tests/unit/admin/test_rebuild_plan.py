@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
+from aquifer_admin.recovery import rebuild_plan
 from aquifer_admin.recovery.rebuild_plan import (
     ABANDONED_AFTER_MS,
     FINISHED,
     STARTED,
     Action,
-    by_partition,
     plan_partition,
+    stored_key,
 )
 
 NOW_MS = 10 * ABANDONED_AFTER_MS
@@ -109,7 +110,7 @@ def test_partitions_are_kept_apart() -> None:
         segment_pb2.StoredSegment(metadata=metadata(str(number), 0, 9, partition=number))
         for number in range(3)
     ]
-    assert sorted(by_partition(stored)) == [("t", "T" * 22, number) for number in range(3)]
+    assert sorted(set(map(stored_key, stored))) == [("t", "T" * 22, number) for number in range(3)]
 
 
 def test_a_segment_that_was_copied_again_in_other_bounds_is_left_out() -> None:
@@ -126,3 +127,22 @@ def test_a_segment_that_was_copied_again_in_other_bounds_is_left_out() -> None:
     other_lineage = metadata("b", 10, 29, {1: 10}, event_timestamp_ms=3)
     for others in (again[:1], again[1:], [again[0], other_lineage]):
         assert planned([discarded, *others], [])["discarded"] is Action.ADD
+
+
+def test_planning_compares_a_segment_only_with_those_that_overlap_it(monkeypatch):
+    compared = []
+    monkeypatch.setattr(rebuild_plan, "_supersedes", lambda *pair: compared.append(pair))
+    stored = [
+        segment_pb2.StoredSegment(
+            metadata={
+                "segment_id": {"id": str(start)},
+                "start_offset": start,
+                "end_offset": start + 10,
+                "segment_leader_epochs": {0: start},
+            }
+        )
+        for start in range(0, 2000, 10)
+    ]
+
+    assert {plan.action for plan in plan_partition(stored, [], NOW_MS)} == {Action.ADD}
+    assert len(compared) == 199

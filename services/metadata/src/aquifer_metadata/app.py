@@ -88,6 +88,7 @@ from aquifer_metadata.adapters.postgres.journal.release import LogRelease
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.read_replica.source import SqlReadReplicaSource
 from aquifer_metadata.adapters.postgres.read_replica.store import SqlReadReplicaStore
+from aquifer_metadata.adapters.postgres.recovery.appended_segments import SqlRebuiltSegments
 from aquifer_metadata.adapters.postgres.recovery.audit import SqlAuditStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
@@ -359,7 +360,12 @@ def _serve_cluster(
     recovery = SqlRecoveryStore(
         database, signal, max_partitions=settings.cluster.max_partitions_per_topic
     )
-    server.add(add_ClusterRecoveryServiceServicer_to_server, ClusterRecoveryServicer(recovery))
+    server.add(
+        add_ClusterRecoveryServiceServicer_to_server,
+        ClusterRecoveryServicer(
+            recovery, SqlRebuiltSegments(database, signal, SystemClock(), current_trace_id)
+        ),
+    )
     server.add(add_AuditServiceServicer_to_server, AuditServicer(SqlAuditStore(database, signal)))
     change_defaults = partial(change_due_defaults, database, signal)
     return [

@@ -39,6 +39,7 @@ from aquifer_storage.adapters.hedged_writes import HedgedWrites
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.adapters.limits_file import LimitsFile
 from aquifer_storage.adapters.metadata_view import GrpcMetadataView
+from aquifer_storage.adapters.s3.bulk_reads import S3BulkReader
 from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
@@ -55,6 +56,7 @@ from aquifer_storage.domain.maintenance.store_check import StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
 from aquifer_storage.domain.maintenance.store_identity import StoreIdentity
 from aquifer_storage.domain.maintenance.upload_sweeper import UploadSweeper
+from aquifer_storage.domain.manifest.bulk_listing import BulkListing
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions, TopicOptions
 from aquifer_storage.domain.ownership.cluster_owner import ClusterOwner
@@ -82,6 +84,8 @@ logger = structlog.get_logger(__name__)
 
 _STARTUP_CHECK_S: Final = 10.0
 _COPY: Final = "/aquifer.storage.v1.RemoteStorageService/CopyLogSegmentData"
+_BULK_CONNECTIONS_FACTOR: Final = 3
+"""By default a rebuild reads 96 manifests at a time, which allows 2,400 a second at 40 ms each."""
 _SWEEP_DEADLINE_S: Final = 3600.0
 
 Store: TypeAlias = S3ObjectStore | CloudObjectStore | FilesystemObjectStore
@@ -178,6 +182,9 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 storage,
                 backend=settings.backend,
                 location=store_location(settings),
+                bulk_listing=BulkListing(
+                    objects, ObjectKeys(settings.key_prefix), partial(_bulk_store, settings)
+                ),
                 read_only=settings.read_only,
                 store_check=StoreCheck(
                     objects,
@@ -268,6 +275,21 @@ def object_store(settings: StorageSettings) -> Store:
     options = s3_options(settings.s3, settings.key_prefix)
     # Even a read of a long key would write the marker.
     return S3ObjectStore(replace(options, marks_split_keys=not settings.read_only))
+
+
+def _bulk_store(settings: StorageSettings) -> Store:
+    """Another client of the configured store, with more connections and without hedging, for reading only."""
+    connections = _request_settings(settings)[0] * _BULK_CONNECTIONS_FACTOR
+    if settings.backend is Backend.S3:
+        options = s3_options(settings.s3, settings.key_prefix)
+        return S3BulkReader(
+            replace(options, connections=connections, hedge_ratio=0, marks_split_keys=False)
+        )
+    changes = {}
+    if settings.backend is not Backend.FILESYSTEM:
+        group = getattr(settings, name := str(settings.backend))
+        changes[name] = group.model_copy(update={"connections": connections, "hedge_ratio": 0})
+    return object_store(settings.model_copy(update=changes))
 
 
 def _request_settings(settings: StorageSettings) -> tuple[int, float]:

@@ -10,7 +10,12 @@ from urllib.parse import urlsplit
 from uuid import uuid4
 
 import pytest
-from aquifer_core.errors import InvalidConfigurationError, RemoteStorageUnavailableError
+from aquifer_core.errors import (
+    InvalidConfigurationError,
+    RemoteResourceNotFoundError,
+    RemoteStorageUnavailableError,
+)
+from aquifer_storage.adapters.s3 import bulk_reads
 from aquifer_storage.adapters.s3.client import S3Client, S3Options
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
@@ -204,6 +209,41 @@ async def test_private_ca_is_trusted_when_configured(
                 with pytest.raises(RemoteStorageUnavailableError, match="CERTIFICATE_VERIFY"):
                     await store.get("key")
             await store.close()
+
+
+async def test_bulk_reads_check_the_certificate_and_leave_failures_to_the_usual_path(
+    s3_server: S3Endpoint, bucket: str, tls_authority: TlsAuthority, monkeypatch
+) -> None:
+    usual, get = [], S3Client.get
+    monkeypatch.setattr(S3Client, "get", lambda *asked: usual.append(asked[1]) or get(*asked))
+    monkeypatch.setattr(bulk_reads, "_PAUSE_S", 0)
+    with FaultyS3(s3_server, tls=tls_authority.server) as proxy:
+        options = S3Options(
+            endpoint=f"https://{proxy.address}",
+            bucket=bucket,
+            access_key=s3_server.access_key,
+            secret_key=s3_server.secret_key,
+            hedge_ratio=0,
+            retry_timeout_s=0.2,
+        )
+        trusting = bulk_reads.S3BulkReader(replace(options, ca_file=str(tls_authority.ca_file)))
+        await trusting.put("a b+c", b"data")
+        assert [await trusting.get("a b+c"), await trusting.get("a b+c"), usual] == [
+            b"data",
+            b"data",
+            [],
+        ]
+        proxy.fail("get_object", fault=Fault(lost=True), times=1)
+        assert await trusting.get("a b+c") == b"data"
+        with pytest.raises(RemoteResourceNotFoundError):
+            await trusting.get("missing")
+        assert usual == ["a b+c", "missing"]
+        await trusting.close()
+
+        wary = bulk_reads.S3BulkReader(options)
+        with pytest.raises(RemoteStorageUnavailableError, match="CERTIFICATE_VERIFY"):
+            await wary.get("a b+c")
+        await wary.close()
 
 
 async def test_the_stores_authority_is_replaced_without_a_restart(

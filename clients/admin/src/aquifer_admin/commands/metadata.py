@@ -234,7 +234,7 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
     document: Document = {
         "ok": not failed,
         "applied": applied,
-        "stored_segments": len(holdings.segments),
+        "stored_segments": holdings.segments.total,
         **{str(action): totals[action] for action in Action},
         "damage": holdings.damage,
         "refused": refusals,

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as recovery_pb2
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb2
 from aquifer_core.cluster_metadata._hand_over import HandOver
@@ -15,7 +14,7 @@ from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestEr
 from aquifer_core.journal.logs import wal_namespace
 
 from aquifer_admin.recovery.ownership import Ownership, choose_cluster, classify
-from aquifer_admin.recovery.rebuild_plan import PlannedSegment, by_partition
+from aquifer_admin.recovery.rebuild_plan import PlannedSegment, StoredSegments
 from aquifer_admin.recovery.rebuilding import Holdings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
@@ -52,16 +51,9 @@ class ClusterRestore:
         default_factory=list, init=False
     )
 
-    def without_foreign(
-        self, segments: Sequence[segment_pb2.StoredSegment]
-    ) -> list[segment_pb2.StoredSegment]:
+    def without_foreign(self, segments: StoredSegments) -> StoredSegments:
         """The segments that are not known to be another cluster's."""
-        return [
-            segment
-            for segment in segments
-            if self.ownership.get(segment.metadata.segment_id.topic_id_partition.topic_id)
-            is not Ownership.FOREIGN
-        ]
+        return segments.where(lambda key: self.ownership.get(key[1]) is not Ownership.FOREIGN)
 
     def past_retention(self, topic_id: str, segments: Sequence[PlannedSegment]) -> int:
         """Counts segments older than `retention.ms`. An estimate: the brokers' defaults are not known yet."""
@@ -199,7 +191,7 @@ async def plan_own_restore(
         raise InvalidRequestError(
             f"the database has topics of cluster {restore.result.cluster_id}; restore cluster {wanted_id} into an empty database"
         )
-    stored = by_partition(holdings.segments)
+    stored = holdings.segments
     restore.read_only = listing.read_only
     if restore.result.cluster_id in listing.hand_over_cluster_ids:
         await _read_hand_overs(storage, restore)

@@ -20,8 +20,15 @@ from aquifer_core.text.escaping import shell_arguments, shell_word
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
 from aquifer_admin.output.progress import Advance, Progress, unobserved
 from aquifer_admin.output.values import as_time
-from aquifer_admin.recovery.rebuild_plan import Action, PlannedSegment, PlannedSegments
-from aquifer_admin.recovery.rebuilding import plan_segments, write_segments
+from aquifer_admin.recovery.rebuild_plan import (
+    Action,
+    PlannedSegment,
+    PlannedSegments,
+    spooled_stored,
+    stored_key,
+)
+from aquifer_admin.recovery.rebuilding import plan_segments
+from aquifer_admin.recovery.segment_writer import write_segments
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
@@ -155,7 +162,7 @@ async def restore_segments(
             f"nothing could serve the segments of {name!r}, so they stay in the trash: no broker node has registered, and no"
             " Apache Kafka cluster is known to own them. If Kafka keeps its segment metadata itself, start a broker node and repeat"
         )
-    segments: list[StoredSegment] = []
+    segments = spooled_stored()
     failures: list[str] = []
     advance = progress("writing manifests", None)
     async with session.storage.restore_segments.within(WHOLE_TRASH_S).open(
@@ -168,12 +175,12 @@ async def restore_segments(
         external=bool(target.kafka_cluster_id),
     ) as pages:
         async for page in pages:
-            segments += page.segments
+            segments.distribute(page.segments, stored_key)
             failures += page.failures
             advance(len(page.segments))
     # No broker works on the new topic, so a copy that an interrupted run has started is finished.
     planned = await plan_segments(metadata, segments, offline=True)
-    advance = progress("recording segments", len(segments))
+    advance = progress("recording segments", segments.total)
     await in_parallel(_record_in_pages(metadata, plans, advance) for plans in planned.values())
     rest = await plan_segments(metadata, segments, offline=True)
     failures += (await write_segments(metadata, rest, progress)).values()

@@ -5,11 +5,10 @@ is completed by planning and applying it again.
 """
 
 from collections import defaultdict
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
 
-from aquifer.common.v1.segment_pb2 import StoredSegment
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
@@ -31,18 +30,15 @@ from aquifer_admin.recovery.reach import Reach, Settled, find_reach
 from aquifer_admin.recovery.rebuild_plan import (
     Action,
     PartitionKey,
+    PlannedSegment,
     PlannedSegments,
-    by_partition,
+    StoredSegments,
     find_losses,
+    spooled_plans,
 )
-from aquifer_admin.recovery.rebuilding import (
-    AcceptedGaps,
-    Holdings,
-    plan_segments,
-    read_holdings,
-    write_segments,
-)
+from aquifer_admin.recovery.rebuilding import AcceptedGaps, Holdings, plan_segments, read_holdings
 from aquifer_admin.recovery.recorded_gaps import revise_gaps
+from aquifer_admin.recovery.segment_writer import write_segments
 from aquifer_admin.services.metadata import Metadata
 
 _LISTING_S = 300.0
@@ -65,7 +61,7 @@ class Plan:
     topic: str | None
     offline: bool
     holdings: Holdings
-    segments: Sequence[StoredSegment]
+    segments: StoredSegments
     ownership: Mapping[str, Ownership]
     restore: ClusterRestore | None
     metadata_topic: TopicInfo | None
@@ -77,7 +73,7 @@ class Plan:
         """Name, id and ownership of the stored topics that may be another cluster's."""
         return [
             (name, topic_id, self.ownership[topic_id])
-            for name, topic_id in sorted({key[:2] for key in by_partition(self.holdings.segments)})
+            for name, topic_id in sorted({key[:2] for key in self.holdings.segments})
             if self.ownership.get(topic_id, Ownership.OWN) is not Ownership.OWN
         ]
 
@@ -229,7 +225,8 @@ class _Run:
         self._progress = progress
         # A restore that has run permits writes to the journal, so a copy runs and the plan keeps its dry run.
         self._restore = deepcopy(planned.restore)
-        self._segments: PlannedSegments = {}
+        self._segments = spooled_plans()
+        self._lacking: dict[PartitionKey, list[PlannedSegment]] = {}
         self._refused: Mapping[str, str] = {}
         self._journal: RebuiltJournal | None = None
         self._findings: Sequence[Finding] = ()
@@ -254,7 +251,11 @@ class _Run:
             replaces_topic=replaces_topic,
             accepted=self._plan.accepted,
             lineages=self._clients.lineages,
+            progress=self._progress,
         )
+        for key, segments in self._segments.items():
+            if lacking := [segment for segment in segments if segment.is_lacking]:
+                self._lacking[key] = lacking
 
     async def add_segments(self) -> None:
         """Writes the missing segments to the database. A refused segment does not stop the others."""
@@ -287,7 +288,7 @@ class _Run:
         if (restore := self._restore) is None or not restore.options.restores_journal:
             return
 
-        async def list_again(topic: str) -> list[Segment]:
+        async def list_again(topic: str) -> Iterator[Segment]:
             stored = (await read_holdings(self._storage, topic, self._progress)).segments
             again = await plan_segments(
                 self._metadata,
@@ -307,18 +308,13 @@ class _Run:
             _recorded(self._segments, self._refused),
             list_again,
             self._progress,
-            lacking=[
-                segment
-                for segments in self._segments.values()
-                for segment in segments
-                if segment.is_lacking
-            ],
+            lacking=[segment for segments in self._lacking.values() for segment in segments],
             keep_stale=self._plan.keep_stale,
         )
 
     async def find_settled(self) -> None:
         """Excludes the offsets below each log start from the losses. A bucket may have received only part of their deletion."""
-        if not any(map(find_losses, self._segments.values())):
+        if not any(find_losses(self._segments[key]) for key in self._lacking):
             return
         settled = defaultdict(list, {key: list(ranges) for key, ranges in self._settled.items()})
         for page in await self._metadata.list_stored_offsets.within(_LISTING_S)(
@@ -342,7 +338,7 @@ class _Run:
                 if segment.action is Action.AWAIT
                 and (key in losses or segment.metadata.segment_id.id in wanted)
             ]
-            for key, segments in self._segments.items()
+            for key, segments in self._lacking.items()
         }
         if self._is_restored:
             for (_, topic_id, partition), lost in losses.items():
@@ -372,17 +368,19 @@ class _Run:
         """The planned segments, without those of topics that stay deleted."""
         result = self._restore.result if self._restore else None
         deleted = set(result.excluded_topic_ids) - set(result.topic_ids) if result else set()
-        return {key: segments for key, segments in self._segments.items() if key[1] not in deleted}
+        return self._segments.where(lambda key: key[1] not in deleted)
 
     @property
     def _losses(self) -> dict[PartitionKey, list[range]]:
         logs = self._journal.partitions if self._journal else ()
         coordinated = {(log.topic_id, log.partition) for log in logs}
+        recovered = self._recovered
         return {
             key: lost
-            for key, segments in self._recovered.items()
-            if key[1:] not in coordinated
-            and (lost := without(find_losses(segments), self._settled.get(key[1:], ())))
+            for key in self._lacking
+            if key in recovered
+            and key[1:] not in coordinated
+            and (lost := without(find_losses(recovered[key]), self._settled.get(key[1:], ())))
         }
 
     @property
@@ -390,17 +388,15 @@ class _Run:
         return bool(self._restore and self._restore.result.version)
 
 
-def _recorded(planned: PlannedSegments, refused: Container[str]) -> list[Segment]:
-    """Returns the segments that the journal's rebuild may rely on.
+def _recorded(planned: PlannedSegments, refused: Container[str]) -> Iterator[Segment]:
+    """Yields the segments that the journal's rebuild may rely on.
 
     A segment that is being deleted still shows where the log was, so it counts unless its replacement cannot be read.
     """
-    recorded = []
     for segments in planned.values():
         losses = find_losses(segments)
         for segment in segments:
             is_known = segment.action is Action.KNOWN and not segment.stored.missing_keys
             is_usable = segment.is_readable or (is_known and without([segment.offsets], losses))
             if is_usable and segment.metadata.segment_id.id not in refused:
-                recorded.append(segment.metadata)
-    return recorded
+                yield segment.metadata

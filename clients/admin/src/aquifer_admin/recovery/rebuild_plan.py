@@ -1,6 +1,6 @@
 """Plans the metadata writes of a rebuild from the object store."""
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -13,6 +13,7 @@ from aquifer_core.leader_epoch import LeaderEpochEntry
 
 from aquifer_admin.recovery.late_segments import late_segments
 from aquifer_admin.recovery.segment_choice import Choice, choose_segments
+from aquifer_admin.recovery.spooled_lists import SpooledLists
 
 STARTED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_STARTED
 FINISHED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
@@ -86,6 +87,29 @@ class PlannedSegment:
 
 
 PlannedSegments = Mapping[PartitionKey, Sequence[PlannedSegment]]
+StoredSegments = SpooledLists[PartitionKey, segment_pb2.StoredSegment]
+
+
+def spooled_stored() -> StoredSegments:
+    """Returns empty lists of stored segments."""
+    message = segment_pb2.StoredSegment
+    return SpooledLists(message.SerializeToString, message.FromString)
+
+
+def spooled_plans() -> SpooledLists[PartitionKey, PlannedSegment]:
+    """Returns empty lists of planned segments."""
+
+    def encode(plan: PlannedSegment) -> tuple[bytes, Action, bool, bool]:
+        return plan.stored.SerializeToString(), plan.action, plan.has_row, plan.is_finished
+
+    def decode(fields: tuple[bytes, Action, bool, bool]) -> PlannedSegment:
+        message, action, has_row, is_finished = fields
+        stored = segment_pb2.StoredSegment.FromString(message)
+        return PlannedSegment(
+            stored=stored, action=action, has_row=has_row, is_finished=is_finished
+        )
+
+    return SpooledLists(encode, decode)
 
 
 def partition_key(metadata: segment_pb2.RemoteLogSegmentMetadata) -> PartitionKey:
@@ -94,14 +118,9 @@ def partition_key(metadata: segment_pb2.RemoteLogSegmentMetadata) -> PartitionKe
     return where.topic, where.topic_id, where.partition
 
 
-def by_partition(
-    stored: Iterable[segment_pb2.StoredSegment],
-) -> dict[PartitionKey, list[segment_pb2.StoredSegment]]:
-    """Groups stored segments by partition."""
-    groups: dict[PartitionKey, list[segment_pb2.StoredSegment]] = defaultdict(list)
-    for segment in stored:
-        groups[partition_key(segment.metadata)].append(segment)
-    return dict(groups)
+def stored_key(stored: segment_pb2.StoredSegment) -> PartitionKey:
+    """Topic, topic id and partition number."""
+    return partition_key(stored.metadata)
 
 
 def plan_partition(
@@ -137,7 +156,7 @@ def plan_partition(
     new = [segment for segment in new if segment.segment_id.id not in late]
     choice = choose_segments(stored, kept, new, accepted, offline=offline)
     new_ids = {segment.segment_id.id for segment in new}
-    kept = [row for row in kept if row.segment_id.id in choice.used]
+    served = _Covering(row for row in kept if row.segment_id.id in choice.used)
     copied_again = _copied_again(
         segment.metadata
         for segment in stored
@@ -158,13 +177,13 @@ def plan_partition(
                 Action.KNOWN if segment.missing_keys else _action_for_known(row, now_ms, offline)
             )
         elif not metadata.HasField("rewrite") and (
-            segment_id in copied_again or any(_supersedes(other, metadata) for other in kept)
+            segment_id in copied_again or served.supersedes(metadata)
         ):
             action = Action.SUPERSEDED
         else:
             action = Action.ADD
         if action in (Action.ADD, Action.FINISH):
-            kept.append(metadata)
+            served.add(metadata)
         planned.append(
             PlannedSegment(
                 stored=segment,
@@ -174,6 +193,25 @@ def plan_partition(
             )
         )
     return planned
+
+
+class _Covering:
+    """The segments that will be served, for questions in the order of start offsets. Each looks only at those that overlap its start."""
+
+    def __init__(self, known: Iterable[segment_pb2.RemoteLogSegmentMetadata]) -> None:
+        self._later = deque(sorted(known, key=lambda segment: segment.start_offset))
+        self._begun: list[segment_pb2.RemoteLogSegmentMetadata] = []
+
+    def add(self, segment: segment_pb2.RemoteLogSegmentMetadata) -> None:
+        self._begun.append(segment)
+
+    def supersedes(self, segment: segment_pb2.RemoteLogSegmentMetadata) -> bool:
+        """Whether one of them has all offsets of a segment, in the same leader epochs."""
+        start = segment.start_offset
+        while self._later and self._later[0].start_offset <= start:
+            self._begun.append(self._later.popleft())
+        self._begun = [other for other in self._begun if other.end_offset >= start]
+        return any(_supersedes(other, segment) for other in self._begun)
 
 
 def _action_for_unused(

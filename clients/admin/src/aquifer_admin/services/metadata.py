@@ -126,6 +126,12 @@ class Metadata(Peer):
         self.describe_recovery = Unary(
             self, recovery.DescribeRecovery, recovery_pb.DescribeRecoveryRequest
         )
+        self.find_recorded_partitions = Unary(
+            self, recovery.FindRecordedPartitions, recovery_pb.FindRecordedPartitionsRequest
+        )
+        self.append_rebuilt_segments = Unary(
+            self, recovery.AppendRebuiltSegments, recovery_pb.AppendRebuiltSegmentsRequest
+        )
         self.restore_journal = Unary(
             self, recovery.RestoreJournal, recovery_pb.RestoreJournalRequest
         )

@@ -252,6 +252,8 @@ _SERVICES: Final = {
         "ExportManifest": Rule(_MANAGER),
         "RestoreCluster": Rule(_OPERATOR, audited=True),
         "RestoreJournal": Rule(_OPERATOR, audited=True),
+        "FindRecordedPartitions": Rule(_ANY),
+        "AppendRebuiltSegments": Rule(_OPERATOR, audited=True),
         "ReportLocalLogs": Rule(_BROKER),
         "ReportLocalLogsInParts": Rule(_BROKER),
     },

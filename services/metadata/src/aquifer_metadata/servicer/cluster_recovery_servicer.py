@@ -7,24 +7,31 @@ from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceServicer
-from aquifer_core.bounds.services import LOCAL_LOGS_REPORT, REQUEST_ELEMENTS, check_topic_names
+from aquifer_core.bounds.services import (
+    LOCAL_LOGS_REPORT,
+    REQUEST_ELEMENTS,
+    SEGMENT_EPOCHS,
+    check_topic_names,
+)
 from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, split_manifest
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.rounds import Head
-from aquifer_rpc.convert import uuid_from_pb
+from aquifer_rpc.convert import segment_metadata_from_pb, tip_from_pb, uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
 from aquifer_rpc.convert.journal import chunk_from_pb, log_from_pb
 
 from aquifer_metadata.domain.recovery.ports import (
     JournalPart,
     LogReport,
+    RebuiltSegments,
     RecoveryStore,
     RestoredLog,
     RestoreOptions,
     RestoreResult,
 )
 
+_MAX_IN_BULK: Final = 1000
 _PAGE_TOPICS: Final = 5000
 """Topics per page of a restore's result, which takes 3.4 MB with the longest names."""
 
@@ -32,8 +39,26 @@ _PAGE_TOPICS: Final = 5000
 class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     """Serves `ClusterRecoveryService`."""
 
-    def __init__(self, store: RecoveryStore) -> None:
+    def __init__(self, store: RecoveryStore, segments: RebuiltSegments) -> None:
         self._store = store
+        self._segments = segments
+
+    async def FindRecordedPartitions(
+        self, request: pb.FindRecordedPartitionsRequest, context: object
+    ) -> pb.FindRecordedPartitionsResponse:
+        _check_count(len(request.partitions), "partitions")
+        indexes = await self._segments.recorded(list(map(tip_from_pb, request.partitions)))
+        return pb.FindRecordedPartitionsResponse(indexes=indexes)
+
+    async def AppendRebuiltSegments(
+        self, request: pb.AppendRebuiltSegmentsRequest, context: object
+    ) -> pb.AppendRebuiltSegmentsResponse:
+        _check_count(sum(len(run.segments) or 1 for run in request.runs), "segments")
+        runs = [list(map(segment_metadata_from_pb, run.segments)) for run in request.runs]
+        for run in filter(None, runs):
+            check_topic_names(run[0].topic_id_partition.topic)
+            SEGMENT_EPOCHS.check(max(len(segment.segment_leader_epochs) for segment in run))
+        return pb.AppendRebuiltSegmentsResponse(appended_runs=await self._segments.append(runs))
 
     async def DescribeRecovery(
         self, request: pb.DescribeRecoveryRequest, context: object
@@ -139,6 +164,13 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         if not size_bytes:
             raise InvalidRequestError("the request stream is empty; send the report")
         return pb.ReportLocalLogsInPartsResponse(result=await self.ReportLocalLogs(whole, context))
+
+
+def _check_count(count: int, what: str) -> None:
+    if count > _MAX_IN_BULK:
+        raise InvalidRequestError(
+            f"a request has at most {_MAX_IN_BULK} {what}; send them in parts"
+        )
 
 
 def _page(result: RestoreResult, start: int) -> pb.RestoreClusterResponse:

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceServicer
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
+from aquifer_core.errors import CorruptSegmentError
+from aquifer_core.segment import StoredSegment
 from aquifer_rpc import convert
 from aquifer_rpc.convert import storage as storage_convert
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, encoded_pieces
 
 from aquifer_storage import __version__
 from aquifer_storage.domain.maintenance.store_check import StoreCheck
+from aquifer_storage.domain.manifest.bulk_listing import BulkListing
 from aquifer_storage.domain.options import MAX_SEGMENT_BYTES
 from aquifer_storage.domain.ownership.read_only_store import refuse_write
 from aquifer_storage.domain.remote_storage import RemoteStorage
@@ -24,6 +28,8 @@ if TYPE_CHECKING:
     import grpc.aio
 
     Context = grpc.aio.ServicerContext[Any, Any]
+
+_BATCH_BYTES: Final = 128 * 1024
 
 
 class RemoteStorageServicer(RemoteStorageServiceServicer):
@@ -37,7 +43,9 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         store_check: StoreCheck,
         location: str = "",
         read_only: bool = False,
+        bulk_listing: BulkListing | None = None,
     ) -> None:
+        self._bulk_listing = bulk_listing
         self._read_only = read_only
         self._location = location
         self._storage = storage
@@ -125,12 +133,25 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     async def ListStoredSegments(
         self, request: pb.ListStoredSegmentsRequest, context: Context
     ) -> AsyncIterator[pb.ListStoredSegmentsResponse]:
-        async for stored, owner in self._storage.list_owned_segments(request.prefix):
-            yield pb.ListStoredSegmentsResponse(
-                segment=convert.stored_segment_to_pb(stored),
-                cluster_id=owner.cluster_id if owner else "",
-                external=owner is not None and owner.external,
-            )
+        if not (request.in_bulk and self._bulk_listing):
+            async for stored, owner in self._storage.list_owned_segments(request.prefix):
+                yield _listed(stored, owner)
+            return
+        batch, size_bytes = pb.ListStoredSegmentsResponse(), 0
+        try:
+            async with aclosing(self._bulk_listing.list(request.prefix)) as listing:
+                async for found in listing:
+                    batch.batch.append(_listed(found.stored_segment(), found.manifest.owner))
+                    size_bytes += batch.batch[-1].ByteSize()
+                    if size_bytes >= _BATCH_BYTES:
+                        yield batch
+                        batch, size_bytes = pb.ListStoredSegmentsResponse(), 0
+        except CorruptSegmentError:
+            if size_bytes:
+                yield batch
+            raise
+        if size_bytes:
+            yield batch
 
     async def RewrapSegment(
         self, request: pb.RewrapSegmentRequest, context: Context
@@ -193,3 +214,11 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
             knows_mirror_keys=True,
             has_trash=True,
         )
+
+
+def _listed(stored: StoredSegment, owner: SegmentOwner | None) -> pb.ListStoredSegmentsResponse:
+    return pb.ListStoredSegmentsResponse(
+        segment=convert.stored_segment_to_pb(stored),
+        cluster_id=owner.cluster_id if owner else "",
+        external=owner is not None and owner.external,
+    )

@@ -3,11 +3,11 @@
 import sqlite3
 import time
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain, groupby, takewhile
 from typing import Final
 
 from aquifer_core.cluster_metadata._hand_over import latest_logs
@@ -35,11 +35,12 @@ from aquifer_admin.recovery.journal.stale import StaleBatches, Verdict
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers, with_awaited
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
 from aquifer_admin.recovery.journal.writer import GenerationWriter
-from aquifer_admin.recovery.rebuild_plan import PlannedSegment
+from aquifer_admin.recovery.rebuild_plan import PlannedSegment, partition_key
+from aquifer_admin.recovery.spooled_lists import SpooledLists
 
 _AT_ONCE: Final = 16
 
-ListSegments = Callable[[str], Awaitable[Sequence[Segment]]]
+ListSegments = Callable[[str], Awaitable[Iterable[Segment]]]
 """Lists the segments of a topic name again, and records them unless this is a dry run."""
 
 
@@ -77,7 +78,7 @@ class RebuiltJournal:
 async def rebuild_journal(
     clients: Clients,
     restore: ClusterRestore,
-    segments: Sequence[Segment],
+    segments: Iterable[Segment],
     list_segments: ListSegments,
     progress: Progress,
     *,
@@ -121,7 +122,9 @@ class _Rebuild:
         self._lacks_rounds = False
         self._files: dict[WalFileId, WalFile] = {}
         self._logs: defaultdict[LogKey, Evidence] = defaultdict(Evidence)
-        self._segments: defaultdict[LogKey, list[Segment]] = defaultdict(list)
+        self._segments = SpooledLists[LogKey, Segment](
+            Segment.SerializeToString, Segment.FromString
+        )
         self._lacking: defaultdict[LogKey, list[PlannedSegment]] = defaultdict(list)
         self._first_epochs: dict[int, int] = {}
         ids = list(map(KafkaUuid.parse, restore.result.topic_ids))
@@ -157,7 +160,7 @@ class _Rebuild:
 
     async def read(
         self,
-        segments: Sequence[Segment],
+        segments: Iterable[Segment],
         lacking: Sequence[PlannedSegment],
         list_segments: ListSegments,
     ) -> None:
@@ -189,7 +192,7 @@ class _Rebuild:
         # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
         for name in sorted({self._name(key) for key in self._logs if self._gaps(key)}):
             self._take_segments(await list_segments(name))
-        if generation.is_empty and any(self._segments.values()):
+        if generation.is_empty and self._segments:
             self._result.damage.append("the mirror is missing, so recent records may appear twice")
 
     async def write(self, *, keep_stale: bool) -> RebuiltJournal:
@@ -277,14 +280,14 @@ class _Rebuild:
                 self._handed_over.add(key := log_key(where.topic_id, where.partition))
                 self._raise_bounds(key, Bounds(log.leader_epoch, log.start_offset, log.end_offset))
 
-    def _take_segments(self, segments: Sequence[Segment]) -> None:
+    def _take_segments(self, segments: Iterable[Segment]) -> None:
         topic_ids = {str(_topic_of(key)) for key in self._logs}
-        for segment in segments:
-            where = segment.segment_id.topic_id_partition
-            if where.topic_id in topic_ids:
-                self._names.setdefault(topic_id := KafkaUuid.parse(where.topic_id), where.topic)
-                self._segments[key := log_key(topic_id, where.partition)].append(segment)
-                self._raise_bounds(key, Bounds(max(segment.segment_leader_epochs)))
+        for (topic, id_text, partition), adjacent in groupby(segments, partition_key):
+            if id_text in topic_ids:
+                self._names.setdefault(topic_id := KafkaUuid.parse(id_text), topic)
+                self._segments.extend(key := log_key(topic_id, partition), taken := list(adjacent))
+                epoch = max(max(segment.segment_leader_epochs) for segment in taken)
+                self._raise_bounds(key, Bounds(epoch))
 
     def _take_lacking(self, lacking: Sequence[PlannedSegment]) -> None:
         """Adds the segments that cannot be read. Their offsets were assigned, so they must not be used again."""
@@ -326,12 +329,12 @@ class _Rebuild:
         return {coordinates_of(batch).file for batch in chain(placed, stored)} & self._files.keys()
 
     def _written_ms(self, key: LogKey) -> int:
-        copied = (segment.event_timestamp_ms for segment in self._segments[key])
+        copied = (segment.event_timestamp_ms for segment in self._segments.get(key, ()))
         stored = (self._files[file].created_ms for file in self._files_of(key))
         return max(chain(copied, stored), default=0)
 
     def _tiered(self, key: LogKey) -> TieredPart:
-        segments, start_offset = self._segments[key], self._logs[key].start_offset
+        segments, start_offset = self._segments.get(key, []), self._logs[key].start_offset
 
         def has_journal(offsets: range) -> bool:
             if any(
@@ -367,7 +370,7 @@ class _Rebuild:
         if key not in self._known and key not in self._handed_over and tiered.last is not None:
             # The log's start is not recorded, so its first segment defines it.
             stored = chain(
-                self._segments[key], (planned.metadata for planned in self._lacking[key])
+                self._segments.get(key, ()), (planned.metadata for planned in self._lacking[key])
             )
             first = min(segment.start_offset for segment in stored)
             tiered.start_offset = max(tiered.start_offset, first)

@@ -4,6 +4,8 @@ isort:skip_file
 Backup and recovery of the cluster metadata."""
 
 from aquifer.common.v1 import health_pb2 as _health_pb2
+from aquifer.common.v1 import partition_pb2 as _partition_pb2
+from aquifer.common.v1 import segment_pb2 as _segment_pb2
 from aquifer.metadata.v1 import journal_service_pb2 as _journal_service_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
@@ -711,3 +713,123 @@ class Decision(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Decision: _TypeAlias = Decision  # noqa: Y015
+
+@_typing.final
+class FindRecordedPartitionsRequest(_message.Message):
+    """Names partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[_partition_pb2.TopicIdPartition]:
+        """At most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[_partition_pb2.TopicIdPartition] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindRecordedPartitionsRequest: _TypeAlias = FindRecordedPartitionsRequest  # noqa: Y015
+
+@_typing.final
+class FindRecordedPartitionsResponse(_message.Message):
+    """The partitions that have segments."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INDEXES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def indexes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Their indexes in the request."""
+
+    def __init__(
+        self,
+        *,
+        indexes: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["indexes", b"indexes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindRecordedPartitionsResponse: _TypeAlias = FindRecordedPartitionsResponse  # noqa: Y015
+
+@_typing.final
+class SegmentRun(_message.Message):
+    """Consecutive segments of one partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def segments(self) -> _containers.RepeatedCompositeFieldContainer[_segment_pb2.RemoteLogSegmentMetadata]:
+        """In the order of their offsets, with their custom metadata."""
+
+    def __init__(
+        self,
+        *,
+        segments: _abc.Iterable[_segment_pb2.RemoteLogSegmentMetadata] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["segments", b"segments"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SegmentRun: _TypeAlias = SegmentRun  # noqa: Y015
+
+@_typing.final
+class AppendRebuiltSegmentsRequest(_message.Message):
+    """Segments that a rebuild has found in the store."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUNS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___SegmentRun]:
+        """One for each partition, with at most 1,000 segments in all."""
+
+    def __init__(
+        self,
+        *,
+        runs: _abc.Iterable[Global___SegmentRun] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["runs", b"runs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AppendRebuiltSegmentsRequest: _TypeAlias = AppendRebuiltSegmentsRequest  # noqa: Y015
+
+@_typing.final
+class AppendRebuiltSegmentsResponse(_message.Message):
+    """What was recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    APPENDED_RUNS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def appended_runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Indexes of the runs that were recorded. Add the segments of the others one by one."""
+
+    def __init__(
+        self,
+        *,
+        appended_runs: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["appended_runs", b"appended_runs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AppendRebuiltSegmentsResponse: _TypeAlias = AppendRebuiltSegmentsResponse  # noqa: Y015

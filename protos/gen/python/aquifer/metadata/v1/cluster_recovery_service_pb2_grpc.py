@@ -69,6 +69,16 @@ class ClusterRecoveryServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsResponse.FromString,
                 _registered_method=True)
+        self.FindRecordedPartitions = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterRecoveryService/FindRecordedPartitions',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.FindRecordedPartitionsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.FindRecordedPartitionsResponse.FromString,
+                _registered_method=True)
+        self.AppendRebuiltSegments = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterRecoveryService/AppendRebuiltSegments',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterRecoveryServiceServicer:
@@ -142,6 +152,28 @@ class ClusterRecoveryServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FindRecordedPartitions(self, request, context):
+        """Tells which of some partitions have segments in the database, in any state.
+
+        Errors:
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of one are in the metadata topic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AppendRebuiltSegments(self, request, context):
+        """Adds and finishes stored segments of many partitions in one transaction. A run is skipped unless its ids are new, its
+        segments ascend without overlap from beyond the partition's highest copied offset, and the partition is not being deleted.
+        A repeat therefore skips every run.
+
+        Errors:
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of a partition are in the metadata topic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -174,6 +206,16 @@ def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
                     servicer.ReportLocalLogsInParts,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsResponse.SerializeToString,
+            ),
+            'FindRecordedPartitions': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindRecordedPartitions,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.FindRecordedPartitionsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.FindRecordedPartitionsResponse.SerializeToString,
+            ),
+            'AppendRebuiltSegments': grpc.unary_unary_rpc_method_handler(
+                    servicer.AppendRebuiltSegments,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -343,6 +385,60 @@ class ClusterRecoveryService:
             '/aquifer.metadata.v1.ClusterRecoveryService/ReportLocalLogsInParts',
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ReportLocalLogsInPartsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindRecordedPartitions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/FindRecordedPartitions',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.FindRecordedPartitionsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.FindRecordedPartitionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendRebuiltSegments(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/AppendRebuiltSegments',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -77,6 +77,20 @@ class ClusterRecoveryServiceStub:
 
     Errors: those of `ReportLocalLogs`.
     """
+    FindRecordedPartitions: _grpc.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.FindRecordedPartitionsRequest, _cluster_recovery_service_pb2.FindRecordedPartitionsResponse]
+    """Tells which of some partitions have segments in the database, in any state.
+
+    Errors:
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of one are in the metadata topic.
+    """
+    AppendRebuiltSegments: _grpc.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.AppendRebuiltSegmentsRequest, _cluster_recovery_service_pb2.AppendRebuiltSegmentsResponse]
+    """Adds and finishes stored segments of many partitions in one transaction. A run is skipped unless its ids are new, its
+    segments ascend without overlap from beyond the partition's highest copied offset, and the partition is not being deleted.
+    A repeat therefore skips every run.
+
+    Errors:
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of a partition are in the metadata topic.
+    """
 
 @_typing.type_check_only
 class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
@@ -126,6 +140,20 @@ class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
     """As `ReportLocalLogs`, for a report that exceeds one message.
 
     Errors: those of `ReportLocalLogs`.
+    """
+    FindRecordedPartitions: _aio.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.FindRecordedPartitionsRequest, _cluster_recovery_service_pb2.FindRecordedPartitionsResponse]  # type: ignore[assignment]
+    """Tells which of some partitions have segments in the database, in any state.
+
+    Errors:
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of one are in the metadata topic.
+    """
+    AppendRebuiltSegments: _aio.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.AppendRebuiltSegmentsRequest, _cluster_recovery_service_pb2.AppendRebuiltSegmentsResponse]  # type: ignore[assignment]
+    """Adds and finishes stored segments of many partitions in one transaction. A run is skipped unless its ids are new, its
+    segments ascend without overlap from beyond the partition's highest copied offset, and the partition is not being deleted.
+    A repeat therefore skips every run.
+
+    Errors:
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of a partition are in the metadata topic.
     """
 
 class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -209,6 +237,32 @@ class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
         """As `ReportLocalLogs`, for a report that exceeds one message.
 
         Errors: those of `ReportLocalLogs`.
+        """
+
+    @_abc_1.abstractmethod
+    def FindRecordedPartitions(
+        self,
+        request: _cluster_recovery_service_pb2.FindRecordedPartitionsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_recovery_service_pb2.FindRecordedPartitionsResponse, _abc.Awaitable[_cluster_recovery_service_pb2.FindRecordedPartitionsResponse]]:
+        """Tells which of some partitions have segments in the database, in any state.
+
+        Errors:
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of one are in the metadata topic.
+        """
+
+    @_abc_1.abstractmethod
+    def AppendRebuiltSegments(
+        self,
+        request: _cluster_recovery_service_pb2.AppendRebuiltSegmentsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_recovery_service_pb2.AppendRebuiltSegmentsResponse, _abc.Awaitable[_cluster_recovery_service_pb2.AppendRebuiltSegmentsResponse]]:
+        """Adds and finishes stored segments of many partitions in one transaction. A run is skipped unless its ids are new, its
+        segments ascend without overlap from beyond the partition's highest copied offset, and the partition is not being deleted.
+        A repeat therefore skips every run.
+
+        Errors:
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of a partition are in the metadata topic.
         """
 
 def add_ClusterRecoveryServiceServicer_to_server(servicer: ClusterRecoveryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

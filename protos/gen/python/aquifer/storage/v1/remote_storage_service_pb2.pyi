@@ -675,16 +675,20 @@ class ListStoredSegmentsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PREFIX_FIELD_NUMBER: _builtins.int
+    IN_BULK_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     """Narrows the listing to object keys that begin with this, after the store's own prefix; empty: all."""
+    in_bulk: _builtins.bool
+    """For a rebuild: read many manifests at a time, and send them in `batch`. Release 0.4.0 and earlier ignore it."""
     def __init__(
         self,
         *,
         prefix: _builtins.str = ...,
+        in_bulk: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefix", b"prefix"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_bulk", b"in_bulk", "prefix", b"prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -692,13 +696,14 @@ Global___ListStoredSegmentsRequest: _TypeAlias = ListStoredSegmentsRequest  # no
 
 @_typing.final
 class ListStoredSegmentsResponse(_message.Message):
-    """One listed segment."""
+    """One listed segment, or a batch of them."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     SEGMENT_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     EXTERNAL_FIELD_NUMBER: _builtins.int
+    BATCH_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id of the database that recorded the copy; empty if the manifest does not say."""
     external: _builtins.bool
@@ -707,16 +712,21 @@ class ListStoredSegmentsResponse(_message.Message):
     def segment(self) -> _segment_pb2.StoredSegment:
         """Contents of its manifest."""
 
+    @_builtins.property
+    def batch(self) -> _containers.RepeatedCompositeFieldContainer[Global___ListStoredSegmentsResponse]:
+        """Several segments, in place of the other fields."""
+
     def __init__(
         self,
         *,
         segment: _segment_pb2.StoredSegment | None = ...,
         cluster_id: _builtins.str = ...,
         external: _builtins.bool = ...,
+        batch: _abc.Iterable[Global___ListStoredSegmentsResponse] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["segment", b"segment"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "external", b"external", "segment", b"segment"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "cluster_id", b"cluster_id", "external", b"external", "segment", b"segment"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,9 +8,10 @@ from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.transactions import Decision
-from aquifer_core.ids import KafkaUuid
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.rounds import Head
 from aquifer_core.journal.store import Chunk, StoredLog
+from aquifer_core.segment import RemoteLogSegmentMetadata
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,3 +146,13 @@ class RecoveryStore(Protocol):
 
     async def report(self, report: LogReport) -> ReportResult:
         """Checks a starting broker's logs. The last expected report completes a recovery."""
+
+
+class RebuiltSegments(Protocol):
+    """Bulk access to segment metadata for a rebuild. Errors are those of the matching RPCs."""
+
+    async def recorded(self, partitions: Sequence[TopicIdPartition]) -> Sequence[int]:
+        """Returns the indexes of the partitions that have segments."""
+
+    async def append(self, runs: Sequence[Sequence[RemoteLogSegmentMetadata]]) -> Sequence[int]:
+        """Records runs of segments as finished, and returns the indexes of those that it took."""

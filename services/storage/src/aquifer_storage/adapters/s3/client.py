@@ -108,7 +108,7 @@ class S3Client(CheckedWrites):
             secure=secure,
             http_client=connection_pools(
                 urllib3.Timeout(connect=options.connect_timeout_s, read=options.read_timeout_s),
-                _trust(options) if secure else None,
+                trusted_cas(options) if secure else None,
                 {
                     "num_pools": 4,
                     "maxsize": options.connections,
@@ -333,7 +333,8 @@ def modified_ms(listed: Object) -> int:
     return _NEVER_MS if written is None else int(written.timestamp() * 1000)
 
 
-def _trust(options: S3Options) -> TrustedCas:
+def trusted_cas(options: S3Options) -> TrustedCas:
+    """Return the CAs that a bucket's certificate is checked against."""
     ca_file = None if options.ca_file is None else Path(options.ca_file)
     return TrustedCas(ca_file, interval_s=options.ca_reload_interval_s)
 

@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, Final, cast
+from urllib.parse import SplitResult
 
 import structlog
 from aquifer_core.formats.batches.checksum import Buffer
@@ -16,6 +17,7 @@ from minio.datatypes import ListMultipartUploadsResult
 from minio.deleteobjects import DeleteObject
 from minio.error import InvalidResponseError, S3Error
 from minio.helpers import DictType
+from minio.signer import sign_v4_s3
 from urllib3 import BaseHTTPResponse
 
 from aquifer_storage.adapters.s3.endpoint import Regions
@@ -64,6 +66,25 @@ class BucketRequests(Minio):
             headers=headers,
             query_params=query,
         )
+
+    def signed_get(self, name: str, credentials: Credentials) -> tuple[SplitResult, bytes]:
+        """Return the URL of an object and the bytes of a GET request for it, without any I/O."""
+        region = self._get_region(self.bucket)
+        url = self._base_url.build(
+            method="GET", region=region, bucket_name=self.bucket, object_name=name
+        )
+        headers, date = self._build_headers(url.netloc, None, None, credentials)
+        headers = sign_v4_s3(
+            method="GET",
+            url=url,
+            region=region,
+            headers=headers,
+            credentials=credentials,
+            content_sha256=str(headers["x-amz-content-sha256"]),
+            date=date,
+        )
+        lines = "".join(f"{header}: {value}\r\n" for header, value in headers.items())
+        return url, f"GET {url.path} HTTP/1.1\r\n{lines}\r\n".encode()
 
     def create_upload(self, key: str, headers: DictType) -> str:
         """Start a multipart upload and return its id."""

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Final, Self
 
 from aquifer_core._concurrency.fan_out import in_order
 from aquifer_core._concurrency.loading_cache import LoadingCache
@@ -50,7 +50,9 @@ class StoredManifest:
 
     def stored_segment(self) -> StoredSegment:
         described = self.manifest.stored_segment(self.keys, self.size_bytes)
-        return replace(described, missing_keys=self.missing_keys)
+        return (
+            replace(described, missing_keys=self.missing_keys) if self.missing_keys else described
+        )
 
     @property
     def memory_bytes(self) -> int:
@@ -211,14 +213,16 @@ class ManifestStore:
                     metadata=details,
                 )
 
-    async def list(self, prefix: str) -> AsyncGenerator[StoredManifest, None]:
-        """Yield every manifest whose key begins with a prefix, in the order of keys.
+    async def list(
+        self, prefix: str, reader: Self | None = None, at_once: int = _READS_AT_ONCE
+    ) -> AsyncGenerator[StoredManifest, None]:
+        """Yield every manifest whose key begins with a prefix, in the order of keys. `reader` reads them in place of this store.
 
         Raises:
             CorruptSegmentError: some manifests are corrupt; raised after yielding the others.
         """
         damaged: list[CorruptSegmentError] = []
-        reads = in_order(self._listed(prefix), self._read_listed, _READS_AT_ONCE)
+        reads = in_order(self._listed(prefix), (reader or self)._read_listed, at_once)
         async with aclosing(reads):
             async for result in reads:
                 if isinstance(result, CorruptSegmentError):
@@ -290,7 +294,7 @@ class ManifestStore:
             if sizes.get(data_key) != size_bytes
             and await self._objects.size_bytes(data_key) != size_bytes
         ]
-        return replace(stored, missing_keys=tuple(missing))
+        return replace(stored, missing_keys=tuple(missing)) if missing else stored
 
     async def close(self) -> None:
         """End the reads in progress."""

@@ -1,0 +1,179 @@
+"""Writes the segments that a rebuild has planned to the database."""
+
+from collections import deque
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer.common.v1 import segment_pb2
+from aquifer.metadata.v1.cluster_recovery_service_pb2 import SegmentRun
+from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.errors import InvalidRequestError, PreconditionError
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.output.progress import Advance, Progress
+from aquifer_admin.recovery.rebuild_plan import (
+    DELETING,
+    FINISHED,
+    STARTED,
+    Action,
+    PlannedSegment,
+    PlannedSegments,
+)
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import if_supported
+
+_REASON: Final = "rebuilt from the object store"
+_SEGMENTS_PER_REQUEST: Final = 1000
+_BYTES_PER_REQUEST: Final = 1024**2
+_REQUESTS_AT_ONCE: Final = 4
+_REQUEST_S: Final = 60.0
+
+
+@dataclass(slots=True)
+class _Queue:
+    """The segments of a partition that are yet to be written. `end_offset` is the highest offset of those before them."""
+
+    segments: deque[PlannedSegment]
+    end_offset: int = -1
+    takes_bulk: bool = True
+    has_refusal: bool = False
+
+    def appendable(self) -> Iterator[PlannedSegment]:
+        """Yields the leading segments that are new, and simply continue the log."""
+        end_offset = self.end_offset
+        for segment in self.segments if self.takes_bulk else ():
+            is_new = segment.action is Action.ADD and not segment.is_known
+            if not is_new or segment.metadata.start_offset <= end_offset:
+                return
+            end_offset = segment.metadata.end_offset
+            yield segment
+
+    def pop(self) -> PlannedSegment:
+        """Removes the first segment."""
+        segment = self.segments.popleft()
+        self.end_offset = max(self.end_offset, segment.metadata.end_offset)
+        return segment
+
+
+async def write_segments(
+    peer: Metadata, planned: PlannedSegments, progress: Progress
+) -> dict[str, str]:
+    """Writes the missing segments and returns the rejections by segment id. Safe to repeat."""
+    counts = {key: sum(1 for _ in _missing(segments)) for key, segments in planned.items()}
+    writer = _Writer(peer, progress("writing metadata", sum(counts.values())))
+
+    async def groups() -> AsyncIterator[list[_Queue]]:
+        group, size = list[_Queue](), 0
+        for key in filter(counts.get, counts):
+            if group and size + counts[key] > _SEGMENTS_PER_REQUEST:
+                yield group
+                group, size = [], 0
+            group.append(_Queue(deque(_missing(planned[key]))))
+            size += counts[key]
+        yield group
+
+    async with aclosing(in_order(groups(), writer.write, _REQUESTS_AT_ONCE)) as writes:
+        async for _ in writes:
+            pass
+    return writer.refused
+
+
+class _Writer:
+    """Appends segments in bulk. Whatever the service does not take that way is written singly, which yields the exact rejections."""
+
+    def __init__(self, peer: Metadata, advance: Advance) -> None:
+        self.refused: dict[str, str] = {}
+        self._peer = peer
+        self._advance = advance
+
+    async def write(self, queues: Sequence[_Queue]) -> None:
+        while queues := [queue for queue in queues if queue.segments]:
+            await self._append(queues)
+            await in_parallel(self._write_singly(queue) for queue in queues if queue.segments)
+
+    async def _append(self, queues: Sequence[_Queue]) -> None:
+        runs, count, size_bytes = list[tuple[_Queue, list[PlannedSegment]]](), 0, 0
+        for queue in queues:
+            run = []
+            for segment in queue.appendable():
+                if count >= _SEGMENTS_PER_REQUEST or size_bytes >= _BYTES_PER_REQUEST:
+                    break
+                run.append(segment)
+                count, size_bytes = count + 1, size_bytes + segment.metadata.ByteSize()
+            if run:
+                runs.append((queue, run))
+        if not runs:
+            return
+        append = self._peer.append_rebuilt_segments.within(max(self._peer.timeout_s, _REQUEST_S))
+        response = None
+        with suppress(PreconditionError, InvalidRequestError):
+            response = await if_supported(
+                append(runs=[SegmentRun(segments=map(_finished, run)) for _, run in runs])
+            )
+        appended = set(response.appended_runs if response else ())
+        for number, (queue, run) in enumerate(runs):
+            queue.takes_bulk = number in appended
+            if queue.takes_bulk:
+                for _ in run:
+                    queue.pop()
+                self._advance(len(run))
+
+    async def _write_singly(self, queue: _Queue) -> None:
+        """Writes segments until one can be appended in bulk again."""
+        while queue.segments and next(queue.appendable(), None) is None:
+            segment = queue.pop()
+            try:
+                if segment.action is not Action.RETIRE:
+                    await _write(self._peer, segment, FINISHED)
+                elif not queue.has_refusal:
+                    # The write is refused if metadata has deleted the segment already; a scrub then removes it.
+                    with suppress(PreconditionError):
+                        await _write(self._peer, segment, DELETING)
+            except (PreconditionError, InvalidRequestError) as error:
+                self.refused[segment.metadata.segment_id.id] = error.message
+                queue.has_refusal = True
+            self._advance(1)
+
+
+def _finished(segment: PlannedSegment) -> segment_pb2.RemoteLogSegmentMetadata:
+    """Returns a segment's metadata as adding and finishing it would leave it."""
+    metadata = segment_pb2.RemoteLogSegmentMetadata()
+    metadata.CopyFrom(segment.metadata)
+    metadata.state = FINISHED
+    metadata.ClearField("custom_metadata")
+    if segment.stored.HasField("custom_metadata"):
+        metadata.custom_metadata = segment.stored.custom_metadata
+    return metadata
+
+
+def _missing(segments: Sequence[PlannedSegment]) -> Iterator[PlannedSegment]:
+    """Yields the segments to write. Retirements come last, so that their replacements are recorded first."""
+    yield from (segment for segment in segments if segment.action in (Action.ADD, Action.FINISH))
+    yield from (segment for segment in segments if segment.action is Action.RETIRE)
+
+
+async def _write(
+    peer: Metadata, segment: PlannedSegment, state: segment_pb2.RemoteLogSegmentState.ValueType
+) -> None:
+    """Adds a segment if necessary and sets its state. No leader epoch is sent, since a rebuild has no leader."""
+    metadata = segment.metadata
+    if not segment.is_known:
+        started = segment_pb2.RemoteLogSegmentMetadata()
+        started.CopyFrom(metadata)
+        started.state = STARTED
+        started.ClearField("custom_metadata")
+        await peer.add_remote_log_segment_metadata(metadata=started)
+    stored = segment.stored
+    update = segment_pb2.RemoteLogSegmentMetadataUpdate(
+        segment_id=metadata.segment_id,
+        event_timestamp_ms=metadata.event_timestamp_ms,
+        custom_metadata=stored.custom_metadata if stored.HasField("custom_metadata") else None,
+        state=state,
+        # Expiration looks for the successors of a replaced segment before it deletes it.
+        broker_id=REPLACED_BROKER_ID if state == DELETING else metadata.broker_id,
+        reason=_REASON,
+    )
+    await peer.update_remote_log_segment_metadata(update=update)
