@@ -8,6 +8,7 @@ from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import UnavailableError
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.journal.store import EpochUse, MirrorObject
+from aquifer_manager.domain import wal_epochs
 from aquifer_manager.domain.wal_epochs import EpochCollector
 from fixtures.broker.logs import ManualClock
 
@@ -22,11 +23,13 @@ class Folder:
         self.locked = set()
         self.asked = []
 
-    async def scan(self):
+    async def objects(self):
         self.listings += 1
         return list(self.stored.values())
 
-    objects = scan
+    async def stream(self):
+        for file in await self.objects():
+            yield file
 
     async def delete_each(self, names):
         if not self.deletions_left:
@@ -92,6 +95,22 @@ async def test_an_epoch_stays_while_it_is_above_the_floor_or_within_a_chunk(worl
     assert await world.collect(use(5, (4, 6))) == {4, 6}
     assert await world.collect(use(6)) == set()
     assert world.files.listings == 1
+
+
+async def test_a_large_listing_is_counted_whole_and_keeps_the_files_that_go_first(
+    world, monkeypatch
+):
+    monkeypatch.setattr(wal_epochs, "_MAX_KNOWN_FILES", 8)
+    world.upload(*range(30, 0, -1))
+    assert await world.collect(use(30, (1, 24), (26, 30))) == set(range(1, 31)) - {25}
+    assert (world.collector.files, world.collector.size_bytes) == (29, 290)
+    assert len(world.collector._listing.files) <= 8
+    assert min(await world.collect(use(30, (5, 30)))) == 5
+    for _ in range(5):
+        await world.clock.sleep(60)
+        world._use = use(30)
+        await world.collector.collect()
+    assert (world.files.stored, world.collector.files) == ({}, 0)
 
 
 async def test_a_late_file_goes_with_the_next_listing(world):

@@ -24,7 +24,7 @@ __all__ = ["GrpcWalStore"]
 
 _SERVICE: Final = pb.DESCRIPTOR.services_by_name["WalStorageService"].full_name
 _PUT_RETRIES: Final = RetryPolicy(max_attempts=3, backoff_min_s=0.05, backoff_max_s=0.5)
-_SCAN_DEADLINE_S: Final = 600.0
+_SCAN_DEADLINE_S: Final = 1800.0
 # A broker names the same partitions in every file.
 _cached_tip_to_pb: Final = lru_cache(maxsize=1 << 14)(tip_to_pb)
 
@@ -71,10 +71,16 @@ class GrpcWalStore:
 
     async def scan(self) -> list[WalFile]:
         """Lists the cluster's files, without their partitions."""
+        async with aclosing(self.stream()) as files:
+            return [file async for file in files]
+
+    async def stream(self) -> AsyncGenerator[WalFile, None]:
+        """Yields the files of `scan` as they are listed."""
         request = pb.ScanWalFilesRequest(cluster_id=self._cluster_id)
         responses = call_stream(self._stub.ScanWalFiles, request, deadline_s=_SCAN_DEADLINE_S)
         async with aclosing(responses):
-            return [file_from_pb(response.file) async for response in responses]
+            async for response in responses:
+                yield file_from_pb(response.file)
 
     async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
         """The partitions in a file's footer. Raises like `read`."""

@@ -1,7 +1,8 @@
 """Deletes the WAL files and mirror objects of coordinated topics, a whole epoch at a time (rule J6 of docs/internals/coordinator.md)."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Final, Protocol
 
@@ -19,12 +20,14 @@ _LISTED_PER_S: Final = 100
 """Spaces the listings, so that their average cost does not grow with the cluster."""
 _UNCHANGED_PAUSE_S: Final = 60.0
 """The pause between listings while the epochs in use are unchanged. Nothing more can be deleted, but new uploads must be counted."""
+_MAX_KNOWN_FILES: Final = 200_000
+"""It bounds a listing to about 80 MB. Thirty brokers keep over a million files while slow partitions wait for their rolls."""
 
 
 class ListedFiles(Protocol):
     """The WAL files of one namespace."""
 
-    async def scan(self) -> Sequence[WalFile]:
+    def stream(self) -> AsyncGenerator[WalFile, None]:
         """Lists the files."""
 
     async def delete_each(self, files: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
@@ -43,13 +46,32 @@ class ListedMirror(Protocol):
 
 @dataclass(slots=True, kw_only=True)
 class _Listing:
-    """What the store held at `listed_s`, without what was deleted since. `use` was read just before."""
+    """What the store held at `listed_s`, without what was deleted since. `use` was read just before.
+
+    Attributes:
+        files: Those that can be deleted first. The others are only counted, and left to a later listing.
+    """
 
     use: EpochUse
-    listed_s: float
-    count: int
-    files: dict[WalFileId, WalFile]
-    objects: set[MirrorObject]
+    listed_s: float = 0.0
+    count: int = 0
+    files: dict[WalFileId, WalFile] = field(default_factory=dict)
+    objects: set[MirrorObject] = field(default_factory=set)
+    other_files: int = 0
+    other_bytes: int = 0
+    oldest_other_ms: int = 0
+
+    def add(self, file: WalFile) -> None:
+        """Adds a listed file. If there are too many, the newest quarter is only counted, beginning with those in use."""
+        self.files[file.id] = file
+        if len(self.files) <= _MAX_KNOWN_FILES:
+            return
+        is_free = cache(self.use.is_free)
+        ranked = sorted(self.files, key=lambda file_id: (not is_free(file_id.epoch), file_id.epoch))
+        others = list(map(self.files.pop, ranked[_MAX_KNOWN_FILES * 3 // 4 :]))
+        self.other_files += len(others)
+        self.other_bytes += sum(other.size_bytes for other in others)
+        self.oldest_other_ms = _oldest_ms(others, self.oldest_other_ms) or 0
 
 
 class EpochCollector:
@@ -117,14 +139,14 @@ class EpochCollector:
         return self._clock.monotonic_s() - listing.listed_s >= min(pause_s, self._scan_interval_s)
 
     async def _list(self, use: EpochUse, store: ListedFiles, mirror: ListedMirror) -> _Listing:
-        files, objects = await store.scan(), await mirror.objects()
-        return _Listing(
-            use=use,
-            listed_s=self._clock.monotonic_s(),
-            count=len(files) + len(objects),
-            files={file.id: file for file in files},
-            objects=set(objects),
-        )
+        listing = _Listing(use=use)
+        async with aclosing(store.stream()) as files:
+            async for file in files:
+                listing.add(file)
+        listing.objects = set(await mirror.objects())
+        listing.count = len(listing.files) + listing.other_files + len(listing.objects)
+        listing.listed_s = self._clock.monotonic_s()
+        return listing
 
     async def _delete_files(
         self, store: ListedFiles, listing: _Listing, batch: Sequence[WalFileId]
@@ -138,9 +160,14 @@ class EpochCollector:
 
     def _count(self, listing: _Listing) -> None:
         files = listing.files.values()
-        self.files = len(files)
-        self.size_bytes = sum(file.size_bytes for file in files)
-        self._oldest_ms = min((file.created_ms for file in files if file.created_ms), default=None)
+        self.files = len(files) + listing.other_files
+        self.size_bytes = sum(file.size_bytes for file in files) + listing.other_bytes
+        self._oldest_ms = _oldest_ms(files, listing.oldest_other_ms)
+
+
+def _oldest_ms(files: Iterable[WalFile], other_ms: int) -> int | None:
+    """The earliest of the files' creation times and another one. A time of 0 is unknown."""
+    return min(filter(None, (other_ms, *(file.created_ms for file in files))), default=None)
 
 
 async def _delete_objects(
