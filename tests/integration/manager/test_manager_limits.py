@@ -8,8 +8,11 @@ from aquifer_broker.tiering.copy import broker_log_servicer
 from aquifer_core.bounds import services as bounds
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.remote_log.local_log import LogQuery
+from aquifer_manager.adapters import broker_logs
 from aquifer_manager.adapters.broker_logs import GrpcBrokerLogs
 from aquifer_rpc.channel import connect
+from aquifer_rpc.convert.known_epochs import description_with_known_epochs
+from fixtures.broker.logs import client_batch
 from fixtures.broker.tiered_broker import TieredBroker, fill
 from fixtures.manager.service import manager_bench
 from fixtures.manager.world import partition
@@ -58,3 +61,24 @@ async def test_logs_that_do_not_fit_into_one_response_are_described_in_several(
     assert [each and each.topic_id_partition for each in found] == [
         each.topic_id_partition for each in queries
     ]
+
+
+async def test_leader_epochs_are_described_once(tiered: TieredBroker, monkeypatch) -> None:
+    hosted = await tiered.create()
+    for epoch in range(1, 20):
+        await hosted.log.append(client_batch(1), leader_epoch=epoch)
+    query, sent = LogQuery(topic_id_partition=hosted.topic_id_partition), []
+    await tiered.stop_manager()
+
+    def read(message, known):
+        sent.append(len(message.leader_epochs))
+        return description_with_known_epochs(message, known)
+
+    monkeypatch.setattr(broker_logs, "description_with_known_epochs", read)
+    async with connect(tiered.tiering.broker_log_address) as channel:
+        logs = GrpcBrokerLogs(channel, call_timeout_s=30, copy_timeout_s=1, copy_stall_timeout_s=1)
+        for epoch in (20, 20, 21):
+            await hosted.log.append(client_batch(1), leader_epoch=epoch)
+            [log] = await logs.describe_logs([query])
+            assert log.leader_epochs == hosted.log.leader_epochs.entries
+    assert sent == [20, 0, 1]

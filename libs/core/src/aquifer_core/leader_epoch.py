@@ -28,6 +28,12 @@ class LeaderEpochEntry:
     start_offset: int
 
 
+class _Ordered(tuple[LeaderEpochEntry, ...]):
+    """The entries of a cache. Another cache takes them without checking each, since a log may have thousands."""
+
+    __slots__ = ()
+
+
 class LeaderEpochCache:
     """The leader epochs of one log; epochs and start offsets both increase strictly.
 
@@ -40,6 +46,9 @@ class LeaderEpochCache:
     def __init__(self, entries: Iterable[LeaderEpochEntry] = ()) -> None:
         """Assign the entries in order; later ones replace conflicting earlier ones."""
         self._entries: list[LeaderEpochEntry] = []
+        if isinstance(entries, _Ordered):
+            self._entries.extend(entries)
+            return
         for entry in entries:
             self.assign(entry.epoch, entry.start_offset)
 
@@ -53,7 +62,7 @@ class LeaderEpochCache:
     @property
     def entries(self) -> tuple[LeaderEpochEntry, ...]:
         """All entries, ascending."""
-        return tuple(self._entries)
+        return _Ordered(self._entries)
 
     @property
     def earliest(self) -> LeaderEpochEntry | None:

@@ -12,6 +12,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_manager.domain.remote_index.ports import RemoteIndex
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
+from contract.remote_log_metadata.steps import MARKED, move_deletion
 from fixtures.manager.tasks import TIP, TaskWorld
 from fixtures.manager.telemetry import NoTelemetry
 from fixtures.manager.world import Fault, SimulatedLog, partition
@@ -319,3 +320,24 @@ async def test_only_indexes_in_use_and_a_fixed_share_of_the_others_are_compared(
         await world.clock.sleep(10)
     assert list(map(len, compared)) == [300, 101, 101, 100]
     assert set().union(*compared[1:]) == set(tips)
+
+
+async def test_the_index_of_a_deleted_partition_is_deleted(
+    world: TaskWorld, tmp_path: Path
+) -> None:
+    def folders() -> list[Path]:
+        return list(tmp_path.rglob(f"{TIP.topic_id}*"))
+
+    world.roll(world.leading(), 3)
+    await world.copy()
+    await updated(world)
+    assert folders()
+    world.indexes._summaries = world.metadata  # as with a plugin that replaces segments
+    await move_deletion(world.metadata, TIP, MARKED)
+    await world.delete_partition()
+
+    await world.clock.advance(10.0)
+    await world.indexes.update()
+
+    assert not world.indexes.has(TIP)
+    assert not folders()

@@ -33,10 +33,13 @@ def first_difference(
     last_offset: int,
 ) -> int | None:
     """The first offset of a range, both ends inclusive, that two lineages wrote in different epochs; None when there is none."""
-    starts = {entry.start_offset for entry in (*one, *other)}
-    borders = sorted(start for start in starts if first_offset < start <= last_offset)
     epochs, others = LeaderEpochCache(one), LeaderEpochCache(other)
-    for offset in (first_offset, *borders):
+    borders = {
+        entry.start_offset
+        for cache in (epochs, others)
+        for entry in cache.entries_in_range(first_offset, last_offset + 1)
+    }
+    for offset in sorted({first_offset, *borders}):
         differs = epochs.epoch_for_offset(offset) != others.epoch_for_offset(offset)
         if differs and offset <= last_offset:
             return offset

@@ -2,12 +2,13 @@
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, MutableMapping, Sequence
 from contextlib import aclosing, contextmanager
 from typing import TYPE_CHECKING, Final
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
+from aquifer_core.bounds.services import MANAGED_PARTITIONS
 from aquifer_core.cluster_metadata.wal import WalReport
 from aquifer_core.errors import (
     AquiferError,
@@ -25,18 +26,22 @@ from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.convert import wal as wal_convert
-from aquifer_rpc.convert.broker_log import (
-    log_changes_from_pb,
-    log_description_from_pb,
-    log_query_to_pb,
+from aquifer_rpc.convert.broker_log import log_changes_from_pb
+from aquifer_rpc.convert.known_epochs import (
+    Epochs,
+    description_with_known_epochs,
+    query_with_known_epochs,
 )
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings
+from cachetools import TTLCache
 
 if TYPE_CHECKING:
     # Generated stubs declare the asynchronous class for type checkers alone.
     from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceAsyncStub
 
+_SHORT_LINEAGE: Final = 8
+_LINEAGE_KEPT_S: Final = 24 * 3600.0
 _PROBE_INTERVAL_S: Final = 2.0
 
 
@@ -50,7 +55,10 @@ class GrpcBrokerLogs:
         call_timeout_s: float,
         copy_timeout_s: float,
         copy_stall_timeout_s: float,
+        lineages: MutableMapping[TopicIdPartition, Epochs] | None = None,
     ) -> None:
+        """`lineages` has the long ones that were last described, and may be shared between brokers."""
+        self._lineages = _new_lineages() if lineages is None else lineages
         self.channel = channel
         self._stub: BrokerLogServiceAsyncStub = BrokerLogServiceStub(channel)
         self._call_timeout_s = call_timeout_s
@@ -63,14 +71,19 @@ class GrpcBrokerLogs:
         return await in_halves_if_too_large(self._describe_logs, queries)
 
     async def _describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
-        request = pb.DescribeLogsRequest(logs=map(log_query_to_pb, queries))
+        known = [self._lineages.get(query.topic_id_partition, ()) for query in queries]
+        request = pb.DescribeLogsRequest(logs=map(query_with_known_epochs, queries, known))
         with self._unresponsive.watched():
             answer = await call_unary(
                 self._stub.DescribeLogs, request, deadline_s=self._call_timeout_s
             )
         if len(answer.logs) != len(queries):
             raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
-        return [log_description_from_pb(log) for log in answer.logs]
+        logs = list(map(description_with_known_epochs, answer.logs, known))
+        for log in filter(None, logs):
+            if len(log.leader_epochs) > _SHORT_LINEAGE:
+                self._lineages[log.topic_id_partition] = log.leader_epochs
+        return logs
 
     async def log_changes(self, cursor: str) -> LogChanges | None:
         request = pb.ListLogChangesRequest(cursor=cursor)
@@ -220,6 +233,7 @@ class GrpcBrokerConnections:
         self._copy_stall_timeout_s = copy_stall_timeout_s
         self._identity = ClusterIdentity.current()
         self._logs: dict[str, GrpcBrokerLogs] = {}
+        self._lineages = _new_lineages()
 
     def connect(self, address: str) -> Channel:
         """A new channel to a broker, which the caller closes."""
@@ -236,6 +250,7 @@ class GrpcBrokerConnections:
                 call_timeout_s=self._call_timeout_s,
                 copy_timeout_s=self._copy_timeout_s,
                 copy_stall_timeout_s=self._copy_stall_timeout_s,
+                lineages=self._lineages,
             )
         return logs
 
@@ -248,6 +263,10 @@ class GrpcBrokerConnections:
         """Closes every channel; idempotent."""
         for address in list(self._logs):
             await self.forget(address)
+
+
+def _new_lineages() -> MutableMapping[TopicIdPartition, Epochs]:
+    return TTLCache(MANAGED_PARTITIONS.most, _LINEAGE_KEPT_S)
 
 
 def _copy_result_from_pb(result: pb.CopyResult) -> CopyResult:

@@ -14,12 +14,9 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.segment import CopyResult
 from aquifer_rpc import convert
 from aquifer_rpc.convert import wal as wal_convert
-from aquifer_rpc.convert.broker_log import (
-    log_changes_to_pb,
-    log_description_to_pb,
-    log_query_from_pb,
-)
+from aquifer_rpc.convert.broker_log import log_changes_to_pb, log_query_from_pb
 from aquifer_rpc.convert.health import finding_to_pb, gap_to_pb
+from aquifer_rpc.convert.known_epochs import description_without_known_epochs
 
 from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.copy.log_usage import LogUsages
@@ -49,9 +46,11 @@ class BrokerLogServicer(BrokerLogServiceServicer):
         caught_up = await asyncio.gather(*map(self._logs.catch_up, awaited))
         behind = {tip for tip, is_done in zip(awaited, caught_up, strict=True) if not is_done}
         logs, size_bytes = [], 0
-        for query in queries:
+        for query, asked in zip(queries, request.logs, strict=True):
             log = None if query.topic_id_partition in behind else self._logs.describe(query)
-            logs.append(log_description_to_pb(query.topic_id_partition, log))
+            logs.append(
+                description_without_known_epochs(query.topic_id_partition, log, asked.known_epochs)
+            )
             size_bytes += logs[-1].ByteSize()
             LOG_DESCRIPTIONS.check(size_bytes)
         return pb.DescribeLogsResponse(logs=logs)

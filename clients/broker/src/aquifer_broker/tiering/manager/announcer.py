@@ -201,10 +201,9 @@ class Announcer:
             role.topic_id_partition for role in gone if self._delete_when_stopped(role)
         }
         stopped = [role.topic_id_partition for role in gone]
-        # A deletion requested while a plain stop is in flight must still be announced.
-        rest = [tip for tip in stopped if tip not in self._deletions]
-        for start in range(0, len(rest), _ROLES_PER_CALL):
-            await self._stop_some(rest[start : start + _ROLES_PER_CALL], delete_remote=False)
+        # Deleted partitions are stopped here too, so that their tasks and gauges do not wait for the slower deletions.
+        for start in range(0, len(stopped), _ROLES_PER_CALL):
+            await self._stop_some(stopped[start : start + _ROLES_PER_CALL], delete_remote=False)
 
     async def _delete(self) -> None:
         hosted = {role.topic_id_partition for role in self._hosted(self._deletions)}

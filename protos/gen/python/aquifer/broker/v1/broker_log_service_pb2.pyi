@@ -33,6 +33,7 @@ class DescribeLog(_message.Message):
     MAX_SEGMENTS_FIELD_NUMBER: _builtins.int
     PREVIEW_RETENTION_FIELD_NUMBER: _builtins.int
     CATCH_UP_FIELD_NUMBER: _builtins.int
+    KNOWN_EPOCHS_FIELD_NUMBER: _builtins.int
     segments_from_offset: _builtins.int
     """Rolled segments that end at or after this offset are listed."""
     max_segments: _builtins.int
@@ -45,6 +46,10 @@ class DescribeLog(_message.Message):
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
 
+    @_builtins.property
+    def known_epochs(self) -> Global___KnownEpochs:
+        """The leader epochs of an earlier description, which the response may omit. Release 0.4.0 ignores it."""
+
     def __init__(
         self,
         *,
@@ -53,14 +58,49 @@ class DescribeLog(_message.Message):
         max_segments: _builtins.int = ...,
         preview_retention: _builtins.bool = ...,
         catch_up: _builtins.bool = ...,
+        known_epochs: Global___KnownEpochs | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["known_epochs", b"known_epochs", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["catch_up", b"catch_up", "max_segments", b"max_segments", "preview_retention", b"preview_retention", "segments_from_offset", b"segments_from_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["catch_up", b"catch_up", "known_epochs", b"known_epochs", "max_segments", b"max_segments", "preview_retention", b"preview_retention", "segments_from_offset", b"segments_from_offset", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeLog: _TypeAlias = DescribeLog  # noqa: Y015
+
+@_typing.final
+class KnownEpochs(_message.Message):
+    """Identifies the first entries of a leader epoch checkpoint. Logs that have the same epoch at the same offset agree before it too."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COUNT_FIELD_NUMBER: _builtins.int
+    FIRST_FIELD_NUMBER: _builtins.int
+    LAST_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    """Number of entries."""
+    @_builtins.property
+    def first(self) -> _partition_pb2.LeaderEpochEntry:
+        """The first of them."""
+
+    @_builtins.property
+    def last(self) -> _partition_pb2.LeaderEpochEntry:
+        """The last of them."""
+
+    def __init__(
+        self,
+        *,
+        count: _builtins.int = ...,
+        first: _partition_pb2.LeaderEpochEntry | None = ...,
+        last: _partition_pb2.LeaderEpochEntry | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["first", b"first", "last", b"last"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "first", b"first", "last", b"last"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KnownEpochs: _TypeAlias = KnownEpochs  # noqa: Y015
 
 @_typing.final
 class DescribeLogsRequest(_message.Message):
@@ -149,6 +189,7 @@ class LogDescription(_message.Message):
     ACTIVE_SEGMENT_FIELD_NUMBER: _builtins.int
     RELEASED_OFFSET_FIELD_NUMBER: _builtins.int
     LAYOUT_FIELD_NUMBER: _builtins.int
+    OMITS_KNOWN_EPOCHS_FIELD_NUMBER: _builtins.int
     missing: _builtins.bool
     """The broker does not host the partition; the fields below are unset."""
     leader: _builtins.bool
@@ -181,6 +222,8 @@ class LogDescription(_message.Message):
     """A hash of the role, the segments and the offsets that tiering depends on. Appends to the active segment do not change it. Present
     if `ListLogChanges` lists the log's later changes.
     """
+    omits_known_epochs: _builtins.bool
+    """`leader_epochs` has only the entries after the request's `known_epochs`."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -223,10 +266,11 @@ class LogDescription(_message.Message):
         active_segment: Global___ActiveSegment | None = ...,
         released_offset: _builtins.int = ...,
         layout: _builtins.int | None = ...,
+        omits_known_epochs: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "layout", b"layout", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "layout", b"layout", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "released_offset", b"released_offset", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "layout", b"layout", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "omits_known_epochs", b"omits_known_epochs", "released_offset", b"released_offset", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__active_segment: _TypeAlias = _typing.Literal["active_segment"]  # noqa: Y015
     _WhichOneofArgType__active_segment: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment"]  # noqa: Y015

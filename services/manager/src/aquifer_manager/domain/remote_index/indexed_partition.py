@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple, TypeVar
@@ -49,6 +50,7 @@ class IndexedPartition:
         nothing_until: no segment exists between the covered range and this offset.
         stale_offset: an offset whose segment a reader could not find; the entry may be stale.
         version, generation: the partition's values in metadata when the index was last compared with it, at `compared_s`.
+        is_deleted: metadata has no segments of the partition any more.
         is_maintained: tasks set the target coverage, so readers need not.
         used_s: monotonic time of the last update or lookup.
     """
@@ -63,6 +65,7 @@ class IndexedPartition:
     version: int | None = None
     generation: int = 0
     compared_s: float = -inf
+    is_deleted: bool = False
     is_maintained: bool = False
     used_s: float = 0.0
     failures: int = 0
@@ -97,6 +100,13 @@ class IndexedPartition:
                 if isinstance(error, CorruptIndexError):
                     await _in_thread(lambda: self.store.delete(self.topic_id_partition))
                 raise
+
+    async def erase(self) -> None:
+        """Deletes the index's files. What a failure leaves is deleted later, as unused."""
+        async with self._lock:
+            self._index, self.reached = None, None
+            with suppress(OSError):
+                await _in_thread(lambda: self.store.delete(self.topic_id_partition))
 
     async def begin(self, wanted: Coverage) -> int:
         """Adopt the lineage, drop entries below the log start and return the end of the covered range."""

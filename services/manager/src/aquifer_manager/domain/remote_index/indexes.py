@@ -246,6 +246,18 @@ class RemoteIndexes:
                     await self._cut_replaced(partition, generation, now_s)
         except (AquiferError, TimeoutError) as error:
             logger.debug("remote_indexes_not_compared", error=repr(error))
+        for partition in due:
+            if partition.is_deleted:
+                await partition.erase()
+                self._drop(partition)
+
+    def _drop(self, partition: IndexedPartition) -> None:
+        tip = partition.topic_id_partition
+        for start_offset in list(partition.copied):
+            self._take(partition, start_offset)
+        del self._partitions[tip]
+        self._watched_s.pop(tip, None)
+        self._behind.pop(tip, None)
 
     async def _cut_replaced(
         self, partition: IndexedPartition, generation: int, now_s: float
@@ -385,14 +397,10 @@ class RemoteIndexes:
         if now_s - self._evicted_s < _EVICT_INTERVAL_S:
             return
         self._evicted_s = now_s
-        for tip, partition in list(self._partitions.items()):
+        for partition in list(self._partitions.values()):
             partition.is_maintained = False
             if now_s - partition.used_s > self._unused_for_s:
-                for start_offset in list(partition.copied):
-                    self._take(partition, start_offset)
-                del self._partitions[tip]
-                self._watched_s.pop(tip, None)
-                self._behind.pop(tip, None)
+                self._drop(partition)
         used = list(self._partitions)
         deleted = await asyncio.to_thread(self._store.delete_unused, used, self._unused_for_s)
         if deleted:

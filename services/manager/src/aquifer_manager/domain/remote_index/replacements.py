@@ -6,7 +6,11 @@ A replaced segment is usually just missing, but a storage service may still have
 from collections.abc import Sequence
 from functools import partial
 
-from aquifer_core.capabilities.partition_summary import MAX_SUMMARIES, PartitionSummaries
+from aquifer_core.capabilities.partition_summary import (
+    MAX_SUMMARIES,
+    PartitionSummaries,
+    PartitionSummary,
+)
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -20,12 +24,18 @@ from aquifer_manager.domain.remote_index.ports import RemoteIndex
 async def changed_generations(
     metadata: PartitionSummaries, partitions: Sequence[IndexedPartition], now_s: float
 ) -> list[tuple[IndexedPartition, int]]:
-    """The partitions whose segments were replaced since the last comparison, each with its generation. The others count as compared."""
+    """The partitions whose segments were replaced since the last comparison, each with its generation.
+
+    Deleted ones are flagged, and the others count as compared.
+    """
     changed = []
     for start in range(0, len(partitions), MAX_SUMMARIES):
         some = partitions[start : start + MAX_SUMMARIES]
         known = [(partition.topic_id_partition, partition.version) for partition in some]
         for partition, summary in zip(some, await metadata.partition_summaries(known), strict=True):
+            if summary is not None and _is_deleted(summary):
+                partition.is_deleted = True
+                continue
             if summary is not None and summary.generation != partition.generation:
                 changed.append((partition, summary.generation))
                 continue
@@ -33,6 +43,14 @@ async def changed_generations(
             if summary is not None:
                 partition.version = summary.version
     return changed
+
+
+def _is_deleted(summary: PartitionSummary) -> bool:
+    """Whether a partition has changed, yet has no trace of a segment. Retention leaves the highest offsets."""
+    has_trace = (
+        summary.segments or summary.highest_offsets or summary.earliest_log_offset is not None
+    )
+    return summary.version > 0 and not has_trace
 
 
 async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPartition) -> None:

@@ -20,7 +20,7 @@ from aquifer_metadata.adapters.postgres.client_text import ClientText
 from aquifer_metadata.adapters.postgres.engine.database import Database
 
 PRUNE_INTERVAL_S: Final = 120.0
-"""A cursor stays valid for at least this long, and for as long as nothing changes."""
+"""Unless a service starts, a cursor stays valid for at least this long, and for as long as nothing changes."""
 
 _PRUNED_AT_ONCE: Final = 50_000
 HORIZON: Final = "horizon"
@@ -120,12 +120,15 @@ class MarkPruner:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._below = 0
+        self._below: int | None = None
 
     async def prune(self) -> None:
-        """Deletes the marks of the transactions that had ended by the previous call."""
+        """Deletes the marks of the transactions that had ended by the previous call, or else by now.
+
+        A service that keeps restarting therefore prunes too, at the cost of one full read for each holder of a cursor.
+        """
         oldest = await self._database.scalar(_OLDEST_RUNNING)
-        values = {"subjects": list(map(str, Subject)), "below": min(self._below, oldest)}
+        values = {"subjects": list(map(str, Subject)), "below": min(self._below or oldest, oldest)}
         pruned = _PRUNED_AT_ONCE
         while pruned >= _PRUNED_AT_ONCE:
             pruned = await self._database.write(lambda session: session.scalar(_PRUNE, values))

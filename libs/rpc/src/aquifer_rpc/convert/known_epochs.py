@@ -1,0 +1,63 @@
+"""Leaves out of a log's description the leader epochs that its caller has.
+
+A log whose start stays gains epochs with every rollout, and needs them all for truncation and for reading its segments.
+"""
+
+from dataclasses import replace
+
+from aquifer.broker.v1 import broker_log_service_pb2 as pb
+from aquifer.common.v1 import partition_pb2
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+
+from aquifer_rpc.convert.broker_log import (
+    log_description_from_pb,
+    log_description_to_pb,
+    log_query_to_pb,
+)
+
+Epochs = tuple[LeaderEpochEntry, ...]
+
+
+def query_with_known_epochs(query: LogQuery, known: Epochs) -> pb.DescribeLog:
+    """Builds the request of a caller that has these epochs from an earlier description, by any broker."""
+    message = log_query_to_pb(query)
+    if known:
+        message.known_epochs.CopyFrom(_identity(known, len(known)))
+    return message
+
+
+def description_without_known_epochs(
+    tip: TopicIdPartition, log: LogDescription | None, known: pb.KnownEpochs
+) -> pb.LogDescription:
+    """Builds a description. It has all epochs unless they begin with the known ones."""
+    if log is None or not 0 < known.count <= len(log.leader_epochs):
+        return log_description_to_pb(tip, log)
+    if _identity(log.leader_epochs, known.count) != known:
+        return log_description_to_pb(tip, log)
+    later = log.leader_epochs[known.count :]
+    message = log_description_to_pb(tip, replace(log, leader_epochs=later))
+    message.omits_known_epochs = True
+    return message
+
+
+def description_with_known_epochs(
+    message: pb.LogDescription, known: Epochs
+) -> LogDescription | None:
+    """Reads the response to `query_with_known_epochs`."""
+    log = log_description_from_pb(message)
+    if log is None or not message.omits_known_epochs:
+        return log
+    epochs = LeaderEpochCache(known)
+    for entry in log.leader_epochs:
+        epochs.assign(entry.epoch, entry.start_offset)
+    return replace(log, leader_epochs=epochs.entries)
+
+
+def _identity(epochs: Epochs, count: int) -> pb.KnownEpochs:
+    first, last = (
+        partition_pb2.LeaderEpochEntry(epoch=entry.epoch, start_offset=entry.start_offset)
+        for entry in (epochs[0], epochs[count - 1])
+    )
+    return pb.KnownEpochs(count=count, first=first, last=last)
