@@ -99,6 +99,7 @@ async def _run(shape: Shape, dsn: str, folder: Path) -> dict[str, float]:
             while (await store.describe()).shards[0].checkpoint_sequence < head:
                 await _tick(dsn, [0])
                 await asyncio.sleep(0.5)
+        assert not probe.done(), probe.exception()
         probe.cancel()
         gaps = [(b[0] - a[0], b[1] - a[1]) for a, b in itertools.pairwise(answers)]
         return figures | {
@@ -135,7 +136,7 @@ async def _probe(
 ) -> None:
     """Notes the time and the owner's CPU time at each response to a request that needs only its event loop."""
     while True:
-        await eventually(lambda: client.follow(1, [], (), opens=True, max_wait_s=0))
+        await client.follow(1, [], (), opens=True, max_wait_s=0)
         answers.append((time.monotonic(), sum(owner.cpu_times()[:2])))
         await asyncio.sleep(0.02)
 

@@ -16,6 +16,7 @@ from aquifer_core.errors import (
     InvalidRequestError,
     PermissionDeniedError,
     UnauthenticatedError,
+    UnavailableError,
 )
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_rpc.auth.audit import audit, describe_target
@@ -283,3 +284,12 @@ async def test_a_flood_of_refusals_is_counted_and_hides_no_other_event(events):
     audit(principal="other", action="c", allowed=False)
     assert [event["action"] for event in events[-2:]] == ["b", "c"]
     await eventually(lambda: refuse() or any("suppressed" in e for e in events))
+
+
+@pytest.mark.parametrize("token", [BROKER, UNKNOWN])
+async def test_a_blocking_call_presents_the_channels_credentials(site, token):
+    server, client = site.server(mutual=True), site.client(token, site.issue("own"))
+    async with talking(ScriptedStorage(), settings=server, client=client) as (_, channel):
+        call = asyncio.to_thread(channel.call_blocking, f"/{SERVICE}/GetCapabilities", b"", 60)
+        with nullcontext() if token == BROKER else pytest.raises(UnavailableError):
+            assert pb.GetCapabilitiesResponse.FromString(await call).backend == "scripted"

@@ -8,7 +8,7 @@ from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.values import AppendOrigin, FetchIsolation
 from aquifer_core.cluster_metadata.wal import WalFileId
-from aquifer_core.errors import CorruptDataError
+from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import (
     RecordBatch,
     iter_batches,
@@ -20,6 +20,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.journal.entries import Kind, Marker, offset_of
 from aquifer_core.journal.placeholder import encode_placeholder
 from fixtures.broker.logs import NOW_MS
+from fixtures.coordinator.commits import snapshot_with
 from structlog.testing import capture_logs
 
 CONFIG = LogConfig(segment_bytes=6000, index_interval_bytes=500, remote_storage_enable=True)
@@ -205,3 +206,21 @@ async def test_a_roll_is_logged_like_that_of_a_classic_log(logs):
         await logs.tail.roll_active()
     classic, tail = [each for each in events if each["event"] == "log_rolled"]
     assert tail == classic | {"partition": str(logs.tail.topic_id_partition)}
+
+
+async def test_a_tail_keeps_many_producers_only_for_segments_that_are_not_released(logs):
+    tail = logs.tail
+    journal = connect(tail)
+    snapshot = snapshot_with(range(100, 200), NOW_MS)
+    await tail.restart_from_remote(0, log_start_offset=0, epochs=(), producer_snapshot=snapshot)
+
+    for _ in range(5):
+        tail.extend(journal.add()[0])
+        base_offset = tail.active_base_offset
+        tail.diskless.release(base_offset)
+        await tail.roll_active()
+
+    assert [bool(each.snapshot) for each in tail.diskless.all[:-1]] == [False] * 4 + [True]
+    assert len((await exported(tail, base_offset))["producer_snapshot"]) >= len(snapshot)
+    with pytest.raises(RemoteResourceNotFoundError):
+        await exported(tail, 0)

@@ -11,9 +11,9 @@ from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import ErrorReason, NotLeaderError, PreconditionError
 from aquifer_core.formats.compaction.batch_filter import BatchFilter
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
-from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
 from aquifer_core.ports import Clock
 from aquifer_core.producers.outcomes import OpenAtEnd
+from aquifer_core.producers.state import ProducerState
 from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 from aquifer_core.segment import IndexType, SegmentRewrite
@@ -104,7 +104,7 @@ class RewriteRun:
                 reason=ErrorReason.OFFSET_CONSTRAINT,
             )
         snapshot = await self._inputs.at_end(stretches[-1], IndexType.PRODUCER_SNAPSHOT)
-        producers = [producer.entry for producer in decode_producers(snapshot)] if snapshot else []
+        producers = ProducerState.from_snapshot(end, snapshot).summaries() if snapshot else ()
         clock = self._parts.clock
         now_ms = expiry_time_ms(clock)
         batches = BatchFilter(
