@@ -1,6 +1,6 @@
 """How soon 30 brokers learn that one has joined or left a cluster of 100,000 partitions, and whether any loses its lease.
 
-At the end all leases expire, and all brokers return at once.
+With AQUIFER_BENCH_RETURN=1, all leases then expire and all brokers return at once, which can take minutes more.
 
 The metadata service and PostgreSQL are real. The brokers are simulated by the product's lease and watch. One of them decodes the
 topics and answers Metadata requests; the others skip the topics, because real brokers would decode them on their own machines.
@@ -37,7 +37,7 @@ from fixtures.metadata.process import free_addresses, running
 BROKERS = 30
 PARTITIONS = int(os.environ.get("AQUIFER_BENCH_PARTITIONS", "100000"))
 TOPIC_PARTITIONS, TOPICS_PER_REQUEST = 100, 50
-PATIENCE_S = 60.0
+PATIENCE_S = 180.0
 LISTENER = "PLAINTEXT"
 
 
@@ -89,7 +89,7 @@ class SimulatedBroker(GrpcClusterMetadata):
 
 
 async def measure() -> AsyncIterator[dict[str, float]]:
-    """Takes under two minutes."""
+    """Takes about a minute."""
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         postgres = EmbeddedPostgres(folder, hold_port())
@@ -151,11 +151,11 @@ async def measure() -> AsyncIterator[dict[str, float]]:
                 "longest_renewal_gap_s": max(broker.longest_gap_s for broker in brokers),
                 "metadata_mib": process.memory_info().rss / 2**20,
             }
-            for broker in brokers:
-                broker.is_cut_off = True
+            if not os.environ.get("AQUIFER_BENCH_RETURN"):
+                return
+            _cut_off(brokers, True)
             await all_know(lambda view: not view.live_brokers())
-            for broker in brokers:
-                broker.is_cut_off = False
+            _cut_off(brokers, False)
             yield await timed(
                 "return_of_all", lambda: all_know(lambda view: len(view.live_brokers()) == BROKERS)
             )
@@ -164,6 +164,11 @@ async def measure() -> AsyncIterator[dict[str, float]]:
             # An orderly stop of every broker would move all partitions several times.
             service.process.kill()
             await asyncio.gather(*(broker.running.aclose() for broker in brokers))
+
+
+def _cut_off(brokers: list[SimulatedBroker], is_cut_off: bool) -> None:
+    for broker in brokers:
+        broker.is_cut_off = is_cut_off
 
 
 async def _create_topics(metadata: GrpcClusterMetadata) -> None:

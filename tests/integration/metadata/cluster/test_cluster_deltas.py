@@ -5,6 +5,7 @@ import random
 from collections import Counter
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
@@ -20,9 +21,13 @@ from aquifer_core.cluster_metadata.topology import (
     ReplicaReport,
 )
 from aquifer_core.config.topic import is_coordinated
+from aquifer_manager.adapters import audit_follower
 from aquifer_metadata.adapters.postgres.cluster import change_log, rows
+from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.cluster.updates.topic_image import TopicImage
+from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.app import running_server
 from aquifer_metadata.domain import homes
@@ -49,12 +54,13 @@ ENDPOINTS = (Endpoint(listener="PLAINTEXT", host="localhost", port=9092),)
 
 
 class Follower:
-    """A view that follows the watch, as a broker of this release or, unless `accepts_partial`, of 0.4.0."""
+    """A view and the audit's copy that follow the watch, as a broker of this release or, unless `accepts_partial`, of 0.4.0."""
 
     def __init__(self, channel, *, accepts_partial=True):
         self.view, self.received_bytes, self.snapshots = ClusterView(), 0, 0
         self._watch = ClusterMetadataServiceStub(channel).WatchClusterMetadata
         self._accepts_partial = accepts_partial
+        self._audited = audit_follower._Copy()
 
     async def catch_up(self, version):
         if self.view.version >= version:
@@ -71,6 +77,7 @@ class Follower:
                 is_partial = update.changed_partitions or update.removed_broker_ids
                 assert self._accepts_partial or not is_partial
                 self.view.apply(update)
+                self._audited.apply(message)
                 if self.view.version >= version:
                     return
 
@@ -80,6 +87,9 @@ class Follower:
         assert view.brokers == {broker.broker_id: broker for broker in state.brokers}
         configs = {name: view.dynamic_configs(name) for name in view.configured_resources()}
         assert configs == state.broker_configs
+        assert self._audited.brokers.keys() == view.brokers.keys()
+        audited = map(convert.topic_from_pb, self._audited.topics.values())
+        assert {topic.name: topic for topic in audited} == view.topics
 
 
 @pytest.fixture
@@ -308,6 +318,27 @@ async def test_a_snapshot_shows_a_database_that_differs_at_the_same_version(
     await execute(metadata_database, *statement.split("; "))
     stored = await metadata_database.snapshot(rows.load_topics)
     assert (await snapshot(metadata)).topics == stored != before.topics
+
+
+async def test_a_kept_delta_is_shared_until_the_database_goes_back(metadata_database):
+    await change_log.initialize_cluster(metadata_database)
+    signal = ChangeSignal(metadata_database)
+    brokers = SqlBrokerStore(metadata_database, signal, lease_ms=600_000)
+    watch = SqlClusterWatch(metadata_database, signal, SimpleNamespace(monotonic_s=lambda: 0.0))
+
+    async def first_change(version):
+        async with aclosing(watch.changes(version, accepts_partial=True)) as changes:
+            return await anext(changes)
+
+    await brokers.register(new_process(1))
+    assert await first_change(1) is await first_change(1)
+    await execute(
+        metadata_database,
+        *("DELETE FROM broker", "DELETE FROM cluster_change", "UPDATE cluster SET version = 1"),
+    )
+    assert (await first_change(2)).is_snapshot
+    await brokers.register(new_process(2))
+    assert [broker.broker_id for broker in (await first_change(1)).brokers] == [2]
 
 
 async def test_a_loading_watch_shows_signs_of_life_and_its_load_outlives_a_caller(

@@ -1,20 +1,26 @@
 """Leases do not depend on the cluster's lock, on free connections, or on how long a change takes."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from collections import Counter
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import psycopg
 import pytest
+from aquifer_broker.cluster import metadata_client
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
+from aquifer_broker.cluster.metadata_link import BrokerLease
 from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_core.cluster_metadata.topology import NewTopic
+from aquifer_core.errors import PreconditionError
 from aquifer_core.ids import KafkaUuid
-from aquifer_metadata.adapters.postgres.cluster import brokers, change_log
+from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.cluster.updates import membership
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
-from fixtures.broker.cluster_steps import broker_epochs, new_process
+from fixtures.broker.cluster_steps import STATELESS_FEATURES, broker_epochs, new_process, snapshot
 from fixtures.metadata.metadata_service import metadata_settings, set_lease_ends
 from fixtures.polling import eventually
 
@@ -78,6 +84,38 @@ async def test_a_locked_broker_delays_no_other_heartbeat(metadata_dsn, metadata_
     await asyncio.gather(*blocked, return_exceptions=True)
 
 
+async def test_a_cluster_recovers_though_every_change_outlasts_its_deadline(
+    metadata_channel, monkeypatch
+):
+    metadata, move_homes = GrpcClusterMetadata(metadata_channel), membership.move_homes
+    await GrpcJournalStore(metadata_channel).claim("coordinator", "127.0.0.1:1")
+
+    async def move_slowly(changes, **options):
+        await asyncio.sleep(0.6)
+        await move_homes(changes, **options)
+
+    async def has_recovered():
+        [topic] = (await snapshot(metadata)).topics
+        homes = Counter(info.leader for info in topic.partitions)
+        return homes == dict.fromkeys(range(10), 10)
+
+    async with AsyncExitStack() as leases:
+        for broker_id in range(10):
+            broker = new_process(broker_id, features=STATELESS_FEATURES)
+            lease = BrokerLease(
+                metadata, broker, on_registered=lambda _: None, on_superseded=lambda: None
+            )
+            await leases.enter_async_context(lease)
+        await metadata.create_topics([NewTopic(name="t", num_partitions=100)])
+        lost = await broker_epochs(metadata)
+        with monkeypatch.context() as overload:
+            await asyncio.gather(*(metadata.unregister_broker(*lease) for lease in lost.items()))
+            overload.setattr(membership, "move_homes", move_slowly)
+            overload.setattr(metadata_client, "_LEADERSHIP_DEADLINE_S", 0.5)
+            await eventually(has_recovered, timeout_s=120)
+        assert (await broker_epochs(metadata)).items().isdisjoint(lost.items())
+
+
 @pytest.fixture
 async def store(metadata_database):
     await change_log.initialize_cluster(metadata_database)
@@ -95,7 +133,7 @@ async def test_a_registration_that_outlasts_its_caller_is_completed_once(
         await may_finish.wait()
         moves.append(changes.version)
 
-    monkeypatch.setattr(brokers, "move_homes", move_slowly)
+    monkeypatch.setattr(membership, "move_homes", move_slowly)
     broker = new_process(1)
     first = asyncio.create_task(store.register(broker))
     await is_moving.wait()
@@ -106,6 +144,25 @@ async def test_a_registration_that_outlasts_its_caller_is_completed_once(
     [stored] = await eventually(lambda: metadata_database.read(load_brokers))
     assert (await store.register(broker)).broker_epoch == stored.broker_epoch
     assert len(moves) == 1
+
+
+async def test_brokers_that_start_together_move_the_homes_together(store, monkeypatch):
+    """A broker that is refused fails alone."""
+    moves = []
+
+    async def note_move(changes, *, registered, brokers_before):
+        moves.append(registered)
+
+    await store.register(new_process(0, log_dirs=("a",)))
+    monkeypatch.setattr(membership, "move_homes", note_move)
+    monkeypatch.setattr(store, "_unchanged_registration", lambda _: asyncio.sleep(0))
+    starting = [new_process(0, log_dirs=("b",)), *map(new_process, range(1, 31))]
+    refusal, *leases = await asyncio.gather(*map(store.register, starting), return_exceptions=True)
+
+    assert isinstance(refusal, PreconditionError)
+    assert len({lease.broker_epoch for lease in leases}) == 30
+    assert sorted(broker_id for moved in moves for broker_id in moved) == list(range(1, 31))
+    assert len(moves) <= 6
 
 
 async def test_a_heartbeat_that_has_arrived_counts_though_its_caller_left(store, metadata_dsn):

@@ -74,7 +74,7 @@ def rehomed(
     just `registered` gets a new leader epoch too, because its previous process may still be running.
     """
     everyone = (partition for partitions in topics.values() for partition in partitions)
-    rehoming = Rehoming(able, everyone, registered=registered)
+    rehoming = Rehoming(able, everyone, registered=() if registered is None else (registered,))
     homes = {
         key: [partition.leader for partition in partitions] for key, partitions in topics.items()
     }
@@ -89,13 +89,17 @@ class Rehoming:
     """The steps of `rehomed`, for a caller that knows most partitions only by their homes."""
 
     def __init__(
-        self, able: Sequence[int], partitions: Iterable[PartitionInfo], *, registered: int | None
+        self,
+        able: Sequence[int],
+        partitions: Iterable[PartitionInfo],
+        *,
+        registered: Collection[int],
     ) -> None:
         """`partitions` must include all that have offline replicas."""
         offline = {
             broker_id for partition in partitions for broker_id in partition.offline_replicas
         }
-        self._impaired = (set(able) - {registered}) & offline
+        self._impaired = (set(able) - set(registered)) & offline
         self._able = [broker_id for broker_id in able if broker_id not in self._impaired]
         self._registered = registered
 
@@ -125,7 +129,7 @@ class Rehoming:
         offline = tuple(
             broker_id for broker_id in partition.offline_replicas if broker_id in self._impaired
         )
-        return _at(partition, home, offline, is_new_process=home == self._registered)
+        return _at(partition, home, offline, is_new_process=home in self._registered)
 
 
 def converted(partition: PartitionInfo) -> PartitionInfo:

@@ -1,10 +1,10 @@
 """Broker registration, leases and the resulting leadership changes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from aquifer_core.bounds.stored import BROKERS
 from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE, BrokerInfo, Lease
@@ -44,6 +44,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_partitions,
 )
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
+from aquifer_metadata.adapters.postgres.cluster.updates.membership import MembershipChanges
 from aquifer_metadata.adapters.postgres.cluster.updates.renewals import Renewals
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -59,8 +60,6 @@ from aquifer_metadata.adapters.postgres.tables import (
 )
 from aquifer_metadata.domain import leadership, stateless
 from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
-
-T = TypeVar("T")
 
 _CONCURRENT_CHANGES = 2
 _CONTROLLER_LOCK = 4_919_405_002
@@ -95,9 +94,9 @@ class SqlBrokerStore:
         self._renewals = Renewals(
             database, lease_ms=lease_ms, stateless_lease_ms=self._stateless_lease_ms
         )
+        self._membership = MembershipChanges(database, signal)
+        # Brokers that start together wait for the cluster's lock without taking the whole pool.
         self._turns = asyncio.Semaphore(_CONCURRENT_CHANGES)
-        # By incarnation, the registrations that hold the cluster's lock.
-        self._registering: dict[str, asyncio.Task[Any]] = {}
 
     async def allocate_id(self) -> int:
 
@@ -134,10 +133,7 @@ class SqlBrokerStore:
     async def register(self, broker_: BrokerInfo) -> Lease:
 
         async def work(changes: cluster_log.ClusterTransaction) -> Lease:
-            connection, task = changes.connection, asyncio.current_task()
-            assert task is not None
-            self._registering[broker_.incarnation] = task
-            task.add_done_callback(lambda _: self._registering.pop(broker_.incarnation, None))
+            connection = changes.connection
             await check_not_recovering(connection)
             existing = await self._find(connection, broker_.broker_id, lock=True)
             if (
@@ -157,12 +153,20 @@ class SqlBrokerStore:
             await broker_claims.redeem(connection, broker_, existing, longest=self._longest_lease)
             return await self._registered(changes, existing, broker_)
 
+        async def start_lease(connection: AsyncConnection, lease: Lease) -> None:
+            """Comes last, because moving the partitions may have taken longer than a lease."""
+            await connection.execute(
+                update(broker)
+                .filter_by(broker_id=broker_.broker_id, broker_epoch=lease.broker_epoch)
+                .values(lease_expires_at=self._lease_end(broker_.is_stateless))
+            )
+
         # A caller that missed the response must not queue again while its new lease runs out.
-        if (earlier := self._registering.get(broker_.incarnation)) is not None:
-            await asyncio.wait([earlier])
+        name = f"registration of {broker_.incarnation}"
+        await self._membership.wait_for(name)
         if (lease := await self._unchanged_registration(broker_)) is not None:
             return lease
-        return await self._change(work)
+        return await self._membership.run(name, work, start_lease)
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> RenewedLease:
         if (renewed := await self._renewals.renew(broker_id, broker_epoch)) is not None:
@@ -196,9 +200,8 @@ class SqlBrokerStore:
             existing = await self._find(changes.connection, broker_id, lock=True)
             if existing is not None and existing.alive and existing.broker_epoch == broker_epoch:
                 await _end_leases(changes, [broker_id], orderly=True)
-                await changes.finish()
 
-        await self._change(work)
+        await self._membership.run(f"departure of {broker_id}", work)
 
     async def remove(self, broker_id: int) -> None:
 
@@ -251,7 +254,10 @@ class SqlBrokerStore:
                 return ()
             changes = await cluster_log.begin(connection)
             gone = (await connection.scalars(overdue.with_for_update())).all()
-            await _end_leases(changes, gone, orderly=False)
+            if gone:
+                brokers = await load_brokers(connection)
+                await _end_leases(changes, gone, orderly=False)
+                await move_homes(changes, brokers_before=brokers)
             await changes.finish()
             return gone
 
@@ -259,32 +265,6 @@ class SqlBrokerStore:
         if gone:
             self._signal.changed(CLUSTER)
         return gone
-
-    async def _change(self, work: Callable[[cluster_log.ClusterTransaction], Awaitable[T]]) -> T:
-        """Runs a transaction that may move many partitions.
-
-        Callers queue without a connection. Once it has the cluster's lock, the transaction is completed even if its
-        caller leaves; otherwise a cluster that is too large for the caller's deadline could never change.
-        """
-        has_lock = asyncio.Event()
-
-        async def transaction(connection: AsyncConnection) -> T:
-            changes = await cluster_log.begin(connection)
-            has_lock.set()
-            return await work(changes)
-
-        async def run() -> T:
-            async with self._turns:
-                result = await self._database.write(transaction)
-            self._signal.changed(CLUSTER)
-            return result
-
-        running = self._database.detach(run())
-        try:
-            return await asyncio.shield(running)
-        finally:
-            if not has_lock.is_set():
-                running.cancel()
 
     async def _unchanged_registration(self, announced: BrokerInfo) -> Lease | None:
         """Renews the lease without the cluster's lock, if the broker is registered as announced."""
@@ -317,7 +297,7 @@ class SqlBrokerStore:
     async def _registered_again(
         self, changes: cluster_log.ClusterTransaction, existing: Row[Any], announced: BrokerInfo
     ) -> Lease:
-        """Handles a repeated registration: renews the lease and updates the broker, keeping its epoch."""
+        """Handles a repeated registration: updates the broker, keeping its epoch."""
         brokers = await load_brokers(changes.connection)
         await changes.connection.execute(
             update(broker)
@@ -332,9 +312,7 @@ class SqlBrokerStore:
                 lambda partition, **_: partition,
                 brokers_before=brokers,
             )
-            await move_homes(changes, brokers_before=brokers)
-        await changes.finish()
-        return await self._granted(changes, announced, existing.broker_epoch)
+        return self._registration(changes, announced, existing.broker_epoch)
 
     async def _registered(
         self,
@@ -374,20 +352,12 @@ class SqlBrokerStore:
             partial(leadership.registered, broker_id=announced.broker_id, intact=intact),
             brokers_before=brokers,
         )
-        await move_homes(changes, registered=announced.broker_id, brokers_before=brokers)
         await brokers_changed(changes, orderly=True, before=before)
-        await changes.finish()
-        return await self._granted(changes, announced, broker_epoch)
+        return self._registration(changes, announced, broker_epoch)
 
-    async def _granted(
+    def _registration(
         self, changes: cluster_log.ClusterTransaction, announced: BrokerInfo, broker_epoch: int
     ) -> Lease:
-        """Starts the lease. This comes last, because moving the partitions may have taken longer than a lease."""
-        await changes.connection.execute(
-            update(broker)
-            .where(broker.c.broker_id == announced.broker_id)
-            .values(lease_expires_at=self._lease_end(announced.is_stateless))
-        )
         lease_ms = self._length_ms(announced.is_stateless)
         return Lease(cluster_id=changes.cluster_id, broker_epoch=broker_epoch, lease_ms=lease_ms)
 
@@ -395,8 +365,6 @@ class SqlBrokerStore:
 async def _end_leases(
     changes: cluster_log.ClusterTransaction, gone: Collection[int], *, orderly: bool
 ) -> None:
-    if not gone:
-        return
     brokers = await load_brokers(changes.connection)
     await changes.connection.execute(
         update(broker).where(broker.c.broker_id.in_(gone)).values(alive=False)
@@ -408,7 +376,6 @@ async def _end_leases(
         partial(leadership.fenced, broker_ids=gone),
         brokers_before=brokers,
     )
-    await move_homes(changes, brokers_before=brokers)
     await _delete(changes, ~broker.c.alive & _IS_STATELESS)
     await brokers_changed(changes, orderly=orderly)
 

@@ -5,7 +5,7 @@ moved by one statement for thousands. Only partitions with further state, which 
 """
 
 import uuid
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -69,13 +69,13 @@ class _Topic:
 async def move_homes(
     changes: ClusterTransaction,
     *,
-    registered: int | None = None,
+    registered: Collection[int] = (),
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> None:
     """Spreads the coordinated partitions over the brokers that can serve now, in steps.
 
     Args:
-        registered: A broker that has just registered. Its partitions get a new leader epoch even if they stay.
+        registered: Brokers that have just registered. Their partitions get a new leader epoch even if they stay.
         brokers_before: The brokers before this transaction, if it changed them.
     """
     connection = changes.connection
@@ -96,7 +96,7 @@ async def move_homes(
                 after = routing.coordinated(stored.name, before, rehoming.moved(before, new))
                 if after is not before:
                     states[stored.topic_id, number] = after
-            elif new != old or new == registered or routing.reroutes(stored.name, number, new):
+            elif new != old or new in registered or routing.reroutes(stored.name, number, new):
                 moves.append((stored.topic_id, number, new))
             await slices.pause()
     for first in range(0, len(moves), _MOVES_PER_STEP):

@@ -1,0 +1,105 @@
+"""Commits the registrations and departures of brokers in groups, and moves the homes once for each group.
+
+Moving them for each of 30 brokers that start together would rewrite every partition about nine times.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.runtime.gathered import RequestBatcher
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+
+T = TypeVar("T")
+
+_MAX_GROUP: Final = 64
+
+
+@dataclass(slots=True)
+class _Change:
+    work: Callable[[ClusterTransaction], Awaitable[Any]]
+    conclude: Callable[[AsyncConnection, Any], Awaitable[None]] | None
+    has_lock: bool = False
+
+
+class MembershipChanges:
+    """Runs changes of brokers. Callers queue without a connection, and each change gets a version of its own.
+
+    Once it has the cluster's lock, a change is completed even if its caller leaves. Otherwise a
+    cluster that is too large for the caller's deadline could never get a broker.
+    """
+
+    def __init__(self, database: Database, signal: ChangeSignal) -> None:
+        self._database = database
+        self._signal = signal
+        self._running: dict[str, asyncio.Task[Any]] = {}
+        self._batcher: RequestBatcher[_Change, Any] = RequestBatcher(
+            self._commit, most_at_once=1, most_together=_MAX_GROUP, is_of_one=_is_refusal
+        )
+
+    async def run(
+        self,
+        name: str,
+        work: Callable[[ClusterTransaction], Awaitable[T]],
+        conclude: Callable[[AsyncConnection, T], Awaitable[None]] | None = None,
+    ) -> T:
+        """Returns the result of `work`, which neither moves homes nor finishes the transaction.
+
+        Args:
+            name: Identifies the change for `wait_for`.
+            conclude: Runs with that result after the homes have moved, just before the commit.
+        """
+        change = _Change(work, conclude)
+        running = self._running[name] = self._database.detach(self._batcher.answer(change))
+        running.add_done_callback(lambda _: self._running.pop(name, None))
+        try:
+            result: T = await asyncio.shield(running)
+        finally:
+            if not change.has_lock:
+                running.cancel()
+        return result
+
+    async def wait_for(self, name: str) -> None:
+        """Waits until an earlier change of this name has ended, if there is one."""
+        if (earlier := self._running.get(name)) is not None:
+            await asyncio.wait([earlier])
+
+    async def _commit(self, group: Sequence[_Change]) -> list[Any]:
+        async def transaction(connection: AsyncConnection) -> list[Any]:
+            changes = await change_log.begin(connection)
+            results: list[Any] = []
+            for change in group:
+                change.has_lock = True
+            before, first_version = await load_brokers(connection), changes.version
+            for change in group:
+                if results:
+                    await changes.finish()
+                    changes = await change_log.begin(connection)
+                results.append(await change.work(changes))
+            if (after := await load_brokers(connection)) != before:
+                registered = {
+                    broker.broker_id for broker in after if broker.broker_epoch > first_version
+                }
+                await move_homes(changes, registered=registered, brokers_before=before)
+            await changes.finish()
+            for change, result in zip(group, results, strict=True):
+                if change.conclude is not None:
+                    await change.conclude(connection, result)
+            return results
+
+        results = await self._database.write(transaction)
+        self._signal.changed(CLUSTER)
+        return results
+
+
+def _is_refusal(error: Exception) -> bool:
+    return isinstance(error, AquiferError) and not isinstance(error, UnavailableError)
