@@ -46,10 +46,12 @@ METADATA = {
     "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "3",
     "AQUIFER_METADATA_REMOTE_LOG__PRUNE_INTERVAL_S": "3",
 }
-# The history lasts at least a day, so it is made older instead.
+# The history lasts at least a day, so it is made older instead. A deletion stays recent until its log is released,
+# which would otherwise wait for the hourly sweep.
 AGE_HISTORY = """
 UPDATE remote_log_segment_event SET timestamp_ms = 0 WHERE timestamp_ms > 0;
 UPDATE remote_log_partition SET delete_event_timestamp_ms = 1 WHERE delete_state = 2 AND delete_event_timestamp_ms > 1
+  AND topic_id NOT IN (SELECT topic_id FROM coordinated_log UNION SELECT topic_id FROM coordinated_chunk)
 """
 DRAINED_ROWS = {
     "topic": 1,
