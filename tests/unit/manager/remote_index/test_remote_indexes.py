@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
+from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
@@ -322,8 +323,9 @@ async def test_only_indexes_in_use_and_a_fixed_share_of_the_others_are_compared(
     assert set().union(*compared[1:]) == set(tips)
 
 
+@pytest.mark.parametrize("is_forgotten", [False, True])
 async def test_the_index_of_a_deleted_partition_is_deleted(
-    world: TaskWorld, tmp_path: Path
+    world: TaskWorld, tmp_path: Path, is_forgotten: bool
 ) -> None:
     def folders() -> list[Path]:
         return list(tmp_path.rglob(f"{TIP.topic_id}*"))
@@ -332,7 +334,10 @@ async def test_the_index_of_a_deleted_partition_is_deleted(
     await world.copy()
     await updated(world)
     assert folders()
-    world.indexes._summaries = world.metadata  # as with a plugin that replaces segments
+    # As with a plugin that replaces segments.
+    world.indexes._summaries = (
+        InMemoryRemoteLogMetadataManager() if is_forgotten else world.metadata
+    )
     await move_deletion(world.metadata, TIP, MARKED)
     await world.delete_partition()
 

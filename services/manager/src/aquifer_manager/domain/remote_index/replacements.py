@@ -33,7 +33,7 @@ async def changed_generations(
         some = partitions[start : start + MAX_SUMMARIES]
         known = [(partition.topic_id_partition, partition.version) for partition in some]
         for partition, summary in zip(some, await metadata.partition_summaries(known), strict=True):
-            if summary is not None and _is_deleted(summary):
+            if summary is not None and _is_deleted(partition, summary):
                 partition.is_deleted = True
                 continue
             if summary is not None and summary.generation != partition.generation:
@@ -45,12 +45,15 @@ async def changed_generations(
     return changed
 
 
-def _is_deleted(summary: PartitionSummary) -> bool:
-    """Whether a partition has changed, yet has no trace of a segment. Retention leaves the highest offsets."""
+def _is_deleted(partition: IndexedPartition, summary: PartitionSummary) -> bool:
+    """Whether a partition has changed or was indexed, yet has no trace of a segment.
+
+    Retention leaves the highest offsets. A forgotten partition has version 0 again.
+    """
     has_trace = (
         summary.segments or summary.highest_offsets or summary.earliest_log_offset is not None
     )
-    return summary.version > 0 and not has_trace
+    return (summary.version > 0 or partition.reached is not None) and not has_trace
 
 
 async def cut_replaced(metadata: RemoteLogMetadataManager, partition: IndexedPartition) -> None:
