@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 from aquifer_coordinator.domain import log as log_module
-from aquifer_core.errors import CorruptDataError
 from aquifer_core.journal._stubs import brief
 from aquifer_core.journal.commits import Code, EndRequest
 from aquifer_core.journal.following import Position
@@ -18,6 +17,12 @@ ROW_BYTES, HEADER_BYTES = 46, 10
 def seed(world, key, count, time_ms=FIRST_EPOCH):
     producers = snapshot_with(range(count), time_ms)
     world.journal.stored[key] = world.journal.stored[key]._replace(producers=producers)
+
+
+def corrupt(world, key):
+    log = world.journal.stored[key]
+    world.journal.stored[key] = log._replace(producers=log.producers[:-1])
+    return log.producers[:-1]
 
 
 def stored(world, key):
@@ -105,20 +110,76 @@ async def test_a_takeover_serves_other_logs_while_it_loads_producers_once(world)
     assert stored(world, KEYS[0]).peek(7).last_sequence == 1
 
 
+@pytest.mark.parametrize("count", [3, 100])
 @in_world
-async def test_corrupt_producers_stop_only_their_log(world):
-    seed(world, KEYS[0], 100)
-    log = world.journal.stored[KEYS[0]]
-    world.journal.stored[KEYS[0]] = log._replace(producers=log.producers[:-1])
+async def test_corrupt_producers_stop_only_their_log(world, count):
+    seed(world, KEYS[0], count)
+    corrupt(world, KEYS[0])
     owner = await world.start()
 
     results = await owner.commit(*(commit_of(key, producer=1, sequence=0) for key in KEYS[:2]))
+    markers = await (await owner.shard()).end_transaction(KEYS[:2], EndRequest(1, 0, 0, 0, True))
 
-    assert [each.error_code for each in results] == [Code.NOT_ENOUGH_REPLICAS, Code.NONE]
-    with pytest.raises(CorruptDataError):
-        await (await owner.shard()).end_transaction(KEYS[:1], EndRequest(1, 0, 0, 0, True))
+    for outcomes in (results, markers):
+        assert [result.error_code for result in outcomes] == [Code.NOT_ENOUGH_REPLICAS, Code.NONE]
     await asyncio.sleep(2)
     assert "corrupt producers" in world.journal.info.problem
+
+
+@pytest.mark.parametrize("count", [3, 100])
+@in_world
+async def test_corrupt_producers_stop_no_takeover_or_checkpoint(world, count):
+    seed(world, KEYS[0], count)
+    owner = await world.start()
+    await owner.commit(*(commit_of(key, producer=500, sequence=0) for key in KEYS[:2]))
+    await owner.kill()
+    world.journal.expires_s = 0
+    corrupt(world, KEYS[0])
+    owner = await world.start()
+
+    await owner.checkpoint()
+
+    assert world.journal.info.checkpoint_sequence == world.journal.info.head.sequence
+    assert [world.journal.stored[key].end_offset for key in KEYS[:2]] == [1, 1]
+    assert [len(world.journal.stored_chunks[key]) for key in KEYS[:2]] == [1, 1]
+    assert stored(world, KEYS[1]).peek(500)
+
+
+@in_world
+async def test_producers_that_a_checkpoint_could_not_update_are_never_used_again(world):
+    """They lack the replayed batches, so a later owner that could read them would accept duplicates."""
+    seed(world, KEYS[0], 100)
+    owner = await world.start()
+    await owner.commit(commit_of(producer=500, sequence=0))
+    await owner.kill()
+    world.journal.expires_s = 0
+    read = world.journal.logs
+
+    async def garbled(shard, keys):
+        return [log._replace(producers=log.producers[:-1]) for log in await read(shard, keys)]
+
+    world.journal.logs = garbled
+    owner = await world.start()
+    await owner.checkpoint()
+    await owner.kill()
+    world.journal.expires_s, world.journal.logs = 0, read
+    owner = await world.start()
+
+    [result] = await owner.commit(commit_of(producer=500, sequence=0))
+
+    assert result.error_code == Code.NOT_ENOUGH_REPLICAS
+
+
+@in_world
+async def test_corrupt_producers_keep_no_others_from_expiring(world):
+    for key in KEYS[:3]:
+        seed(world, key, 3 if key == KEYS[0] else 100)
+    damaged = [corrupt(world, key) for key in KEYS[:2]]
+    await world.start(producer_id_expiration_ms=20_000)
+
+    await asyncio.sleep(125)
+
+    assert [world.journal.stored[key].producers for key in KEYS[:3]] == [*damaged, b""]
 
 
 @in_world

@@ -54,7 +54,7 @@ class CoordinatedMarkers:
         """As `end`, for those partitions of deleted topics whose logs are kept for an undo."""
         keys = {log_key(tip.topic_id, tip.partition): tip for tip in partitions}
         try:
-            kept = await self._journal().store.logs(ONLY_SHARD, keys)
+            kept = await self._journal().store.brief_logs(ONLY_SHARD, keys)
         except AquiferError as error:
             if is_unimplemented(error):  # a service before 0.3.0, which has no journal
                 return {}

@@ -7,6 +7,8 @@ from typing import Final
 
 STUB_PREFIX: Final = b"\xff\xff"
 STUB_BYTES: Final = len(STUB_PREFIX) + 8
+INVALID_SNAPSHOT: Final = STUB_PREFIX
+"""Stands for producers that are lost. It is not a stub, and every reader refuses it."""
 SMALL_SNAPSHOT_BYTES: Final = 1024
 """A snapshot of up to this size is stored and read together with its log."""
 

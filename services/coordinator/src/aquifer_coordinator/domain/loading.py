@@ -7,7 +7,7 @@ from typing import Final
 
 import structlog
 from aquifer_core._concurrency.task_owner import TaskOwner
-from aquifer_core.errors import CorruptDataError, CorruptIndexError, NotLeaderError
+from aquifer_core.errors import CorruptIndexError, NotLeaderError
 from aquifer_core.journal.logs import NO_LOG, LogKey, log_name
 from aquifer_core.journal.store import JournalStore
 
@@ -151,14 +151,8 @@ class LogLoader:
     async def load_producers(
         self, logs: Collection[CoordinatedLog], *, is_urgent: bool = True
     ) -> None:
-        """Returns once the logs have their producers.
-
-        Raises:
-            CorruptDataError: Those of a log are corrupt.
-        """
+        """Returns once the logs have their producers, or are `damaged`."""
         await self._producer_queue.read(self._lacking(logs), is_urgent=is_urgent)
-        if damaged := [log.key for log in logs if not log.has_producers]:
-            raise CorruptDataError(damage_of(damaged))
 
     async def close(self) -> None:
         """Stops loading, and fails those who wait."""
@@ -180,6 +174,7 @@ class LogLoader:
                 await in_steps(self._logs[key].load_producers(snapshots.pop(key, b"")))
             except CorruptIndexError as error:
                 logger.error("producers_corrupt", log=log_name(key), error=error.message)
+                self._logs[key].give_up_producers()
                 self.damaged.add(key)
             await asyncio.sleep(0)
 

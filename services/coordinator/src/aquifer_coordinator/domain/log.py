@@ -3,11 +3,13 @@
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
+from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.batches.batch_layout import TRANSACTIONAL_MASK, Field
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal._stubs import SMALL_SNAPSHOT_BYTES, stub_size
+from aquifer_core.journal._stubs import INVALID_SNAPSHOT, SMALL_SNAPSHOT_BYTES, stub_size
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of
 from aquifer_core.journal.following import encode_update
 from aquifer_core.journal.store import Chunk, StoredLog
@@ -86,16 +88,15 @@ class CoordinatedLog:
     )
 
     def __init__(self, stored: StoredLog, version: int) -> None:
-        """`stored` may have a stub for its producers."""
+        """`stored` may have a stub for its producers. Corrupt ones count as not loaded, so that `load_producers` reports them."""
         self.key, self.bounds, self.end_offset, snapshot = stored
         omitted_bytes = stub_size(snapshot)
-        self.has_producers = omitted_bytes is None
         self.stored_bytes = len(snapshot) if omitted_bytes is None else omitted_bytes
-        self.producers = (
-            ProducerState.from_snapshot(self.end_offset, snapshot)
-            if snapshot and self.has_producers
-            else ProducerState()
-        )
+        self.producers, self.has_producers = ProducerState(), not snapshot
+        if snapshot and omitted_bytes is None:
+            with suppress(CorruptIndexError):
+                self.producers = ProducerState.from_snapshot(self.end_offset, snapshot)
+                self.has_producers = True
         self.producers.forget_changes()
         self.is_due_whole = False
         self.patient_until_ms = 0
@@ -132,6 +133,14 @@ class CoordinatedLog:
                 yield
         self.producers, self.has_producers, self._unapplied = producers, True, None
         self.stored_bytes = len(snapshot)
+
+    def give_up_producers(self) -> None:
+        """Lets the log be saved although its producers are corrupt.
+
+        If replayed entries wait for them, the checkpoint replaces them by an invalid snapshot, so that nobody uses them without those.
+        """
+        self.is_due_whole |= self.has_unapplied
+        self._unapplied = None
 
     def append(self, entry: bytes, batch: RecordBatch, timestamp_ms: int, wal_epoch: int) -> None:
         """Appends a batch or marker at the end offset. The base offset in `batch` is ignored.
@@ -189,7 +198,7 @@ class CoordinatedLog:
                 )
             )
         self._saved = len(self._entries)
-        snapshot, is_whole = self._save_producers(budget) if self.has_producers else (b"", False)
+        snapshot, is_whole = self._save_producers(budget)
         return StoredLog(self.key, self.bounds, self.end_offset, snapshot), is_whole, chunks
 
     def drop_saved(self) -> None:
@@ -202,6 +211,8 @@ class CoordinatedLog:
 
     def _save_producers(self, budget: SnapshotBudget) -> tuple[bytes, bool]:
         """A large snapshot is replaced once half of what is stored is outdated, so its cost is shared by that many changes."""
+        if not self.has_producers:
+            return (INVALID_SNAPSHOT, True) if self.is_due_whole else (b"", False)
         producers = self.producers
         size_bytes = producers.size_bytes
         is_wanted = (

@@ -151,10 +151,14 @@ class Sequencer:
         return producer.producer_epoch == batch.producer_epoch
 
     def end_transaction(self, key: LogKey, request: EndRequest) -> Result:
-        """Appends a marker, unless it would decide an earlier transaction whose own marker is lost. Load the log's producers first."""
+        """Appends a marker, unless it would decide an earlier transaction whose own marker is lost.
+
+        A log whose producers could not be loaded gets NOT_ENOUGH_REPLICAS.
+        """
         if (log := self.logs.get(key)) is None:
             return _UNKNOWN
-        assert log.has_producers
+        if not log.has_producers:
+            return _UNREADABLE
         entry = log.producers.peek(request.producer_id)
         if entry and entry.txn_first_offset is not None and entry.epoch < request.batch_epoch:
             return Result(Code.INVALID_PRODUCER_EPOCH)

@@ -165,8 +165,10 @@ class Shard:
         room = _SWEEP_BYTES
         with self._holding(keys):
             await self._load(keys)
-            for log in self._loaded(key for key in keys if key not in self.loader.damaged):
+            for log in self._loaded(keys):
                 await self.loader.load_producers([log], is_urgent=False)
+                if not log.has_producers:
+                    continue
                 room -= log.stored_bytes
                 await in_steps(self.sequencer.expire_producers([log]))
                 self.sequencer.replace_producers([log])

@@ -9,7 +9,12 @@ from typing import Final
 
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.log_dir._producer_rows import join_snapshots
-from aquifer_core.journal._stubs import SMALL_SNAPSHOT_BYTES, STUB_BYTES, STUB_PREFIX
+from aquifer_core.journal._stubs import (
+    INVALID_SNAPSHOT,
+    SMALL_SNAPSHOT_BYTES,
+    STUB_BYTES,
+    STUB_PREFIX,
+)
 
 _PREFIX: Final = f"decode('{STUB_PREFIX.hex()}', 'hex')"
 _OF_LOG: Final = "(p.topic_id, p.partition) = (l.topic_id, l.partition)"
@@ -54,6 +59,6 @@ def snapshot_from(parts: Sequence[bytes]) -> bytes:
     if len(parts) == 1:
         return parts[0]
     try:
-        return join_snapshots(parts) if parts else STUB_PREFIX
+        return join_snapshots(parts) if parts else INVALID_SNAPSHOT
     except CorruptIndexError:
-        return STUB_PREFIX
+        return INVALID_SNAPSHOT
