@@ -15,7 +15,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Databas
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from contract.remote_log_metadata.steps import brought_to, found
 from fixtures.polling import eventually
-from sqlalchemy import text
+from sqlalchemy import event, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 LEAST_WAITS = 2
@@ -82,6 +82,47 @@ async def test_cancellation_at_any_point_leaves_connection_usable(
             break
     assert wait >= LEAST_WAITS
     assert task.result() == 1
+
+
+def opened_by(database):
+    """Returns a list to which every connection of the driver is added."""
+    opened = []
+
+    def note(adapted, _entry):
+        opened.append(adapted.driver_connection)
+
+    event.listen(database.engine.sync_engine, "connect", note, insert=True)
+    return opened
+
+
+async def test_cancelled_first_use_leaves_no_connection_open(metadata_dsn, monkeypatch):
+    monkeypatch.setattr("psycopg.waiting.MAX_BUSY_TIME", 0.0)
+    for wait in count():
+        async with Database(DatabaseOptions(dsn=metadata_dsn)) as database:
+            opened = opened_by(database)
+            task = asyncio.create_task(CutOff(database.read(select_one), wait).run())
+            await asyncio.wait([task])
+        assert all(connection.closed for connection in opened), wait
+        if not task.cancelled():
+            break
+    assert opened
+
+
+async def test_work_that_outlives_the_database_leaves_no_connection_open(metadata_dsn):
+    began, may_end = asyncio.Event(), asyncio.Event()
+
+    async def slow(connection):
+        began.set()
+        await may_end.wait()
+        return await select_one(connection)
+
+    async with Database(DatabaseOptions(dsn=metadata_dsn)) as database:
+        opened = opened_by(database)
+        task = asyncio.create_task(database.read(slow))
+        await began.wait()
+    may_end.set()
+    assert (await task, await database.read(select_one)) == (1, 1)
+    assert [connection.closed for connection in opened] == [True, True]
 
 
 @dataclass(frozen=True, slots=True)

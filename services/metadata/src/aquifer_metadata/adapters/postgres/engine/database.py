@@ -105,6 +105,15 @@ class _Seen:
     is_pooled: bool = False
 
 
+@dataclass(slots=True)
+class _Lifetime:
+    """What it takes to leave no connection open."""
+
+    is_over: bool = False
+    preparing: dict[asyncio.Task[Any] | None, Any] = field(default_factory=dict)
+    """The driver's connections that a task has opened and the pool does not have yet."""
+
+
 class Database:
     """A pool of tested connections, with transactions that are retried where that is safe.
 
@@ -146,6 +155,8 @@ class Database:
         self._commits = Commits(self.parameters, timeout_s=options.statement_timeout_ms / 1000 + 1)
         self._detached = TaskOwner(on_failure=lambda _: None)
         self._seen = _Seen()
+        self._lifetime = _Lifetime()
+        event.listen(self.engine.sync_engine, "connect", self._opening, insert=True)
         event.listen(self.engine.sync_engine, "connect", self._opened)
         # Both shares come from one pool, so that they notice a change of the server together.
         self._share: asyncio.Semaphore | None = None
@@ -170,6 +181,7 @@ class Database:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
+        self._lifetime.is_over = True
         await self._detached.close()
         self._pool.close()
         await self._commits.close()
@@ -280,7 +292,7 @@ class Database:
             async with AsyncExitStack() as stack:
                 with self._pool.wait():
                     await self._take_share(stack)
-                    connection = await _connected(self.engine)
+                    connection = await self._connected()
                 stack.push_async_callback(self._release, connection)
                 # Behind a pooler even one statement needs a transaction, which carries the timeouts.
                 pooled = is_pooled(connection)
@@ -318,12 +330,27 @@ class Database:
             raise PoolTimeoutError from None
         release.callback(self._share.release)
 
+    async def _connected(self) -> AsyncConnection:
+        try:
+            return await self.engine.connect()
+        except asyncio.CancelledError as cancelled:
+            # Traceback frames would keep a half-open socket alive, and the server waiting, until collected.
+            raise cancelled.with_traceback(None) from None
+        finally:
+            # SQLAlchemy drops a connection unclosed if its preparation is interrupted.
+            if (dropped := self._lifetime.preparing.pop(asyncio.current_task(), None)) is not None:
+                await dropped.close()
+
+    def _opening(self, adapted: Any, _entry: object) -> None:
+        self._lifetime.preparing[asyncio.current_task()] = adapted.driver_connection
+
     def _opened(self, *_connection: object) -> None:
+        del self._lifetime.preparing[asyncio.current_task()]
         self._seen.connections_opened += 1
 
     async def _release(self, connection: AsyncConnection) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
-        await asyncio.shield(self._returns.start(_close(connection)))
+        await asyncio.shield(self._returns.start(_close(connection, self._lifetime)))
 
     def _translated(self, error: DBAPIError, *, committing: bool) -> Exception:
         state: str | None = getattr(error.orig, "sqlstate", None)
@@ -361,21 +388,12 @@ class Database:
         )
 
 
-async def _connected(engine: AsyncEngine) -> AsyncConnection:
-    try:
-        return await engine.connect()
-    except asyncio.CancelledError as cancelled:
-        # Traceback frames would keep a half-open socket alive, and the server waiting, until
-        # collected.
-        raise cancelled.with_traceback(None) from None
-
-
-async def _close(connection: AsyncConnection) -> None:
-    """Returns a connection to the pool. One left in pipeline mode is discarded, because its queries would seem to find no rows."""
+async def _close(connection: AsyncConnection, lifetime: _Lifetime) -> None:
+    """Returns a connection to the pool, unless that is closed. One left in pipeline mode is discarded, because its queries would seem to find no rows."""
     assert connection.sync_connection is not None
     if not connection.invalidated:
         driver: Any = connection.sync_connection.connection.driver_connection
-        if driver.closed or driver.pgconn.pipeline_status != PipelineStatus.OFF:
+        if lifetime.is_over or driver.closed or driver.pgconn.pipeline_status != PipelineStatus.OFF:
             await connection.invalidate()
     await connection.close()
 
