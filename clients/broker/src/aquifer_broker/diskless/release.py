@@ -7,7 +7,7 @@ from aquifer_core.capabilities.log_start import recorded_log_start
 from aquifer_core.errors import RemoteStorageUnavailableError
 from aquifer_core.ports import RemoteLogMetadataManager
 
-from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
+from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.log.base import Log
 
 _TIMEOUT_S: Final = 10.0
@@ -28,8 +28,8 @@ async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             kind, start = kind_of_log(log), log.diskless.recorded_start
-            # A tail adopts no start above its own, so it need not ask again until that has moved.
-            if kind.sequencer is not Sequencer.BATCH_COORDINATOR or start < log.log_start_offset:
+            # The question is needless if the log would not follow a higher answer.
+            if kind.adopted_start(log, start + 1) > start:
                 start = await metadata.earliest_log_offset(log.topic_id_partition) or 0
             start = kind.adopted_start(log, start)
             if start > log.log_start_offset:
