@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
+import builders
 import pytest
 from aquifer_core.errors import AquiferError
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
@@ -15,7 +16,7 @@ from aquifer_manager.domain.partitions.batched_describes import BatchedBrokers
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.remote_log_manager import RemoteLogManager
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
-from aquifer_manager.domain.scheduling.tasks import TaskType
+from aquifer_manager.domain.scheduling.tasks import TaskKey, TaskType
 from aquifer_manager.settings import ManagerSettings
 from fixtures.manager.indexes import remote_indexes
 from fixtures.manager.telemetry import NoTelemetry
@@ -55,6 +56,15 @@ class JumpingClock(SteppedClock):
         return super().now_ms() + self.jump_ms
 
 
+class RewritableMetadata(InMemoryRemoteLogMetadataManager):
+    """Gives the manager its rewrite tasks. No test has enough segments for a replacement."""
+
+    async def replacement_obstacle(self, *_: object, **__: object) -> str:
+        raise AssertionError("no rewrite is due")
+
+    begin_replacement = commit_replacement = replacement_obstacle
+
+
 class Cluster:
     """A manager with a leader and a follower. The test runs its loops."""
 
@@ -62,10 +72,12 @@ class Cluster:
         self.clock, self.faults = JumpingClock(), Faults()
         self.leader: SimulatedBroker = ListingBroker()
         self.follower = ListingBroker()
-        calls = ["on_partition_leadership_changes", "partition_summaries"]
-        self.metadata = faulty(
-            InMemoryRemoteLogMetadataManager, self.faults, calls, clock=self.clock
-        )
+        calls = [
+            "on_partition_leadership_changes",
+            "partition_summaries",
+            "update_remote_log_segment_metadata",
+        ]
+        self.metadata = faulty(RewritableMetadata, self.faults, calls, clock=self.clock)
         storage = InMemoryRemoteStorageManager()
         brokers = SimulatedBrokers(leader=self.leader, follower=self.follower)
         self.parts = PartsFactory(
@@ -237,3 +249,32 @@ async def test_a_follower_waits_for_the_copy_of_its_rolled_segment(cluster: Clus
     assert await cluster.runs_in(3) == {TaskType.FOLLOWER: 3}
     await cluster.idle_log()
     assert followed.highest_remote_offset == 199
+
+
+async def test_a_copy_that_a_later_run_finishes_wakes_the_rewrite(cluster: Cluster) -> None:
+    # Otherwise the first record of the log start would wake it.
+    await cluster.metadata.update_earliest_log_offset(TIP, 0, 0)
+    await cluster.lead([TIP], rewrite=REWRITE)
+    cluster.leader.logs[TIP].roll(1)
+    outage = Fault(times=10**6)
+    cluster.faults.inject("update_remote_log_segment_metadata", outage)
+    work, scheduler = cluster.parts.registry.require(TIP).work, cluster.parts.scheduler
+    copy, rewrite = TaskKey(TIP, TaskType.COPY), TaskKey(TIP, TaskType.REWRITE)
+    scheduler.due_now([copy])
+    while not scheduler.states([copy])[0].consecutive_failures:
+        await cluster.clock.advance(1)
+    assert work.uncommitted
+    assert (await scheduler.run_now(rewrite)).idle
+    outage.times = 0
+    assert TaskType.REWRITE in await cluster.runs_in(3)
+    assert work.copied_offset == 99
+
+
+async def test_expiration_finishes_a_roll_back_that_the_copy_task_began(cluster: Cluster) -> None:
+    await cluster.idle_log()
+    abandoned = builders.remote_segment(TIP, 200, 299)
+    await cluster.metadata.add_remote_log_segment_metadata(abandoned)
+    cluster.parts.registry.require(TIP).work.forget_remote_state()
+    await cluster.parts.scheduler.run_now(TaskKey(TIP, TaskType.COPY))
+    await cluster.pass_intervals(2)
+    assert await cluster.remote_segments() == 2

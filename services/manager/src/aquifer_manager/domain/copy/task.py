@@ -15,7 +15,7 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.ports import Telemetry
-from aquifer_manager.domain.scheduling.tasks import Deferral, Idle, TaskKey, TaskOutcome
+from aquifer_manager.domain.scheduling.tasks import Deferral, Idle, TaskKey, TaskOutcome, TaskType
 
 
 class CopyTask:
@@ -84,11 +84,11 @@ class CopyTask:
                 raise
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
-        await self._copies.settle(assignment.work, assignment.broker_id)
+        await self._settle(assignment)
         log = await self._logs.prepare(assignment, max_segments=self._segments_per_run + 1)
         if assignment.work.failed:
             # At the start of a leader epoch, `prepare` adds the copies that other managers abandoned.
-            await self._copies.settle(assignment.work, assignment.broker_id)
+            await self._settle(assignment)
         copied_offset = assignment.work.copied_offset
         if copied_offset is None:
             # Leadership changed during the lookup; the next run starts over.
@@ -111,6 +111,14 @@ class CopyTask:
         tip = assignment.topic_id_partition
         with self._telemetry.span("copy", tip, {"leader_epoch": assignment.leader_epoch}):
             return await self._copy_all(assignment, log, candidates)
+
+    async def _settle(self, assignment: Assignment) -> None:
+        """Resolves earlier copies. That changes the remote segments without an action, so the tasks that use them are told."""
+        work = assignment.work
+        if work.uncommitted or work.failed:
+            await self._copies.settle(work, assignment.broker_id)
+            for kind in (TaskType.EXPIRATION, TaskType.REWRITE):
+                self._logs.activate(TaskKey(assignment.topic_id_partition, kind))
 
     async def _copy_all(
         self, assignment: Assignment, log: LogDescription, candidates: list[RolledSegment]
