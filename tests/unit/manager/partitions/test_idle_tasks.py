@@ -278,3 +278,27 @@ async def test_expiration_finishes_a_roll_back_that_the_copy_task_began(cluster:
     await cluster.parts.scheduler.run_now(TaskKey(TIP, TaskType.COPY))
     await cluster.pass_intervals(2)
     assert await cluster.remote_segments() == 2
+
+
+@pytest.mark.parametrize("is_copy_disabled", [False, True])
+async def test_a_leader_is_told_the_highest_remote_offset_until_it_takes_it(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_copy_disabled: bool
+) -> None:
+    """A broker takes no offset above its last stable one, and the rise of that is not a new layout."""
+    log = await cluster.idle_log()
+    config = TopicConfig(remote_log_copy_disable=is_copy_disabled)
+    cluster.manager.on_topic_config_change({TIP.topic_id: config})
+
+    async def take_nothing(*_: object, **__: object) -> int:
+        return log.log_start_offset
+
+    with monkeypatch.context() as lagging:
+        lagging.setattr(cluster.leader, "update_remote_log_offsets", take_nothing)
+        log.highest_remote_offset = 99
+        cluster.leader.changed(TIP)
+        await cluster.pass_intervals(3)
+    await cluster.pass_intervals(2)
+    assert log.highest_remote_offset == 199
+    cluster.leader.changed(TIP)
+    await cluster.pass_intervals(3)
+    assert await cluster.runs_in(2) == {}

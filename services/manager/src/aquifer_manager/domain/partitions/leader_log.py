@@ -108,6 +108,8 @@ class LeaderLogs:
                 work.forget_remote_state()
                 return await self.prepare(assignment, max_segments=max_segments)
             await self.report_highest_offset(assignment, copied)
+            # A broker whose last stable offset lags takes only a part, and no new layout says when it would take the rest.
+            self._activate(assignment, TaskType.EXPIRATION)
         if work.copied_offset is not None and log.highest_remote_offset > work.copied_offset:
             log = await self._catch_up(assignment, log, max_segments)
         self.update_index(assignment, log)
