@@ -11,7 +11,7 @@ from aquifer.storage.v1 import remote_storage_service_pb2_grpc as pb_grpc
 from aquifer_core.errors import DeadlineExceededError, ErrorReason, RemoteStorageUnavailableError
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
-from aquifer_rpc.settings import GrpcServerSettings
+from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 from fixtures.storage.scripted_storage import ScriptedStorage, collect, serving, talking
 
 
@@ -118,3 +118,25 @@ async def test_silent_peer_fails_at_the_deadline() -> None:
                 await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest(), deadline_s=0.5)
 
     assert raised.value.reason in (ErrorReason.DEADLINE_EXCEEDED, ErrorReason.PEER_UNAVAILABLE)
+
+
+async def test_a_replica_that_missed_a_deadline_is_tried_last() -> None:
+    """Calls take turns, so a broker could otherwise send every renewal of its lease to a paused replica."""
+
+    async def respond(request: Any, context: Any) -> Any:
+        return pb.DescribeSegmentResponse()
+
+    async with (
+        serving(ScriptedStorage(describe=respond)) as healthy,
+        serving(ScriptedStorage(describe=_never)) as paused,
+        connect(
+            [f"127.0.0.1:{server.port}" for server in (healthy, paused)],
+            settings=GrpcClientSettings(down_s=600),
+        ) as channel,
+    ):
+        describe = pb_grpc.RemoteStorageServiceStub(channel).DescribeSegment
+        # The first turn is the second address's.
+        with pytest.raises(DeadlineExceededError):
+            await call_unary(describe, pb.DescribeSegmentRequest(), deadline_s=0.5)
+        for _ in range(4):
+            await call_unary(describe, pb.DescribeSegmentRequest(), deadline_s=20.0)

@@ -1,6 +1,7 @@
 """Leases do not depend on the cluster's lock, on free connections, or on how long a change takes."""
 
 import asyncio
+import time
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -17,14 +18,19 @@ from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
 from aquifer_metadata.adapters.postgres.cluster.updates import membership
+from aquifer_metadata.adapters.postgres.engine import transaction_slices
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.app import running_server
+from aquifer_metadata.domain.homes import Rehoming
 from aquifer_rpc.channel import connect
 from fixtures.broker.cluster_steps import STATELESS_FEATURES, broker_epochs, new_process, snapshot
 from fixtures.metadata.metadata_service import metadata_settings, set_lease_ends
 from fixtures.polling import eventually
 
 WAITING = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+IDLE_SINCE = (
+    "SELECT state_change FROM pg_stat_activity WHERE backend_xid = (SELECT xmax FROM cluster)"
+)
 
 
 @asynccontextmanager
@@ -163,6 +169,38 @@ async def test_brokers_that_start_together_move_the_homes_together(store, monkey
     assert len({lease.broker_epoch for lease in leases}) == 30
     assert sorted(broker_id for moved in moves for broker_id in moved) == list(range(1, 31))
     assert len(moves) <= 6
+
+
+async def test_a_broker_that_the_database_cannot_store_fails_alone(store, monkeypatch):
+    monkeypatch.setattr(store, "_unchanged_registration", lambda _: asyncio.sleep(0))
+    starting = map(new_process, (2**31, 1, 2))
+    failure, *leases = await asyncio.gather(*map(store.register, starting), return_exceptions=True)
+
+    assert isinstance(failure, Exception)
+    assert len({lease.broker_epoch for lease in leases}) == 2
+
+
+async def test_a_transaction_is_not_idle_while_its_homes_are_balanced(
+    metadata_channel, metadata_dsn, store, monkeypatch
+):
+    """PostgreSQL would end it, and a service that is short of CPU would never finish a registration."""
+    metadata, balance, seen = GrpcClusterMetadata(metadata_channel), Rehoming.balance, set()
+    await GrpcJournalStore(metadata_channel).claim("coordinator", "127.0.0.1:1")
+    await metadata.register_broker(new_process(1, features=STATELESS_FEATURES))
+    await metadata.create_topics([NewTopic(name="t", num_partitions=2)])
+
+    def balance_slowly(rehoming, topics):
+        with psycopg.connect(metadata_dsn, autocommit=True) as observer:
+            for _ in range(3):
+                seen.add(observer.execute(IDLE_SINCE).fetchone())
+                time.sleep(0.02)
+                yield
+        yield from balance(rehoming, topics)
+
+    monkeypatch.setattr(Rehoming, "balance", balance_slowly)
+    monkeypatch.setattr(transaction_slices, "_MAX_IDLE_S", 0.01)
+    await store.register(new_process(2, features=STATELESS_FEATURES))
+    assert len(seen) == 3
 
 
 async def test_a_heartbeat_that_has_arrived_counts_though_its_caller_left(store, metadata_dsn):

@@ -116,6 +116,9 @@ class Attempts:
             self._endpoints.mark_down(endpoint)
             if self._endpoints.may_be_starting:
                 self._record.awaiting_start(decoded)
+        elif isinstance(decoded, DeadlineExceededError) and self._options.affinity is None:
+            # A paused replica keeps its connections. Two renewals in a row that went there would cost a lease.
+            self._endpoints.mark_down(endpoint)
         self._membership.failed(decoded)
         return decoded
 

@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar
 
-from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.topology import (
     LEADER_RECOVERY_FEATURE,
     NO_LEADER,
@@ -45,6 +44,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
 from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
 from aquifer_metadata.domain import homes, leadership, placement
 from aquifer_metadata.domain.routing import Routing
@@ -85,7 +85,7 @@ async def apply_transition(
         connection, condition, has_id_of(topic_partition.c.topic_id, replicated)
     )
     routed = await _routing_of(changes, matching, brokers_before)
-    changed, slices = {}, TimeSlices()
+    changed, slices = {}, TransactionSlices(connection)
     for stored in matching:
         after = routed(stored, transition(stored.state, live=live, unclean=stored.unclean))
         if after != stored.state:
@@ -261,7 +261,7 @@ async def _apply_each(
     changed: dict[PartitionKey, PartitionInfo] = {}
     results, requests = [], list(requests)
     routed = await _routing_of(changes, [stored for _, stored in requests if stored])
-    slices = TimeSlices()
+    slices = TransactionSlices(changes.connection)
     for request, stored in requests:
         await slices.pause()
         if stored is None:

@@ -8,7 +8,6 @@ from dataclasses import asdict, replace
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
-from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, is_replica_topic
@@ -50,6 +49,7 @@ from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.batched_update import update_of_rows
+from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
 from aquifer_metadata.adapters.postgres.read_replica.guards import IS_READ_REPLICA
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
@@ -243,7 +243,7 @@ async def load_topics(
         query = select(topic_partition).where(has_id_of(topic_partition.c.topic_id, step))
         partitions |= await _load_states(connection, query)
     return tuple(
-        await TimeSlices().map(
+        await TransactionSlices(connection).map(
             lambda key: replace(topics[key], partitions=tuple(partitions.get(key, ()))), topics
         )
     )
@@ -273,7 +273,7 @@ async def load_bare_topics(
             configs=configs,
         )
 
-    return dict(await TimeSlices().map(convert, rows))
+    return dict(await TransactionSlices(connection).map(convert, rows))
 
 
 async def load_named_partitions(
@@ -358,7 +358,7 @@ async def load_partitions(
         )
 
     present = (found for found in states if found[0] in topics)
-    return await TimeSlices().map(lambda found: stored(*found), present)
+    return await TransactionSlices(connection).map(lambda found: stored(*found), present)
 
 
 def has_homes(configs: Mapping[str, str]) -> bool:
@@ -384,7 +384,11 @@ async def load_some_configs(
         pairs = zip(keys, values, strict=True)
         return topic_id, {key: value for key, value in pairs if value is not None}
 
-    return dict(await TimeSlices().map(convert, await connection.execute(query.where(condition))))
+    return dict(
+        await TransactionSlices(connection).map(
+            convert, await connection.execute(query.where(condition))
+        )
+    )
 
 
 async def insert_partitions(

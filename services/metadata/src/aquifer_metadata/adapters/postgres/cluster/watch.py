@@ -123,7 +123,9 @@ class SqlClusterWatch:
 
     async def _read_version(self, watchers: Sequence[None]) -> list[int]:
         """Also forgets the deltas that are old, or may be of another history than the database's."""
-        rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
+        # All watchers wait for this read, and the signs of life that they get keep them from starting again.
+        async with self._database.deadline(statements=1):
+            rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
         version, server = rows[0] if rows else (0, "")
         origin = server, self._database.connections_opened
         is_continued = origin == self._origin and version >= self._version

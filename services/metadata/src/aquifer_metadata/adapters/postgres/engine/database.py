@@ -252,14 +252,23 @@ class Database:
         """
 
         async def bounded() -> T:
-            try:
-                async with asyncio.timeout(_DETACHED_TIMEOUTS * timeout_s):
-                    return await work
-            except TimeoutError as error:
-                raise self._unavailable("the database is too slow") from error
+            async with self.deadline(statements=_DETACHED_TIMEOUTS):
+                return await work
 
-        timeout_s = self.options.statement_timeout_ms / 1000
         return self._detached.start(bounded(), if_cancelled=work.close)
+
+    @asynccontextmanager
+    async def deadline(self, *, statements: int) -> AsyncIterator[None]:
+        """Ends work after that many statement timeouts, which a stalled server or proxy would not enforce.
+
+        Raises:
+            RemoteStorageUnavailableError: The time is up.
+        """
+        try:
+            async with asyncio.timeout(statements * self.options.statement_timeout_ms / 1000):
+                yield
+        except TimeoutError as error:
+            raise self._unavailable("the database is too slow") from error
 
     async def _repeat(
         self,

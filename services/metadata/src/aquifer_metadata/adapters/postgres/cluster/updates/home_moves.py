@@ -9,7 +9,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -25,6 +24,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     update_partitions,
 )
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
+from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
 from aquifer_metadata.adapters.postgres.tables import topic
 from aquifer_metadata.domain import homes
 from aquifer_metadata.domain.routing import Routing
@@ -85,7 +85,7 @@ async def move_homes(
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
     unusual = (state for stored in topics for state in stored.unusual.values())
     rehoming = homes.Rehoming(homes.candidates(brokers), unusual, registered=registered)
-    balanced, slices = [list(stored.homes) for stored in topics], TimeSlices()
+    balanced, slices = [list(stored.homes) for stored in topics], TransactionSlices(connection)
     for _ in rehoming.balance(balanced):
         await slices.pause()
     moves: list[tuple[uuid.UUID, int, int]] = []

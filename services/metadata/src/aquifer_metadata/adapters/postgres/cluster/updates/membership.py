@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.errors import UnavailableError
 from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -43,7 +43,7 @@ class MembershipChanges:
         self._signal = signal
         self._running: dict[str, asyncio.Task[Any]] = {}
         self._batcher: RequestBatcher[_Change, Any] = RequestBatcher(
-            self._commit, most_at_once=1, most_together=_MAX_GROUP, is_of_one=_is_refusal
+            self._commit, most_at_once=1, most_together=_MAX_GROUP, is_of_one=_may_be_of_one
         )
 
     async def run(
@@ -101,5 +101,6 @@ class MembershipChanges:
         return results
 
 
-def _is_refusal(error: Exception) -> bool:
-    return isinstance(error, AquiferError) and not isinstance(error, UnavailableError)
+def _may_be_of_one(error: Exception) -> bool:
+    """Anything but an outage may be caused by one broker, which would retry and fail the others again."""
+    return not isinstance(error, UnavailableError)
