@@ -3,14 +3,20 @@
 import time
 import uuid
 
+import psycopg
 import pytest
+from aquifer.metadata.v1.cluster_metadata_service_pb2 import DeleteTopicsRequest
+from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
-from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4, ChangeSignal
 from aquifer_metadata.adapters.postgres.journal.release import LogRelease
 from aquifer_metadata.adapters.postgres.recovery.manifest import read_manifest
+from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.remote_log.purging import RemoteLogPurging
 from aquifer_metadata.adapters.postgres.trash.forgetting import TopicForgetting
+from aquifer_metadata.domain.recovery.ports import RestoreOptions
+from fixtures.metadata.cluster_calls import create, register
 from fixtures.metadata.database_work import counted_database, work_of
 from sqlalchemy import text
 
@@ -80,6 +86,50 @@ async def test_a_topic_is_remembered_while_anything_may_be_left(metadata_databas
     for remains in REMAINS:
         await sql(metadata_database, f"{reset}; {DELETED}; {remains}")
         assert await forgetting.forget() == 0, remains
+
+
+async def test_a_topic_that_left_tiering_long_ago_is_remembered_from_its_deletion(
+    metadata_database, forgetting, cluster_stub
+):
+    """Its logs were written until then, so an earlier `forgotten_ms` would let a rebuild adopt them."""
+    await register(cluster_stub, 1)
+    await create(cluster_stub, "job", configs={TRASH_ENABLE: "false"})
+    await sql(
+        metadata_database, f"{PARTITIONS} SELECT topic_id, 0, name, 0, 3, 2, {THEN_MS} FROM topic"
+    )
+
+    await cluster_stub.DeleteTopics(DeleteTopicsRequest(names=["job"]))
+
+    assert not await count(metadata_database, "topic", "deleted_topic")
+    assert await forgetting.forget() == 0
+    assert (await metadata_database.snapshot(read_manifest)).excluded_topic_ids
+
+
+async def test_nothing_is_forgotten_beside_an_older_service(
+    metadata_database, metadata_dsn, forgetting
+):
+    """Its manifests would have neither the topic's id nor `forgotten_ms`."""
+    await sql(metadata_database, DELETED)
+    with psycopg.connect(metadata_dsn, autocommit=True) as older:
+        older.execute(LISTEN_OF_0_4)
+        assert await forgetting.forget() == 0
+        older.execute("SELECT 1")
+        assert await forgetting.forget() == 1
+
+
+async def test_an_older_services_manifest_does_not_reset_the_time(metadata_database, forgetting):
+    await sql(metadata_database, DELETED)
+    await forgetting.forget()
+    stored = await metadata_database.snapshot(read_manifest)
+    stored.forgotten_ms = 0
+    options = RestoreOptions(
+        sequence=1, stored_sequence=1, brokers=[1], segment_brokers=[], dry_run=False
+    )
+
+    result = await metadata_database.write(lambda session: restore(session, stored, options))
+
+    assert result.source == "manifest"
+    assert (await metadata_database.snapshot(read_manifest)).forgotten_ms == THEN_MS
 
 
 async def test_a_topic_of_kafka_goes_once_no_broker_has_named_it_twice(

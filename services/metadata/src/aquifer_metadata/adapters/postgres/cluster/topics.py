@@ -61,7 +61,10 @@ from aquifer_metadata.adapters.postgres.journal.coordinators import require_coor
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
 from aquifer_metadata.adapters.postgres.journal.release import keep_leader_epochs
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
-from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
+from aquifer_metadata.adapters.postgres.remote_log.deletions import (
+    date_finished_deletions,
+    mark_topic,
+)
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
     cluster,
@@ -341,7 +344,8 @@ class SqlTopicStore:
         remote = await connection.scalars(
             select(remote_id).where(has_id_of(remote_id, names)).distinct()
         )
-        for topic_id in sorted(tiered.union(remote)):
+        marked = sorted(tiered.union(remote))
+        for topic_id in marked:
             await mark_topic(
                 connection,
                 topic_id,
@@ -350,6 +354,7 @@ class SqlTopicStore:
                 now_ms=self._clock.now_ms(),
                 trace_id=self._trace_id(),
             )
+        await date_finished_deletions(connection, marked, now_ms=self._clock.now_ms())
         await keep_leader_epochs(connection, tiered)
         for table in (partition_bounds, topic_partition, topic):
             await connection.execute(delete(table).where(has_id_of(table.c.topic_id, names)))

@@ -38,11 +38,12 @@ INSERT INTO remote_log_partition AS p (topic_id, partition, topic, highest_leade
 SELECT topic_id, partition, topic, -1, 1 FROM {_RUNS} ORDER BY 1, 2
 ON CONFLICT (topic_id, partition) DO UPDATE SET version = p.version + 1
 """)
-# OFFSET 0 keeps each subquery a probe of an index.
+# OFFSET 0 keeps each subquery a probe of an index. A recovery lowers the highest offsets to a gap, so the last segment counts too.
 _APPENDABLE: Final = text(f"""
 SELECT number, version FROM {_RUNS},
   LATERAL (SELECT version FROM remote_log_partition WHERE {_OWN} AND delete_state IS NULL OFFSET 0) p
 WHERE NOT EXISTS (SELECT FROM remote_log_epoch WHERE {_OWN} AND highest_offset >= q.start_offset OFFSET 0)
+  AND coalesce((SELECT end_offset FROM remote_log_segment WHERE {_OWN} ORDER BY start_offset DESC LIMIT 1), -1) < q.start_offset
   AND NOT EXISTS (SELECT FROM unnest(segment_ids) id WHERE
     EXISTS (SELECT FROM remote_log_segment WHERE segment_id = id OFFSET 0)
     OR EXISTS (SELECT FROM remote_log_segment_event WHERE segment_id = id OFFSET 0) OFFSET 0)

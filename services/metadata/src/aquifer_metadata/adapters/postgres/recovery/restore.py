@@ -130,8 +130,12 @@ async def restore(
         asdict(ClusterDefault(key=key, value=value))
         for key, value in sorted(newest.defaults.items())
     ]
+    # A manifest of release 0.4.0 or earlier lacks this time.
+    own_ms = current.forgotten_ms if current.cluster_id == newest.cluster_id else 0
     await connection.execute(
-        update(tables.cluster).values(defaults=defaults, forgotten_ms=newest.forgotten_ms)
+        update(tables.cluster).values(
+            defaults=defaults, forgotten_ms=max(own_ms, newest.forgotten_ms)
+        )
     )
     await connection.execute(delete(tables.offset_gap))
     for topic_id, of_topic in gaps.items():

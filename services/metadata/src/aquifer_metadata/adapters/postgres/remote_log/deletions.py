@@ -1,7 +1,7 @@
 """Starts and lists remote partition deletions."""
 
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from typing import Any
 
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -16,6 +16,7 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 
 _MARKED = int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)
 _STARTED = int(RemotePartitionDeleteState.DELETE_PARTITION_STARTED)
+_FINISHED = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 
 _NO_BROKER = -1
 _ANY_TIME_MS = 2**63 - 1
@@ -61,6 +62,10 @@ INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms
   trace_id, delete_state)
 SELECT topic_id, partition, version, :now_ms, {_NO_BROKER}, :now_ms, :reason, :trace_id, {_MARKED} FROM marked
 RETURNING partition
+""")
+_DATE_AGAIN = text(f"""
+UPDATE remote_log_partition SET delete_event_timestamp_ms = greatest(delete_event_timestamp_ms, :now_ms)
+WHERE topic_id = ANY (CAST(:topic_ids AS uuid[])) AND delete_state = {_FINISHED}
 """)
 
 
@@ -127,6 +132,17 @@ async def mark_topic(
         "reason": reason,
     }
     return len((await connection.execute(_MARK_TOPIC, values)).all())
+
+
+async def date_finished_deletions(
+    connection: AsyncConnection, topic_ids: Collection[uuid.UUID], *, now_ms: int
+) -> None:
+    """Gives the time of their topic's deletion to partitions that were deleted earlier, when it left tiering.
+
+    A topic is forgotten by that time, and a rebuild adopts any log that was written later. Call it after `mark_topic`, which locks the rows.
+    """
+    if topic_ids:
+        await connection.execute(_DATE_AGAIN, {"topic_ids": list(topic_ids), "now_ms": now_ms})
 
 
 def _deletion(row: Columns) -> RemotePartitionDeleteMetadata:
