@@ -10,6 +10,8 @@ from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
+from aquifer_core.segment import RemotePartitionDeleteMetadata
+from aquifer_core.state import RemotePartitionDeleteState
 from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_rpc.channel import connect
 from fixtures.manager.service import ManagerBench, manager_bench
@@ -42,7 +44,7 @@ class Hosting:
 
 @asynccontextmanager
 async def _announcing(
-    hosting: Hosting, data_dir: Path
+    hosting: Hosting, data_dir: Path, *, are_deletions_recorded: bool = False
 ) -> AsyncIterator[tuple[Announcer, ManagerBench]]:
     async with (
         manager_bench(data_dir, task_interval_ms=3_600_000) as bench,
@@ -53,6 +55,7 @@ async def _announcing(
             broker_log_address=lambda: bench.broker_address,
             hosted=hosting.roles,
             delete_when_stopped=lambda _: False,
+            are_deletions_recorded=are_deletions_recorded,
         )
         yield announcer, bench
 
@@ -86,6 +89,33 @@ async def test_leadership_that_moves_while_settings_are_announced_is_announced_a
         announcer.changed()
         await announcer.run_once()
         assert _known(bench) == {first: (1, 1000), second: (0, 1000)}
+
+
+async def test_recorded_deletions_prompt_the_manager_and_are_not_recorded_again(
+    tmp_path: Path,
+) -> None:
+    """A late announcement would otherwise bring back the rows of a forgotten topic."""
+    marked, forgotten = partition(number=0), partition(number=1)
+
+    def mark(tip: TopicIdPartition) -> RemotePartitionDeleteMetadata:
+        state = RemotePartitionDeleteState.DELETE_PARTITION_MARKED
+        return RemotePartitionDeleteMetadata(
+            topic_id_partition=tip, state=state, event_timestamp_ms=1, broker_id=-1
+        )
+
+    async with _announcing(Hosting(), tmp_path, are_deletions_recorded=True) as (announcer, bench):
+
+        async def all_have_finished() -> bool:
+            return not [deletion async for deletion in bench.metadata.list_partition_deletions()]
+
+        await announcer.run_once()
+        await bench.metadata.put_remote_partition_delete_metadata(mark(marked))
+        announcer.delete_remote(marked)
+        announcer.delete_remote(forgotten)
+        await announcer.run_once()
+        await eventually(all_have_finished)
+        # This is refused once a deletion has been recorded and has started.
+        await bench.metadata.put_remote_partition_delete_metadata(mark(forgotten))
 
 
 async def test_segment_rolled_during_announcement_is_announced_too(

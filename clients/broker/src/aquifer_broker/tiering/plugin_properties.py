@@ -55,6 +55,14 @@ def metadata_properties(
     return properties
 
 
+def shares_cluster_database(config: BrokerConfig, cluster_id: str) -> bool:
+    """Whether segment metadata is in the database of the service that keeps the broker's topics."""
+    if config.metadata_manager_class != GRPC_METADATA_MANAGER:
+        return False
+    endpoints = metadata_properties(config, cluster_id, uses_metadata_topic=False)["endpoints"]
+    return set(map(str.strip, endpoints.split(","))) == set(config.metadata_endpoints)
+
+
 def _with_tls(config: BrokerConfig, properties: dict[str, str]) -> dict[str, str]:
     """Apply the shared TLS settings and token, each unless the plugin has its own."""
     shared = role_tls(config.values)

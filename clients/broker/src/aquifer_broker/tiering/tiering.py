@@ -28,7 +28,11 @@ from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
 from aquifer_broker.tiering.manager.hosted_roles import HostedRoles
-from aquifer_broker.tiering.plugin_properties import metadata_properties, storage_properties
+from aquifer_broker.tiering.plugin_properties import (
+    metadata_properties,
+    shares_cluster_database,
+    storage_properties,
+)
 from aquifer_broker.tiering.reads.assembly import RemoteReading
 from aquifer_broker.tiering.reads.backpressure import ReadBackpressure
 from aquifer_broker.tiering.reads.remote_log import TieredRemoteLog
@@ -176,6 +180,7 @@ class TieringComponents:
             broker_log_address=lambda: self.broker_log_address,
             hosted=roles.roles,
             delete_when_stopped=roles.lost_tiering_with_deletion,
+            are_deletions_recorded=shares_cluster_database(config, self._cluster_id),
         )
         self.remote_log = reading.remote_log(announcer)
         self.reconfigure(config)

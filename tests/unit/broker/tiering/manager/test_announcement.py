@@ -1,8 +1,10 @@
 from dataclasses import replace
 
-from aquifer_broker.config.remote_keys import STORAGE_PREFIX
+import pytest
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.remote_keys import GRPC_METADATA_MANAGER, STORAGE_PREFIX
 from aquifer_broker.tiering.manager.announcement import difference
-from aquifer_broker.tiering.plugin_properties import plugin_properties
+from aquifer_broker.tiering.plugin_properties import plugin_properties, shares_cluster_database
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from fixtures.broker.tiered_broker import partition_of
 
@@ -63,3 +65,22 @@ def test_plugins_get_their_properties_without_the_prefix_and_without_the_brokers
         "endpoints": " h:1 ",
         "s3.Bucket": "x",
     }
+
+
+@pytest.mark.parametrize(
+    ("given", "is_shared"),
+    [
+        ({}, True),
+        ({"remote.log.metadata.endpoints": "b:1, a:1"}, True),
+        ({"remote.log.metadata.endpoints": "other:1"}, False),
+        ({"remote.log.metadata.manager.class.name": "any.Class"}, False),
+    ],
+)
+def test_deletions_are_left_only_to_the_database_that_keeps_the_topics(given, is_shared) -> None:
+    properties = {
+        "node.id": "1",
+        "log.dirs": "logs",
+        "aquifer.metadata.endpoints": "a:1,b:1",
+        "remote.log.metadata.manager.class.name": GRPC_METADATA_MANAGER,
+    }
+    assert shares_cluster_database(BrokerConfig.parse(properties | given), "cluster") is is_shared

@@ -44,6 +44,7 @@ class Announcer:
         broker_log_address: Callable[[], str],
         hosted: Callable[[Collection[TopicIdPartition] | None], Iterable[PartitionRole]],
         delete_when_stopped: Callable[[PartitionRole], bool],
+        are_deletions_recorded: bool = False,
     ) -> None:
         """Initializes an announcer that has not registered yet.
 
@@ -52,11 +53,14 @@ class Announcer:
             hosted: The tiered partitions of this broker at the moment, among the given ones or (None) all.
             delete_when_stopped: Whether the remote data of an announced partition is deleted,
                 because its tiering ended (`remote.log.delete.on.disable`).
+            are_deletions_recorded: Whether the cluster's metadata marks remote partitions when it
+                deletes their topic or ends its tiering. The manager is then only prompted to look.
         """
         self._manager = manager
         self._broker_log_address = broker_log_address
         self._hosted = hosted
         self._delete_when_stopped = delete_when_stopped
+        self._are_deletions_recorded = are_deletions_recorded
         self._registration: Registration | None = None
         self._announced: dict[TopicIdPartition, PartitionRole] = {}
         self._changed: set[TopicIdPartition] = set()
@@ -208,6 +212,11 @@ class Announcer:
     async def _delete(self) -> None:
         hosted = {role.topic_id_partition for role in self._hosted(self._deletions)}
         deletions = sorted(self._deletions - hosted)
+        if deletions and self._are_deletions_recorded:
+            # Naming them would cost a write each, and a late one would record a forgotten topic again.
+            await self._manager.stop((), delete_remote=True)
+            self._deletions.difference_update(deletions)
+            return
         for start in range(0, len(deletions), _DELETIONS_PER_CALL):
             some = deletions[start : start + _DELETIONS_PER_CALL]
             await self._stop_some(some, delete_remote=True)
