@@ -26,6 +26,8 @@ from fixtures.stack.suite import quick_settings, running_suite
 JOBS = int(os.environ.get("AQUIFER_SOAK_JOBS", "1000"))
 AT_ONCE, LASTING_PARTITIONS, WAIT_S = 24, 4, 120
 COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
+# The manager creates the second one when it resumes a deletion, and would keep its tombstones for a day.
+LASTING = {"lasting": LASTING_PARTITIONS, "__remote_segments_to_be_deleted": 1}
 BROKER = {
     "diskless.segment.ms": "4000",
     "group.initial.rebalance.delay.ms": "0",
@@ -54,14 +56,15 @@ UPDATE remote_log_partition SET delete_event_timestamp_ms = 1 WHERE delete_state
   AND topic_id NOT IN (SELECT topic_id FROM coordinated_log UNION SELECT topic_id FROM coordinated_chunk)
 """
 DRAINED_ROWS = {
-    "topic": 1,
-    "remote_log_partition": LASTING_PARTITIONS,
-    "coordinated_log": LASTING_PARTITIONS,
+    "topic": len(LASTING),
+    **dict.fromkeys(("remote_log_partition", "coordinated_log"), sum(LASTING.values())),
     **dict.fromkeys(("deleted_topic", "remote_log_segment", "coordinated_chunk"), 0),
 }
 EXPIRED_ROWS = dict.fromkeys(("group_offset", "group_state", "transaction_log"), 0)
 # These hold the last minutes, or the last 32 epochs of each partition.
 RECENT_ROWS = ("change_mark", "journal", "remote_log_epoch", "clock_skew")
+# Each WAL epoch adds a change that names nothing, up to 10,000 in all.
+COUNTED = {"cluster_change": "broker_ids <> '{}' OR topic_ids || deleted_topic_ids <> '{}'"}
 SLACK = {"rows": 20, "objects": 8, "files": 20, "threads": 16, "descriptors": 16, "MB": 25}
 
 pytestmark = pytest.mark.timeout(900 + JOBS)
@@ -143,7 +146,12 @@ class Churn:
         keys, root = stack.object_sizes(), stack.settings.data_dir
         return {
             "rows": Counter(
-                {name: sql(f"SELECT count(*) FROM {name}").fetchone()[0] for name in tables}
+                {
+                    name: sql(
+                        f"SELECT count(*) FROM {name} WHERE {COUNTED.get(name, 'true')}"
+                    ).fetchone()[0]
+                    for name in tables
+                }
             ),
             "objects": Counter(
                 key.split("/")[1] if key.startswith("_") else "data" for key in keys
@@ -159,6 +167,12 @@ class Churn:
             ),
             "descriptors": Counter(
                 {name: process.num_fds() for name, process in processes.items()}
+            ),
+            "CPU s": Counter(
+                {
+                    name: round(sum(process.cpu_times()[:2]), 1)
+                    for name, process in processes.items()
+                }
             ),
             "MB": Counter(
                 {name: process.memory_info().rss // 10**6 for name, process in processes.items()}
@@ -184,8 +198,9 @@ async def test_churn_ends_with_flat_rows_objects_and_memory(tmp_path, capsys):
     ):
         churn = Churn(suite, database)
         config = COORDINATED | {"retention.ms": "10000", "file.delete.delay.ms": "1000"}
-        lasting = NewTopic("lasting", LASTING_PARTITIONS, 1, config=config)
-        churn.admin.create_topics([lasting])["lasting"].result(WAIT_S)
+        lasting = [NewTopic(name, count, 1, config=config) for name, count in LASTING.items()]
+        for creation in churn.admin.create_topics(lasting).values():
+            creation.result(WAIT_S)
         for numbers, rows in (
             (range(JOBS // 3), DRAINED_ROWS),
             (range(JOBS // 3, JOBS), DRAINED_ROWS | EXPIRED_ROWS),
@@ -196,7 +211,9 @@ async def test_churn_ends_with_flat_rows_objects_and_memory(tmp_path, capsys):
             await churn.drain(rows)
             states.append(churn.measure())
             with capsys.disabled():
-                sys.stdout.write(f"\n{len(numbers)} jobs in {took_s:.0f} s\n")
+                sys.stdout.write(
+                    f"\n{len(numbers)} jobs in {took_s:.0f} s, drained after {time.monotonic() - started_s:.0f} s\n"
+                )
                 for kind, counts in states[-1].items():
                     sys.stdout.write(f"  {kind}: {dict(+counts)}\n")
         assert not any(process.restarts for process in suite.stack.supervisor.status())
