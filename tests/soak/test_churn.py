@@ -70,7 +70,9 @@ SLACK = {"rows": 20, "objects": 8, "files": 20, "threads": 16, "descriptors": 16
 pytestmark = pytest.mark.timeout(900 + JOBS)
 
 
-def run_job(client, admin, name):
+def run_job(client, name):
+    # A broker answers a connection's requests one by one, so a shared client would make the jobs queue.
+    admin = AdminClient(client)
     admin.create_topics([NewTopic(name, 2, 1, config=COORDINATED)])[name].result(WAIT_S)
     for config in ({}, {}, {"transactional.id": name}):
         errors = []
@@ -109,7 +111,7 @@ class Churn:
         """Runs jobs, while a third broker joins and leaves."""
         stack = self.suite.stack
         with ThreadPoolExecutor(AT_ONCE) as pool:
-            jobs = [pool.submit(run_job, self.client, self.admin, f"job-{n}") for n in numbers]
+            jobs = [pool.submit(run_job, self.client, f"job-{n}") for n in numbers]
             for first in range(0, len(jobs), 100):
                 broker = self.suite.run(stack.add_broker({"broker.rack": "a"}))
                 jobs[min(first + 30, len(jobs) - 1)].exception()
