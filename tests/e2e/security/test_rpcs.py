@@ -64,12 +64,12 @@ async def call_without_request(channel, method, token=None, metadata=()):
     return await call.code()
 
 
-def bytes_fields(message):
+def bytes_fields(message, enclosing=()):
     for field in message.fields:
         if field.type == field.TYPE_BYTES:
             yield field.name
-        elif field.message_type:
-            yield from bytes_fields(field.message_type)
+        elif field.message_type and field.message_type not in enclosing:
+            yield from bytes_fields(field.message_type, (*enclosing, message))
 
 
 def test_every_rpc_has_a_rule():

@@ -122,8 +122,8 @@ async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated
     for line, expected in {
         "cost": r"coordinated +coordinated .* \d{3}\.\d KiB +0 B",
         "topics describe diskless": r"WAL BYTES +\d{3}\.\d KiB",
-        "why diskless": r"rolls at 1.0 GiB .* or in \d+m\d+s even if",
-        "why tiered": r"rolls at 64.0 KiB .* or in \d+m\d+s even if",
+        "why diskless": r"rolls at 1.0 GiB .* or within \d+m\d+s even if",
+        "why tiered": r"rolls at 64.0 KiB .* or within \d+m\d+s even if",
         "partitions list": r"LOG END .* tiered 0 ",
         "segments list tiered": r"COPY_SEGMENT_FINISHED +\d{4}-",
     }.items():
