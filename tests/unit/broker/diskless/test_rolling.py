@@ -45,9 +45,11 @@ class Broker:
     def has(self, *_):
         return self.is_cached
 
-    def host(self, count, *, batches=1, is_led=True, **config):
+    def host(self, count, *, batches=1, is_led=True, mode="coordinator", **config):
         topic_id, logs = KafkaUuid.random(), []
-        config = LogConfig(remote_storage_enable=True, diskless_mode="coordinator", **config)
+        config = LogConfig(
+            remote_storage_enable=True, diskless_enable=True, diskless_mode=mode, **config
+        )
         for number in range(count):
             tip = TopicIdPartition(topic_id, "t", number)
             log = Tail(tip, config, self, lambda tip: self.rolls.append((self.seconds, tip)))
@@ -103,6 +105,13 @@ async def test_busy_partitions_take_turns_of_their_own():
     await broker.run(15, step_s=1)
     assert max(Counter(broker.rolled(busy)).values()) <= 2
     assert (len(broker.rolled(busy)), len(broker.rolled(slow))) == (7, 1)
+
+
+async def test_slow_leader_based_partitions_do_not_depend_on_disks_for_hours():
+    broker = Broker()
+    logs = broker.host(100, mode="leader")
+    await broker.run(PERIOD_S + 100)
+    assert len(broker.rolled(logs)) == 100
 
 
 async def test_the_delay_is_bounded_and_its_ends_are_spread():

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ports import Clock
 
+from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.diskless.batches import WalBatches
@@ -144,7 +145,8 @@ def _queue_of(segment: OpenSegment) -> _Queue:
     if not is_led:
         return _Queue.FOLLOWED
     is_small = size_bytes < _SMALL_BYTES and count < _SMALL_BATCHES
-    return _Queue.SMALL if is_small else _Queue.ORDINARY
+    # Until a replicated log is tiered, only the brokers' disks say which batches it has.
+    return _Queue.SMALL if is_small and not kind_of_log(log).is_replicated else _Queue.ORDINARY
 
 
 def _retention_delay_ms(config: LogConfig, due_ms: int) -> int:
