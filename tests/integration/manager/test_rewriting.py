@@ -225,6 +225,33 @@ async def test_an_idle_partition_erases_a_key_and_keeps_its_tombstone_for_delete
         await eventually(lambda: not cluster.stored_ids())
 
 
+async def test_the_last_committed_record_outlasts_its_horizon_until_another_follows(
+    tmp_path, metadata_dsn, monkeypatch
+):
+    async with rewritten_topic(tmp_path, metadata_dsn, monkeypatch, *COMPACT) as cluster:
+        producer = await in_thread(cluster.producer, "x")
+
+        async def transact(end, *records):
+            producer.begin_transaction()
+            for record in records:
+                await cluster.send(producer, record)
+            await in_thread(end, CLIENT_DEADLINE_S)
+
+        async def has(*records):
+            found = await cluster.everything("read_uncommitted")
+            return [each[1:3] for each in found] == list(records)
+
+        await transact(producer.commit_transaction, (b"a", None), (b"b", None))
+        await transact(producer.abort_transaction, (b"c", b"aborted"))
+        await eventually(lambda: has((b"b", None)))
+        await cluster.until_settled(
+            lambda listed: listed[-1]["compacted"] and listed[-1]["end_offset"] == 4
+        )
+        assert await has((b"b", None))
+        await transact(producer.commit_transaction, (b"d", b"later"))
+        await eventually(lambda: has((b"d", b"later")))
+
+
 STEPS = {
     "begin": (GrpcRemoteLogMetadataManager, "begin_replacement"),
     "upload": (GrpcRemoteStorageManager, "describe_segment"),

@@ -53,6 +53,15 @@ def test_violations(table, was_compacted, records, expected):
     assert kinds(table, *records) == expected
 
 
+def test_a_tombstone_may_go_only_if_a_record_may_follow(table):
+    table.was_compacted = True
+    add(table, Entry(5, "c", is_tombstone=True), 5)
+    add(table, Entry(6, "d", claim=Claim.ABORTED))
+    assert (kinds(table, 3, 5), kinds(table, 3)) == (set(), {"lost"})
+    add(table, Entry(7, "d"))
+    assert kinds(table, 3) == set()
+
+
 def test_an_unacknowledged_record_is_judged_by_its_position(table):
     add(table, Entry(5, "c"))
     add(table, Entry(6, "c", is_tombstone=True), 6)

@@ -206,14 +206,17 @@ class Table:
         )
 
     def _removable(self, served):
-        """The tokens that compaction may have removed. A tombstone can remove a value and itself without ever being seen."""
+        """The tokens that compaction may have removed. A tombstone can remove a value and itself without ever being seen.
+
+        The last record stays, unless a rebuild has appended older ones.
+        """
         if not self.was_compacted:
             return set()
         by_key = defaultdict(int)
         for each in self.where(lambda each: each.claim is not Claim.ABORTED):
             if each.offset is not None or each.is_tombstone or each.token in served:
                 by_key[each.key] = max(by_key[each.key], each.token)
-        return {
-            each.token
-            for each in self.where(lambda each: each.is_tombstone or each.token < by_key[each.key])
-        }
+        removable = self.where(lambda each: each.is_tombstone or each.token < by_key[each.key])
+        written = [each.token for each in self.where(lambda each: each.claim is not Claim.ABORTED)]
+        last = None if self.reordered or self.refilled else max(written, default=None)
+        return {each.token for each in removable} - {last}

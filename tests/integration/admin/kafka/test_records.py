@@ -8,9 +8,11 @@ from datetime import timedelta
 
 import pytest
 from aquifer_broker.log.compaction.compactor import CleanerSettings
+from aquifer_broker.log.values import AppendOrigin
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.formats.batches.records import Record, encode_batch
 from confluent_kafka import Producer
+from fixtures.broker.logs import end_marker
 from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import consume, create_topic, in_thread, produce
 from fixtures.clients.kafka_security import User, acl, client_properties, secure_properties
@@ -111,9 +113,16 @@ async def test_a_header_name_that_is_not_utf8_spoils_only_its_headers(aquifer, b
 async def test_a_read_starts_and_ends_in_gaps_from_compaction(aquifer, broker):
     configs = {"min_cleanable_dirty_ratio": "0", "delete_retention_ms": "0"}
     await create(broker, cleanup_policy="compact", **configs)
-    file = aquifer.file(b"a:old\nb:old\na:new\nb:\n")
+    file = aquifer.file(b"a:old\nb:old\nb:\na:new\n")
     await aquifer.out("produce", "t", file, "--key-separator", ":", "--tombstones")
     log = broker.services.logs.get("t", 0)
+    # The last record stays, so only a transaction's marker can leave the end without one.
+    await broker.services.partitions.get("t", 0).append(
+        end_marker(1, 0, commit=False),
+        leader_epoch=0,
+        require_min_isr=False,
+        origin=AppendOrigin.COORDINATOR,
+    )
     await log.roll_active()
 
     async def is_compacted():
@@ -121,7 +130,7 @@ async def test_a_read_starts_and_ends_in_gaps_from_compaction(aquifer, broker):
         return await aquifer.out("consume", "t", "--keys") == b"a\tnew\n"
 
     await eventually(is_compacted, timeout_s=120)
-    assert await aquifer.out("consume", "t", "--offset", 3) == b""
+    assert await aquifer.out("consume", "t", "--offset", 4) == b""
     assert await aquifer.out("consume", "t", "--group", "g", "--count", 2) == b"new\n"
     assert (await aquifer.json("groups", "describe", "g"))["lag"] == 0
 

@@ -175,27 +175,15 @@ async def test_cached_records_are_returned_when_the_download_of_the_rest_stalls(
 
 
 async def test_a_topic_that_was_compacted_is_read_after_it_becomes_diskless_and_tiered(cluster):
-    topic = await cluster.create(1, cleanup_policy="compact", min_cleanable_dirty_ratio="0")
+    """Release 0.4.0 also emptied a log's last batch."""
+    topic = await cluster.create(1)
     log = cluster.log(1)
-    for producer_id, value in ((1, b"old"), (2, b"old"), (3, None)):
-        record = Record(offset=0, timestamp_ms=NOW_MS, key=b"key", value=value)
-        batch = encode_batch([record], producer_id=producer_id, producer_epoch=0, base_sequence=0)
-        assert not (await topic.produce(batch)).error_code
-        await log.roll_active()
-    await cluster.alter("delete.retention.ms", "0")
-
-    async def is_emptied():
-        await log.compact(CleanerSettings())
-        return log.size_bytes == 3 * 61
-
-    await eventually(is_emptied)
+    await replicate(log, "RRR")
+    await log.roll_active()
+    log.set_high_watermark(3)
     assert await answered(fetch(topic, 0, 1)) == [2]
-    for key, value in (
-        ("cleanup.policy", "delete"),
-        ("remote.storage.enable", "true"),
-        ("diskless.enable", "true"),
-    ):
-        assert not await cluster.alter(key, value)
+    for key in ("remote.storage.enable", "diskless.enable"):
+        assert not await cluster.alter(key, "true")
     await eventually(lambda: log.config.diskless_enable)
     await fill(topic, 1)
     assert (await topic.fetch(0, min_bytes=1, max_wait_ms=60_000)).records[61:] == BATCH[61:]

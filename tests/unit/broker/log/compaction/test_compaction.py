@@ -209,7 +209,7 @@ async def shapes(log):
 
 
 @pytest.mark.parametrize("is_followed", [False, True])
-async def test_last_batch_is_kept_empty_only_at_the_high_watermark(workshop, is_followed):
+async def test_last_record_below_the_high_watermark_stays(workshop, is_followed):
     log = await workshop.open(CONFIG, replicated=True)
     await write(log, "a=1")
     await write(log, "b=")
@@ -218,12 +218,64 @@ async def test_last_batch_is_kept_empty_only_at_the_high_watermark(workshop, is_
     for _ in range(2):
         assert await log.compact(SETTINGS)
         workshop.clock.now += 1000
-    assert await shapes(log) == ([(0, 1), (2, 1)] if is_followed else [(0, 1), (1, 0), (2, 1)])
+    assert await shapes(log) == ([(0, 1), (2, 1)] if is_followed else [(0, 1), (1, 1), (2, 1)])
 
     await log.roll_active()
     log.set_high_watermark(3)
     assert await log.compact(SETTINGS)
     assert await shapes(log) == [(0, 1), (2, 1)]
+
+
+async def settle(workshop, log):
+    """Runs rounds until every horizon has passed, and none is due."""
+    for _ in range(5):
+        workshop.clock.now += 1000
+        if not await log.compact(SETTINGS):
+            return await contents(log)
+    pytest.fail("an idle log is compacted again and again")
+
+
+@pytest.mark.parametrize("codec", [CompressionCodec.NONE, CompressionCodec.ZSTD])
+async def test_only_the_last_tombstone_of_a_quiet_log_stays_until_a_record_follows(workshop, codec):
+    log = await workshop.open(CONFIG)
+    await write(log, "a=1 b=1 c=1 d=1")
+    await write(log, "a=")
+    await write(log, "b= c=", codec=codec)
+    assert await settle(workshop, log) == "d=1 c="
+    assert (await records(log))[-1].offset == log.log_end_offset - 1
+    await write(log, "e=1")
+    assert await settle(workshop, log) == "d=1 e=1"
+
+
+@pytest.mark.parametrize("is_rolled", [False, True])
+async def test_markers_and_uncommitted_records_do_not_follow_the_last_record(workshop, is_rolled):
+    async def mark(number, *, commit):
+        marker = end_marker(number, 0, commit=commit)
+        await log.append(marker, leader_epoch=0, origin=AppendOrigin.COORDINATOR)
+
+    log = await workshop.open(CONFIG)
+    await write(log, "a=1 b=1")
+    await write(log, "a=")
+    await write(log, "b=", **producer(1))
+    await mark(1, commit=True)
+    await write(log, "c=aborted", roll=False, **producer(2))
+    await mark(2, commit=False)
+    await write(log, "d=open", roll=is_rolled, **producer(3))
+    await write(log, "e=hidden", roll=is_rolled)
+    assert await settle(workshop, log) == "b= c=aborted d=open e=hidden"
+
+    await end(log, 3, commit=True)
+    assert await settle(workshop, log) == "d=open e=hidden"
+
+
+async def test_the_last_committed_record_stays_before_an_aborted_transaction(workshop):
+    log = await workshop.open(CONFIG)
+    await write(log, "a=")
+    await write(log, "b=")
+    await write(log, "b=aborted", **producer(1))
+    await end(log, 1, commit=False)
+    assert await settle(workshop, log) == "b="
+    assert (await batches(log))[-1].is_control
 
 
 async def test_empty_batch_of_a_producer_goes_with_its_state(workshop):
@@ -301,14 +353,14 @@ async def test_small_offset_map_converges_without_changing_the_table(workshop, s
                 for _ in range(rng.randint(1, 14))
             ),
         )
-        expected = await table(log)
+        expected, last = await table(log), (await records(log))[-1]
         workshop.clock.now += 600
         await log.compact(settings)
         assert await table(log) == expected
     workshop.clock.now += 1000
     while await log.compact(settings):
         workshop.clock.now += 1000
-    assert await records(log) == sorted(expected.values(), key=lambda each: each.offset)
+    assert await records(log) == sorted({*expected.values(), last}, key=lambda each: each.offset)
 
 
 DIRTY, COMPACTED = "a=1 b=1 a=aborted b=2", "a=1 b=2"

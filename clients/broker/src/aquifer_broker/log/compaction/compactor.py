@@ -3,7 +3,7 @@
 import asyncio
 import os
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -180,7 +180,7 @@ class LogCompactor:
     async def _run(self, segments: Sequence[LogSegment], settings: CleanerSettings) -> None:
         state, start, started_s = self._state, self._first_dirty_offset(), time.monotonic()
         self._round_end = state.end_of(segments[-1])
-        high_watermark = state.high_watermark
+        high_watermark, stable_offset = state.high_watermark, state.last_stable_offset
         if high_watermark > self._round_end:
             # The round may drop its last batch. If a power failure then took the batches after it,
             # no consumer or follower could reach the log end.
@@ -203,7 +203,15 @@ class LogCompactor:
             delete_retention_ms=state.config.delete_retention_ms + max(0, clock.now_ms() - now_ms),
         )
         dirty = [segment for segment in segments if state.end_of(segment) > start]
-        await on_disk(batches.index, self._read(dirty), start, settings.dedupe_buffer_size)
+        await on_disk(
+            batches.index, self._read(dirty, self._round_end), start, settings.dedupe_buffer_size
+        )
+        if stable_offset > self._round_end:
+            later = [
+                segment for segment in state.segments if segment.base_offset >= self._round_end
+            ]
+            await on_disk(self._note_next_records, later, stable_offset, batches)
+        await on_disk(self._note_last_records, segments[: len(segments) - len(dirty)], batches)
         removed_bytes = 0
         # Oldest first, so that a value is gone before its tombstone, and data before its marker.
         for group in self._groups(
@@ -232,6 +240,28 @@ class LogCompactor:
             duration_s=round(time.monotonic() - started_s, 3),
         )
 
+    def _note_next_records(
+        self, later: Sequence[LogSegment], stable_offset: int, batches: BatchFilter
+    ) -> None:
+        """Shows the filter the first committed records after the round, if there are any. Runs in the worker thread."""
+        with closing(self._read(later, LONG_MAX)) as following:
+            for batch in following:
+                if (
+                    batch.base_offset >= stable_offset
+                    or batches.note_records(batch)
+                    # The next batch may be half written.
+                    or batch.next_offset >= stable_offset
+                ):
+                    return
+
+    def _note_last_records(self, clean: Sequence[LogSegment], batches: BatchFilter) -> None:
+        """Shows the filter the last clean records, unless it has seen later ones. Runs in the worker thread."""
+        for segment in reversed(clean):
+            if batches.last_batch_offset >= 0:
+                return
+            for batch in self._read([segment], self._round_end):
+                batches.note_records(batch)
+
     def _groups(self, segments: Sequence[LogSegment]) -> list[list[LogSegment]]:
         """Splits the segments into consecutive groups that each fit in one segment."""
         groups: list[list[LogSegment]] = []
@@ -247,8 +277,10 @@ class LogCompactor:
                 groups.append([segment])
         return groups
 
-    def _read(self, segments: Sequence[LogSegment]) -> Iterator[RecordBatch]:
-        """Yields verified batches. Runs in the worker thread."""
+    def _read(
+        self, segments: Sequence[LogSegment], end_offset: int
+    ) -> Generator[RecordBatch, None, None]:
+        """Yields the verified batches of segments that end by `end_offset`. Runs in the worker thread."""
         for segment in segments:
             with closing(LogFile(segment.log_file.path)) as file:
                 position, next_offset = 0, segment.base_offset
@@ -258,10 +290,7 @@ class LogCompactor:
                     self._check()
                     location = next_batch(file, position)
                     # The checksum does not cover the base offset.
-                    if (
-                        location is None
-                        or not next_offset <= location.base_offset < self._round_end
-                    ):
+                    if location is None or not next_offset <= location.base_offset < end_offset:
                         raise CorruptRecordError(f"{file.path}: no valid batch at {position}")
                     batch = read_batch(file, location)
                     validate_crc(batch)
@@ -288,7 +317,7 @@ class LogCompactor:
         }
         changed = len(group) > 1
         with closing(staged.log_file):
-            for batch in self._read(group):
+            for batch in self._read(group, self._round_end):
                 kept = batches.filter(batch)
                 changed = changed or kept is not batch
                 if kept is None:

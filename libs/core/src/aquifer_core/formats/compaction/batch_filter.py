@@ -26,10 +26,14 @@ class BatchFilter:
     Tombstones, and markers of transactions without remaining batches, go in two steps (KIP-534):
     one round writes a delete horizon into the batch, and a round after that time removes them.
 
+    The last committed record stays even if it is an expired tombstone. Kafka never compacts its active segment, so
+    applications load a topic until they have seen that record. Show the filter with `note_records` where it may be.
+
     Attributes:
         end_offset: Records below it are indexed. `index` lowers it if the map fills up.
         next_horizon_ms: The earliest delete horizon that is still pending.
         has_erased: `filter` has removed a tombstone or marker.
+        last_batch_offset: The base offset of the last batch with committed records that it has been shown; -1 for none.
     """
 
     def __init__(
@@ -50,6 +54,7 @@ class BatchFilter:
         self._high_watermark = max(high_watermark, end_offset)
         self.next_horizon_ms = _LONG_MAX
         self.has_erased = False
+        self.last_batch_offset = -1
         self._aborted = sorted(
             (transaction.producer_id, transaction.first_offset, transaction.last_offset)
             for transaction in aborted
@@ -71,12 +76,22 @@ class BatchFilter:
         for batch in batches:
             if batch.base_offset >= self.end_offset:
                 return
-            if batch.next_offset <= start_offset or batch.is_control or self._is_aborted(batch):
+            if not self.note_records(batch) or batch.next_offset <= start_offset:
                 continue
             for offset, _, key, _, _ in _records(batch):
                 if key is not None and offset >= start_offset and not self._latest.put(key, offset):
                     self.end_offset = offset
                     return
+
+    def note_records(self, batch: RecordBatch) -> bool:
+        """Returns whether a batch has committed records, and if so lets the tombstones of earlier batches expire.
+
+        The batch may lie beyond `end_offset`, but it must be durable and below the last stable offset.
+        """
+        if batch.is_control or not batch.record_count or self._is_aborted(batch):
+            return False
+        self.last_batch_offset = max(self.last_batch_offset, batch.base_offset)
+        return True
 
     def filter(self, batch: RecordBatch) -> RecordBatch | None:
         """Returns the same batch, a rewritten one with the same offset range, or None to drop it."""
@@ -116,17 +131,20 @@ class BatchFilter:
         has_horizon = batch.has_delete_horizon
         expired = indexed and has_horizon and batch.base_timestamp_ms <= self._now_ms
         base_ms = batch.base_timestamp_ms if new_horizon_ms is None else new_horizon_ms
+        ends_log = not control and batch.base_offset >= self.last_batch_offset
         out, count, max_ms = bytearray(), 0, -1
-        for offset, timestamp_ms, key, is_null, tail in _records(batch):
+        for number, (offset, timestamp_ms, key, is_null, tail) in enumerate(_records(batch), 1):
             if key is not None and not control and offset < self._latest.get(key):
                 continue
             if indexed and (control or (is_null and key is not None)):
-                if expired:
-                    self.has_erased = True
-                    continue
                 if not has_horizon and new_horizon_ms is None:
                     return self._retain(batch, self._new_horizon_ms)
-                self.next_horizon_ms = min(self.next_horizon_ms, base_ms)
+                # The last record leaves no horizon pending, or an idle log would be compacted forever.
+                if not expired:
+                    self.next_horizon_ms = min(self.next_horizon_ms, base_ms)
+                elif not (ends_log and number == batch.record_count):
+                    self.has_erased = True
+                    continue
             head = bytearray(1)
             append_varint(head, as_int64(timestamp_ms - base_ms))
             append_varint(out, len(head) + len(tail))

@@ -9,6 +9,7 @@ from typing import IO
 from aquifer_core.capabilities.segment_replacement import Replacement
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import ErrorReason, NotLeaderError, PreconditionError
+from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.compaction.batch_filter import BatchFilter
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ports import Clock
@@ -130,7 +131,26 @@ class RewriteRun:
                 await asyncio.to_thread(batches.index_more, some, start)
                 if batches.end_offset < end:
                     break
+        clean = [stretch for stretch in stretches if stretch.start < start]
+        await self._note_last_records(clean, start, batches)
         return batches
+
+    async def _note_last_records(
+        self, clean: Sequence[Stretch], end_offset: int, batches: BatchFilter
+    ) -> None:
+        """Shows the filter the last records below `end_offset`, unless it has seen later ones."""
+
+        def note(some: Sequence[RecordBatch]) -> None:
+            for batch in some:
+                if batch.base_offset < end_offset:
+                    batches.note_records(batch)
+
+        for stretch in reversed(clean):
+            if batches.last_batch_offset >= 0:
+                return
+            async with closing(self._inputs.batches([stretch], self._log_start)) as read:
+                async for some in read:
+                    await asyncio.to_thread(note, some)
 
     async def _compact_group(
         self, group: Sequence[Stretch], transactions: Sequence[Transactions], batches: BatchFilter
