@@ -143,6 +143,10 @@ GROUP_DEFINITIONS: Final = {
     )
 }
 
+_NO_STREAMS_GROUPS: Final = (
+    "streams groups are not supported; run Kafka Streams with group.protocol=classic"
+)
+
 
 def group_value(name: str, configs: Mapping[str, str], broker: Mapping[str, Any]) -> Any:
     """A group's config, or else the broker's default."""
@@ -159,6 +163,8 @@ def check_group_configs(configs: Mapping[str, str], broker: Mapping[str, Any]) -
         InvalidConfigurationError: names key, value and remedy.
     """
     for name, text in configs.items():
+        if name.startswith("streams."):
+            raise refusal(name, text, _NO_STREAMS_GROUPS)
         if name not in GROUP_DEFINITIONS:
             raise refusal(name, text, f"the group configs are {', '.join(GROUP_DEFINITIONS)}")
         value = group_value(name, configs, broker)

@@ -49,6 +49,10 @@ def resource_type(resource: Any) -> ResourceType:
     """
     if resource.resource_type == ResourceType.GROUP and not resource.resource_name:
         raise InvalidRequestError("the group id must not be empty")
+    if resource.resource_type == _CLIENT_METRICS:
+        raise InvalidRequestError(
+            "client metrics subscriptions (KIP-714) are not supported; collect the metrics from the clients themselves"
+        )
     try:
         return ResourceType(resource.resource_type)
     except ValueError:
