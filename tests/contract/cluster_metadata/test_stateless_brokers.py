@@ -5,9 +5,15 @@ from dataclasses import replace
 import pytest
 from aquifer_broker.cluster.ports import ConfigResource
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_core.cluster_metadata.topology import GroupOffset, NewPartitions, NewTopic
-from aquifer_core.config.declared import declared_configs
-from aquifer_core.config.topic import is_coordinated
+from aquifer_core.cluster_metadata.topology import (
+    ConfigChange,
+    ConfigOperation,
+    GroupOffset,
+    NewPartitions,
+    NewTopic,
+)
+from aquifer_core.config.declared import declared_configs, declared_factor
+from aquifer_core.config.topic import is_coordinated, is_true
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     ErrorReason,
@@ -26,6 +32,7 @@ from fixtures.broker.cluster_steps import (
     register_stateless,
     snapshot,
     stop,
+    stored_topic,
 )
 
 
@@ -122,6 +129,64 @@ async def test_topics_are_coordinated_by_default_if_all_brokers_are_stateless(me
         assert "add a broker with a disk" in each.message
     [again] = await metadata.create_topics([NewTopic(name="t0", configs=configs[-1])])
     assert again.reason is ErrorReason.TOPIC_ALREADY_EXISTS
+
+
+async def test_what_kafka_accepts_for_a_plain_topic_reads_back_and_changes_nothing(metadata):
+    await register_stateless(metadata)
+    unused = {
+        "remote.storage.enable": "false",
+        "remote.log.copy.disable": "true",
+        "unclean.leader.election.enable": "TRUE",
+    }
+    declared = unused | {"retention.ms": "1", "local.retention.ms": "2"}
+
+    async def delete(*keys):
+        changes = [
+            ConfigChange(key=key, value=None, operation=ConfigOperation.DELETE) for key in keys
+        ]
+        await metadata.alter_configs(ConfigResource.TOPIC, "t", changes)
+
+    async def assert_stored(expected):
+        stored = (await stored_topic(metadata)).configs
+        assert (declared_configs(stored), declared_factor(stored)) == (expected, 3)
+        assert [is_true(stored, key) for key in unused] == [True, False, False]
+
+    [created] = await metadata.create_topics(
+        [NewTopic(name="t", replication_factor=3, configs=declared)]
+    )
+    assert created.reason is None
+    await assert_stored(declared)
+    # AlterConfigs deletes every stored key that it omits.
+    await delete(*created.topic.configs)
+    await assert_stored({})
+    await configure(metadata, unused | {"remote.log.delete.on.disable": "true"})
+    await delete("remote.log.delete.on.disable")
+    await assert_stored(unused)
+    await delete("remote.log.copy.disable", "unclean.leader.election.enable")
+    await configure(metadata, {"remote.storage.enable": "true"})
+    await assert_stored({"remote.storage.enable": "true"})
+
+
+@pytest.mark.parametrize(("default", "kept"), [("1", None), ("3", 3)])
+async def test_a_coordinated_topic_keeps_its_replication_factor(metadata, default, kept):
+    broker_id, defaults = (
+        await metadata.allocate_broker_id(),
+        {"default.replication.factor": default},
+    )
+    await register(metadata, broker_id, features=STATELESS_FEATURES, topic_defaults=defaults)
+    shapes = (
+        {},
+        {"replication_factor": 1},
+        {"replication_factor": 5},
+        {"assignments": {0: (broker_id,)}},
+    )
+    await metadata.create_topics([NewTopic(name=f"t{n}", **each) for n, each in enumerate(shapes)])
+
+    grown = await metadata.create_partitions(
+        [NewPartitions(name=f"t{n}", total_count=2) for n in range(len(shapes))]
+    )
+
+    assert [declared_factor(each.topic.configs) for each in grown] == [kept, 1, 5, 1]
 
 
 async def test_an_outage_of_the_brokers_with_a_disk_does_not_change_the_default(metadata):

@@ -1,6 +1,7 @@
 """What Kafka promises in Metadata holds for every client of diskless topics, while brokers come and go."""
 
 import random
+from collections import Counter
 from dataclasses import asdict, replace
 from types import SimpleNamespace
 from weakref import WeakValueDictionary
@@ -19,6 +20,7 @@ from aquifer_core.cluster_metadata.topology import (
     NewPartitions,
     NewTopic,
 )
+from aquifer_core.cluster_metadata.zones import serving
 from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
 from fixtures.broker.cluster_steps import (
     COORDINATED,
@@ -136,6 +138,10 @@ async def test_a_cached_response_equals_a_new_one(seed):
             NewTopic(name=f"t{number}", num_partitions=6, replication_factor=3, configs=configs)
             for number, configs in enumerate(kinds)
         ]
+        + [
+            NewTopic(name=f"of{factor}", num_partitions=6, replication_factor=factor, configs=kind)
+            for factor, kind in ((-1, kinds[0]), (2, kinds[0]), (9, kinds[0]))
+        ]
     )
     view.apply(await snapshot(metadata))
     handler = new_handler(view)
@@ -159,6 +165,52 @@ async def test_a_cached_response_equals_a_new_one(seed):
                 for asked in (handler, new_handler(view))
             ]
             assert cached == new
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_every_client_sees_the_declared_factor_as_far_as_there_are_brokers(seed):
+    rng, metadata, view = random.Random(seed), InMemoryClusterMetadata(), ClusterView()
+    running = [await join(metadata, n, zone, HOME_FEATURES) for n, zone in enumerate(ZONES, 1)]
+    configs = COORDINATED | {"min.insync.replicas": "2"}
+    await metadata.create_topics(
+        [
+            NewTopic(name=str(factor), num_partitions=4, replication_factor=factor, configs=configs)
+            for factor in (1, 2, 3, 5)
+        ]
+    )
+    handler = new_handler(view)
+    for _ in range(20):
+        view.apply(await snapshot(metadata))
+        able = {each.broker_id for each in serving(view.brokers.values(), coordinated=True)}
+        for zone in (None, *ZONES):
+            _, partitions = await described(handler, zone)
+            for (factor, _), each in partitions.items():
+                replicas = each["replica_nodes"]
+                assert len(replicas) == len(able & set(replicas)) == min(int(factor), len(able))
+                assert (replicas[0], replicas) == (each["leader_id"], each["isr_nodes"])
+        await change_a_broker(rng, metadata, view, running)
+
+
+async def test_a_broker_that_leaves_changes_the_shown_replicas_of_few_partitions(monkeypatch):
+    metadata, view, entries = InMemoryClusterMetadata(), ClusterView(), []
+    for broker_id in range(1, 31):
+        await join(metadata, broker_id, "", HOME_FEATURES)
+    await metadata.create_topics(
+        [NewTopic(name="t", num_partitions=600, replication_factor=3, configs=COORDINATED)]
+    )
+    view.apply(await snapshot(metadata))
+    handler, describe = new_handler(view), metadata_cache.partition_entry
+    _, partitions = await described(handler, None)
+    shares = Counter(replica for each in partitions.values() for replica in each["replica_nodes"])
+    assert set(shares.values()) == {60}
+
+    monkeypatch.setattr(
+        metadata_cache, "partition_entry", lambda *given: entries.append(1) or describe(*given)
+    )
+    await stop(metadata, 1)
+    view.apply(await snapshot(metadata))
+    await respond(handler, None)
+    assert len(entries) == 60
 
 
 async def test_only_partitions_that_changed_are_described_again(monkeypatch):

@@ -190,6 +190,8 @@ async def test_every_kind_is_converted_under_load_and_the_last_disk_is_removed(c
         await until_coordinated(cluster, *kinds)
 
     assert {name: cluster.any.view.topic(name).topic_id for name in kinds} == ids
+    listed = (await command.json("topics", "list"))["topics"]
+    assert [each["replication_factor"] for each in listed] == [2] * len(kinds)
     await eventually(lambda: not any(node.services.logs.logs() for node in cluster.nodes.values()))
 
     async def is_tidy():

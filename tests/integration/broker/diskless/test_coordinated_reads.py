@@ -8,6 +8,7 @@ import uuid
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
 
@@ -35,6 +36,7 @@ from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.kafka_wire import KafkaWire
 from fixtures.metadata.postgres import new_database
 from fixtures.polling import eventually
+from fixtures.stack.admin_command import AdminCommand
 from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -539,7 +541,7 @@ async def test_min_bytes_and_quotas_count_records_not_placeholders(topic):
 
 
 async def test_metadata_spreads_a_zones_clients_over_its_brokers(topic):
-    at, _ = await topic.create(partitions=40)
+    at, _ = await topic.create(partitions=40, factor=-1)
     homes = [each.leader for each in topic.info.partitions]
     leaders, replicas = {}, {}
     for client_id in ("app", "diskless_az=nowhere", "diskless_az=a", "diskless_az=b"):
@@ -556,8 +558,51 @@ async def test_metadata_spreads_a_zones_clients_over_its_brokers(topic):
     assert replicas["app"] == [{1, each} for each in leaders["diskless_az=b"]]
 
 
+async def test_the_declared_replication_factor_reads_back_and_decides_where_consumers_go(
+    cluster, topic
+):
+    home, _ = await topic.create(factor=1, min_insync_replicas="2")
+    await write(home)
+    command, rack = AdminCommand(**cluster.endpoints), ZONES[topic.guest]
+
+    async def shown():
+        request = {"topics": [{"name": topic.name}]}
+        [found] = (await home.wire.ask(ApiKey.DESCRIBE_TOPIC_PARTITIONS, 0, request)).topics
+        return [each.replica_nodes for each in (*await described(home), *found.partitions)]
+
+    async def has_replicas(count):
+        return [len(set(each)) for each in await shown()] == [count] * 2
+
+    async def reassign(replicas):
+        partitions = [{"partition_index": 0, "replicas": replicas}]
+        request = {"topics": [{"name": topic.name, "partitions": partitions}]}
+        request |= {"timeout": timedelta(seconds=50), "allow_replication_factor_change": False}
+        response = await home.wire.ask(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, request)
+        return response.responses[0].partitions[0]
+
+    assert await has_replicas(1)
+    assert (await fetch(home, 0, rack_id=rack)).records
+    refused = await reassign([topic.home, topic.guest])
+    assert refused.error_code is ErrorCode.invalid_replica_assignment
+    assert "aquifer rebalance --topic TOPIC --replication-factor" in refused.error_message
+
+    for factor, count in ((5, 3), (2, 2)):
+        await command.json(
+            "rebalance", f"--topic={topic.name}", f"--replication-factor={factor}", "--apply"
+        )
+        await eventually(partial(has_replicas, count))
+        listed = (await command.json("topics", "describe", topic.name))["topic"]
+        assert listed["replication_factor"] == factor
+        assert not any("factor" in key for key in listed["configs"])
+    await home.wire.ask(ApiKey.API_VERSIONS, 0, {})
+    redirected = await fetch(home, 0, rack_id=rack)
+    assert redirected.preferred_read_replica == (await shown())[0][1]
+    for replicas in await shown():
+        assert (await reassign(replicas)).error_code is OK
+
+
 async def test_admin_tools_see_a_healthy_topic_with_the_size_of_its_records(topic):
-    home, guest = await topic.create(min_insync_replicas="2")
+    home, guest = await topic.create(factor=-1, min_insync_replicas="2")
     await write(home, value=bytes(30_000))
     assert await offset(home, LATEST) == await offset(guest, LATEST) == 1
 
@@ -578,7 +623,7 @@ async def test_admin_tools_see_a_healthy_topic_with_the_size_of_its_records(topi
         return int(response.results[0].configs[0].value), len(found.partitions[0].isr_nodes)
 
     async def is_capped():
-        return await shown() == (3, 3)
+        return await shown() == (5, 3)
 
     assert await shown() == (2, 2)
     await topic.alter(min_insync_replicas="5")

@@ -66,7 +66,7 @@ async def test_unchanged_applications_outlive_all_their_stateless_brokers(coordi
     topic = {"name": "new", "num_partitions": 2, "replication_factor": 3}
     topic |= {"assignments": [], "configs": []}
     [made] = (await cluster.request(19, 7, topics=[topic])).topics
-    assert (made.error_code, made.num_partitions, made.replication_factor) == (0, 2, 1)
+    assert (made.error_code, made.num_partitions, made.replication_factor) == (0, 2, len(second))
     assert {each.name: each.value for each in made.configs}["diskless.mode"] == "coordinator"
 
 

@@ -4,9 +4,12 @@ import pytest
 from aquifer_broker.config.topic_config import effective_log_config, validate_topic_configs
 from aquifer_broker.log.config import LogConfig
 from aquifer_core.config.declared import (
+    REPLICATION_FACTOR,
     configs_to_store,
     declared_configs,
+    declared_factor,
     implied_of,
+    with_factor,
     with_implied_mode,
 )
 from aquifer_core.config.topic import check_topic_configs, diskless_mode, implied_configs
@@ -79,3 +82,32 @@ def test_a_mode_that_the_cluster_chose_is_a_default_until_it_is_set():
             check_topic_configs(
                 configs_to_store(stored | {key: value}, stored, {key}), before=stored
             )
+
+
+def test_a_value_without_effect_is_declared_and_the_one_in_force_is_implied():
+    declared = {"remote.storage.enable": "false", "remote.log.copy.disable": "true"}
+    stored = configs_to_store(with_implied_mode(declared))
+    assert declared_configs(stored) == declared
+    assert implied_of(stored)["remote.storage.enable"] == "true"
+    assert effective_log_config(stored, LogConfig()).copied_to_remote
+    asked = DISKLESS | {"diskless.mode": "coordinator"} | declared
+    with pytest.raises(InvalidConfigurationError, match="is or was diskless"):
+        check_topic_configs(configs_to_store(asked))
+
+
+def test_the_replication_factor_must_be_valid_and_goes_with_a_cancelled_conversion():
+    asked = DISKLESS | {"diskless.mode": "coordinator"}
+    converting = with_factor(configs_to_store(asked, {}, asked), 3)
+    assert (declared_factor(converting), declared_configs(converting)) == (3, asked)
+    assert REPLICATION_FACTOR not in configs_to_store(converting, converting, {"diskless.mode"})
+    for text in ("0", "101", "x", "9" * 5000):
+        with pytest.raises(InvalidConfigurationError, match="between 1 and 100"):
+            configs_to_store(converting | {REPLICATION_FACTOR: text}, converting)
+
+
+def test_compaction_lags_that_contradict_each_other_do_not_block_other_changes():
+    lags = {"min.compaction.lag.ms": "2", "max.compaction.lag.ms": "1"}
+    check_topic_configs(lags | {"retention.ms": "1"}, before=lags)
+    for before in (None, {"min.compaction.lag.ms": "2"}):
+        with pytest.raises(InvalidConfigurationError, match=r"must not exceed max\.compaction"):
+            check_topic_configs(lags, before=before)

@@ -6,7 +6,7 @@ import typer
 from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.config.topic import is_coordinated
 
-from aquifer_admin.moves.operation import cancel_moves, carry_out, preview
+from aquifer_admin.moves.operation import cancel_moves, carry_out, declare_factor, preview
 from aquifer_admin.moves.proposal import propose, rebalancing_goal
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
@@ -61,7 +61,19 @@ async def rebalance(
         outcome = await carry_out(session, proposal, None if no_wait else progress_of_moves)
     else:
         outcome = await preview(session, snapshot, proposal)
+    coordinated = [
+        topic.name
+        for topic in snapshot.topics
+        if goal.covers(topic.name) and is_coordinated(topic.configs)
+    ]
     notes = []
-    if any(is_coordinated(topic.configs) for topic in snapshot.topics if goal.covers(topic.name)):
+    if coordinated:
         notes.append("Coordinated topics need no moves: they follow the running brokers.")
+    if coordinated and replication_factor:
+        if apply:
+            await declare_factor(session, coordinated, replication_factor)
+        notes.append(
+            f"{'They now' if apply else 'With --apply they'} show clients the replication factor"
+            f" {replication_factor}, which changes nothing about their durability."
+        )
     return moves_report(proposal, outcome, *notes)

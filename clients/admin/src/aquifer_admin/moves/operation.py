@@ -5,7 +5,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from aquifer_core.cluster_metadata.topology import TopicPartition
+from aquifer_core.cluster_metadata.topology import ConfigChange, TopicPartition
+from aquifer_core.config.declared import REPLICATION_FACTOR
 
 from aquifer_admin.moves import execution
 from aquifer_admin.moves.execution import named
@@ -42,6 +43,13 @@ class Cancellation:
     applied: bool
     moves: Sequence[MoveInProgress]
     errors: Sequence[str]
+
+
+async def declare_factor(session: Session, topics: Sequence[str], replication_factor: int) -> None:
+    """Sets the replication factor that coordinated topics show to clients. Idempotent."""
+    change = ConfigChange(key=REPLICATION_FACTOR, value=str(replication_factor))
+    for topic in topics:
+        await session.metadata.alter_topic_configs(topic, [change])
 
 
 async def preview(session: Session, snapshot: Snapshot, proposal: Proposal) -> Outcome:

@@ -150,13 +150,8 @@ def _draft(topic: str, info: PartitionInfo, goal: Goal, usable: Collection[int])
 
 def _check_factor(topic: TopicInfo, goal: Goal) -> None:
     factor = goal.replication_factor
-    if factor is None or not goal.covers(topic.name):
+    if factor is None or not goal.covers(topic.name) or is_coordinated(topic.configs):
         return
-    if is_coordinated(topic.configs):
-        raise _refusal(
-            f"topic {topic.name!r} is coordinated: it has no replicas, and its records are as"
-            " durable as the bucket and PostgreSQL; leave it out"
-        )
     if factor < (least := goal.min_insync_replicas[topic.name]):
         raise _refusal(
             f"replication factor {factor} is below min.insync.replicas={least} of topic"

@@ -7,7 +7,7 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.capabilities.task_pauses import TaskPause
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo, TopicResult
-from aquifer_core.config.declared import operator_configs
+from aquifer_core.config.declared import declared_factor, operator_configs
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, diskless_mode
 from aquifer_core.metadata_manager import SegmentEvent
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
@@ -82,11 +82,13 @@ def store_check(result: storage_pb2.CheckStoreResponse) -> Document:
 def topic(described: TopicInfo) -> Document:
     """A topic in one line. Only a diskless one has `diskless_mode`."""
     mode = diskless_mode(described.configs)
+    replicas = max((len(info.replicas) for info in described.partitions), default=0)
+    declared = declared_factor(described.configs) if mode == "coordinator" else None
     return {
         "topic": described.name,
         "topic_id": str(described.topic_id),
         "partition_count": len(described.partitions),
-        "replication_factor": max((len(info.replicas) for info in described.partitions), default=0),
+        "replication_factor": declared or replicas,
         "leaderless_partitions": sum(partition.leader < 0 for partition in described.partitions),
         "tiered": described.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
         **({"diskless_mode": mode} if mode else {}),

@@ -12,7 +12,7 @@ from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import ConfigChange, TopicInfo
 from aquifer_core.config.declared import implied_of
-from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE
+from aquifer_core.config.topic import DISKLESS_VALUES, REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
@@ -131,6 +131,9 @@ async def change_text(session: Session, name: str, changes: Sequence[ConfigChang
         configs, _ = await session.metadata.alter_topic_configs(name, changes, validate_only=True)
     except (InvalidRequestError, PreconditionError):
         return None
+    if is_coordinated(topic.configs):
+        # It may declare other values, to no effect.
+        configs |= {key: str(value).lower() for key, value in DISKLESS_VALUES.items()}
     loss = await _loss_by_change(session, snapshot, topic, {**implied_of(topic.configs), **configs})
     return loss.text if loss else None
 

@@ -4,6 +4,7 @@ Other modules do not test for a kind. They call its members, or look up their ow
 """
 
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from enum import Enum, auto
@@ -18,6 +19,7 @@ from aquifer_core.cluster_metadata.zones import (
     zone_broker,
     zone_leader,
 )
+from aquifer_core.config.declared import declared_factor
 from aquifer_core.config.topic import diskless_mode, is_coordinated
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.leader_epoch import LeaderEpochEntry
@@ -70,6 +72,29 @@ class BrokerChange:
             for zone in old.keys() | new.keys()
             if old.get(zone) != new.get(zone)
         }
+
+
+class _Spares:
+    """The serving brokers that fill up the replicas shown for a coordinated topic.
+
+    Attributes:
+        count: The declared replication factor, or else the topic's own `min.insync.replicas`, which tools
+            compare with the replicas. It is at least 1, and otherwise at most the number of brokers.
+    """
+
+    def __init__(self, brokers: Mapping[int, BrokerInfo], configs: Mapping[str, str]) -> None:
+        text = configs.get(_MIN_INSYNC_REPLICAS, "").strip()
+        wanted = declared_factor(configs) or (int(text) if text.isdecimal() else 1)
+        self._ring = sorted(_serving_ids(brokers, coordinated=True)) if wanted > 1 else []
+        self._by_home: dict[int, list[int]] = {}
+        self.count = max(1, min(wanted, len(self._ring)))
+
+    def of(self, home: int) -> list[int]:
+        """The brokers from a home on, in a ring of ids. A broker that comes or goes thus affects only the few homes before it."""
+        if home not in self._by_home:
+            at = bisect_left(self._ring, home)
+            self._by_home[home] = (self._ring[at:] + self._ring[:at])[: self.count]
+        return self._by_home[home]
 
 
 class TopicKind:
@@ -125,8 +150,16 @@ class TopicKind:
         """Tells the partitions that clients may be shown differently after a change of brokers, though their state is the same."""
         return lambda info: info.leader in change.ids or not change.ids.isdisjoint(info.replicas)
 
-    def shown_configs(self, view: ClusterView, configs: Mapping[str, str]) -> Mapping[str, str]:
-        """The configs that are reported with other values than they have, to agree with `placement`."""
+    def replication_factor(self, topic: TopicInfo) -> int | None:
+        """The factor that further partitions must have; None if the topic has none."""
+        return topic.partitions[0].replication_factor if topic.partitions else None
+
+    def shown_factor(self, view: ClusterView, replication_factor: int) -> int:
+        """How many replicas `placement` lists for a topic that was created with this factor."""
+        return replication_factor
+
+    def shown_defaults(self) -> Mapping[str, str]:
+        """The defaults that are reported in place of the brokers', to agree with `placement`."""
         return {}
 
     # How it is hosted and read.
@@ -205,22 +238,25 @@ class _Coordinated(TopicKind):
         """The leader is a broker in the client's zone, or else the home.
 
         Metadata does not carry `client.rack`, and consumers follow a preferred read replica only if
-        it is listed. So a client without a zone gets every zone's broker as a replica.
+        it is listed. So a client without a zone gets every zone's broker as a replica, as far as a declared
+        replication factor allows. Further brokers make up that factor, because tools act on a difference.
         """
         zones = tail_brokers(view, listener)
         nearby = zones.get(client_rack(view, client_id) or "")
-        spare = _shown_insync_brokers(view.brokers, topic.configs)
+        spares, factor = _Spares(view.brokers, topic.configs), declared_factor(topic.configs)
 
         def place(info: PartitionInfo) -> PartitionInfo:
-            if info.leader == NO_LEADER or (not zones and len(spare) <= 1):
+            if info.leader == NO_LEADER or (not zones and spares.count <= 1):
                 return info
+            spare = spares.of(info.leader)
             if nearby:
                 leader = zone_broker(topic.name, info, nearby)
                 info, listed = replace(info, leader=leader, offline_replicas=()), [leader]
             else:
                 others = (zone_broker(topic.name, info, brokers) for brokers in zones.values())
                 listed = [*dict.fromkeys((info.leader, *sorted(others)))]
-            replicas = (*dict.fromkeys((*listed, *spare)),)[: max(len(listed), len(spare))]
+            count = spares.count if factor else max(len(listed), spares.count)
+            replicas = (*dict.fromkeys((*listed, *spare)),)[:count]
             return replace(info, replicas=replicas, isr=replicas)
 
         return place
@@ -228,25 +264,27 @@ class _Coordinated(TopicKind):
     def is_placed_anew(
         self, change: BrokerChange, topic: TopicInfo
     ) -> Callable[[PartitionInfo], bool]:
-        old, new = (
-            _shown_insync_brokers(brokers, topic.configs)
-            for brokers in (change.before, change.after)
-        )
-        if change.has_other_zones or (old != new and max(len(old), len(new)) > 1):
+        old, new = (_Spares(brokers, topic.configs) for brokers in (change.before, change.after))
+        if change.has_other_zones or old.count != new.count:
             return lambda _: True
         has_changed_broker = super().is_placed_anew(change, topic)
         return lambda info: (
             has_changed_broker(info)
+            or (new.count > 1 and old.of(info.leader) != new.of(info.leader))
             or any(
                 changed.moves(topic.name, info.partition, info.leader)
                 for changed in change.zones.values()
             )
         )
 
-    def shown_configs(self, view: ClusterView, configs: Mapping[str, str]) -> Mapping[str, str]:
-        return {
-            _MIN_INSYNC_REPLICAS: str(max(1, len(_shown_insync_brokers(view.brokers, configs))))
-        }
+    def replication_factor(self, topic: TopicInfo) -> int | None:
+        return declared_factor(topic.configs)
+
+    def shown_factor(self, view: ClusterView, replication_factor: int) -> int:
+        return max(1, min(replication_factor, len(_serving_ids(view.brokers, coordinated=True))))
+
+    def shown_defaults(self) -> Mapping[str, str]:
+        return {_MIN_INSYNC_REPLICAS: "1"}
 
     def adopted_start(self, log: Log, recorded_start: int) -> int:
         """The log start comes from the journal alone, where the manager raises it."""
@@ -302,15 +340,3 @@ def tail_brokers(view: ClusterView, listener: str) -> dict[str, tuple[int, ...]]
 
 def _serving_ids(brokers: Mapping[int, BrokerInfo], *, coordinated: bool) -> set[int]:
     return {broker.broker_id for broker in serving(brokers.values(), coordinated=coordinated)}
-
-
-def _shown_insync_brokers(
-    brokers: Mapping[int, BrokerInfo], configs: Mapping[str, str]
-) -> list[int]:
-    """Returns as many serving brokers as the topic's own `min.insync.replicas` asks for, or else one.
-
-    The setting has no effect. But some tools expect to read it back, and others compare it with the replicas.
-    """
-    text = configs.get(_MIN_INSYNC_REPLICAS, "").strip()
-    ids = sorted(_serving_ids(brokers, coordinated=True))
-    return ids[: max(1, int(text)) if text.isdecimal() else 1]

@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 from aquifer_core.cluster_metadata.defaults import ClusterDefault, default_text, relies_on
 from aquifer_core.config.conversion import conversion_of
-from aquifer_core.config.declared import INTERNAL_KEYS
+from aquifer_core.config.declared import INTERNAL_KEYS, unused_configs
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import (
@@ -71,7 +71,15 @@ def validate_topic_configs(
         is_new = given[key] != (before or {}).get(key)
         if is_new and (doc := TOPIC_DEFINITIONS[key].doc).startswith("No effect"):
             logger.warning("topic_config_without_effect", key=key, reason=doc)
+    warn_of_unused(given, before or {})
     return config
+
+
+def warn_of_unused(stored: Mapping[str, str], before: Mapping[str, str]) -> None:
+    """Logs the newly declared values that a topic cannot have, because the cluster has made it coordinated."""
+    for key in sorted(unused_configs(stored).keys() - unused_configs(before).keys()):
+        reason = "No effect: the topic is coordinated, so it is always tiered and has no replicas."
+        logger.warning("topic_config_without_effect", key=key, reason=reason)
 
 
 def check_not_internal(given: Mapping[str, str | None]) -> None:

@@ -54,8 +54,10 @@ class CoordinatedPartition(Partition):
         # A consumer that is out of range elsewhere returns here, and must be told so.
         if not self.is_assigned_leader or consumer.has_zone or offset > self.log.log_end_offset:
             return None
-        chosen = zone_broker(self.topic_id_partition.topic, self.info, consumer.tail_brokers)
-        if chosen == self.info.leader:
+        topic = self.topic_id_partition.topic
+        chosen = zone_broker(topic, self.info, consumer.tail_brokers)
+        # Java's consumer would come back forever from a broker that is not listed as a replica.
+        if chosen == self.info.leader or chosen not in consumer.shown_replicas(topic, self.info):
             return None
         if not has_epoch:
             # One that returns may not know the broker yet, and only an error makes it refresh its metadata.

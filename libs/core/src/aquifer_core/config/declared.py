@@ -3,18 +3,23 @@
 Both are stored in one map, so that every release reads the values in force. Where the cluster could
 have added a key, a marker beside it records that a user set it. Tools that reconcile topics are shown
 only what users have set: they would otherwise try to delete the rest forever.
+
+What a user has declared to no effect, such as a coordinated topic's replication factor, is stored under a key of its own.
 """
 
 from collections.abc import Container, Mapping
 from typing import Final
 
+from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
+from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
     DISKLESS_USED,
+    DISKLESS_VALUES,
     REMOTE_STORAGE_ENABLE,
     implied_configs,
     is_converting_compacted,
@@ -24,13 +29,20 @@ from aquifer_core.config.topic import (
 
 __all__ = [
     "INTERNAL_KEYS",
+    "REPLICATION_FACTOR",
     "configs_to_store",
     "declared_configs",
+    "declared_factor",
     "implied_of",
     "operator_configs",
     "requested_configs",
+    "unused_configs",
+    "with_factor",
     "with_implied_mode",
 ]
+
+REPLICATION_FACTOR: Final = "aquifer.declared.replication.factor"
+"""The number of replicas that clients are shown for a coordinated topic."""
 
 _MARKERS: Final = {
     key: f"aquifer.declared.{key}" for key in (REMOTE_STORAGE_ENABLE, EXPIRATION_PAUSED)
@@ -40,8 +52,15 @@ _MARKERS: Final = {
 _COORDINATED: Final = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"}
 _IMPLIED_MARKERS: Final = {key: f"aquifer.implied.{key}" for key in _COORDINATED}
 
+_UNUSED: Final = {key: f"aquifer.unused.{key}" for key in DISKLESS_VALUES}
+
 INTERNAL_KEYS: Final = frozenset(
-    {CONVERSION, DISKLESS_USED, READ_REPLICA_OF, *_MARKERS.values(), *_IMPLIED_MARKERS.values()}
+    {
+        *(CONVERSION, DISKLESS_USED, READ_REPLICA_OF, REPLICATION_FACTOR),
+        *_MARKERS.values(),
+        *_IMPLIED_MARKERS.values(),
+        *_UNUSED.values(),
+    }
 )
 """Keys with which the cluster keeps its own records among a topic's configs."""
 
@@ -57,6 +76,9 @@ def configs_to_store(
         configs: The configs of a new topic, or `before` with the changes applied.
         before: What was stored before the change; None for a new topic.
         given: The keys that the change names.
+
+    Raises:
+        InvalidConfigurationError: The change sets an invalid replication factor.
     """
     configs = _with_mode_deferred(configs, before, given)
     for key, marker in _IMPLIED_MARKERS.items():
@@ -64,6 +86,8 @@ def configs_to_store(
             configs.pop(marker, None)
         elif marker in (before or {}):
             configs |= {key: _COORDINATED[key], marker: "true"}
+    _set_unused_aside(configs, before or {}, given)
+    _keep_factor(configs, before or {})
     stored = {**configs, **implied_configs(configs, before)}
     for key, marker in _MARKERS.items():
         is_declared = key in configs and (
@@ -84,6 +108,24 @@ def with_implied_mode(configs: Mapping[str, str]) -> dict[str, str]:
     return {**configs, **implied}
 
 
+def with_factor(stored: Mapping[str, str], replication_factor: int) -> dict[str, str]:
+    """The configs with a declared replication factor, if the topic is coordinated or being converted."""
+    factor = {REPLICATION_FACTOR: str(replication_factor)} if _has_factor(stored) else {}
+    return {**stored, **factor}
+
+
+def declared_factor(stored: Mapping[str, str]) -> int | None:
+    """The replication factor that a coordinated topic was given. It is None after a default of 1, and for a topic of 0.4.0 or earlier."""
+    text = stored.get(REPLICATION_FACTOR, "")
+    is_number = text.isdecimal() and len(text) <= len(str(REPLICAS.most))
+    return int(text) if is_number and 0 < int(text) <= REPLICAS.most else None
+
+
+def unused_configs(stored: Mapping[str, str]) -> dict[str, str]:
+    """The declared values that have no effect, because the cluster has made the topic coordinated."""
+    return {key: stored[unused] for key, unused in _UNUSED.items() if unused in stored}
+
+
 def requested_configs(stored: Mapping[str, str]) -> dict[str, str]:
     """The configs that a topic will have once its conversion, if any, is complete."""
     configs = {key: value for key, value in stored.items() if key != CONVERSION}
@@ -98,7 +140,7 @@ def declared_configs(stored: Mapping[str, str]) -> dict[str, str]:
         if key not in INTERNAL_KEYS
         and not (key in _IMPLIED_MARKERS and _IMPLIED_MARKERS[key] in stored)
         and (not _may_be_added(key, stored) or _MARKERS[key] in stored)
-    }
+    } | unused_configs(stored)
 
 
 def operator_configs(stored: Mapping[str, str]) -> dict[str, str]:
@@ -109,7 +151,8 @@ def operator_configs(stored: Mapping[str, str]) -> dict[str, str]:
 
 def implied_of(stored: Mapping[str, str]) -> dict[str, str]:
     """The stored configs that follow from a topic being diskless, now or earlier."""
-    hidden = stored.keys() - operator_configs(stored).keys() - (INTERNAL_KEYS - {DISKLESS_USED})
+    shown = operator_configs(stored).keys() - unused_configs(stored).keys()
+    hidden = stored.keys() - shown - (INTERNAL_KEYS - {DISKLESS_USED})
     return {key: stored[key] for key in sorted(hidden)}
 
 
@@ -130,6 +173,31 @@ def _with_mode_deferred(
         for key in (DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE):
             stored.pop(key, None)
     return stored
+
+
+def _set_unused_aside(
+    configs: dict[str, str], before: Mapping[str, str], given: Container[str]
+) -> None:
+    """Moves values that a diskless topic cannot have to keys of their own, if the cluster chose its mode. Kafka accepts them for a plain topic."""
+    for key, unused in _UNUSED.items():
+        if key in given:
+            configs.pop(unused, None)
+        is_contrary = configs.get(key, "").strip().lower() == str(not DISKLESS_VALUES[key]).lower()
+        if is_contrary and (_IMPLIED_MARKERS[DISKLESS_MODE] in configs or unused in before):
+            configs[unused] = configs.pop(key)
+
+
+def _keep_factor(configs: dict[str, str], before: Mapping[str, str]) -> None:
+    """Keeps the replication factor through a request that replaces all configs, and drops it with a cancelled conversion."""
+    text = configs.pop(REPLICATION_FACTOR, before.get(REPLICATION_FACTOR))
+    if text is not None and _has_factor(configs):
+        configs[REPLICATION_FACTOR] = text
+        if declared_factor(configs) is None and text != before.get(REPLICATION_FACTOR):
+            raise refusal(REPLICATION_FACTOR, text, f"must be between 1 and {REPLICAS.most}")
+
+
+def _has_factor(stored: Mapping[str, str]) -> bool:
+    return is_coordinated(stored) or conversion_of(stored) is not None
 
 
 def _may_be_added(key: str, stored: Mapping[str, str]) -> bool:

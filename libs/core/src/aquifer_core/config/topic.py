@@ -29,6 +29,7 @@ __all__ = [
     "DISKLESS_ENABLE",
     "DISKLESS_MODE",
     "DISKLESS_USED",
+    "DISKLESS_VALUES",
     "REMOTE_STORAGE_ENABLE",
     "TOPIC_DEFINITIONS",
     "UNCLEAN_ELECTION",
@@ -48,6 +49,14 @@ DISKLESS_USED: Final = "aquifer.diskless.used"
 REMOTE_STORAGE_ENABLE: Final = "remote.storage.enable"
 UNCLEAN_ELECTION: Final = "unclean.leader.election.enable"
 
+_DISKLESS_NEEDS: Final = (
+    (REMOTE_STORAGE_ENABLE, True, "needs tiering to release its WAL files"),
+    ("remote.log.copy.disable", False, "needs copying to release its WAL files"),
+    (UNCLEAN_ELECTION, False, "could elect a replica that refers to deleted WAL files"),
+)
+DISKLESS_VALUES: Final = {key: required for key, required, _ in _DISKLESS_NEEDS}
+"""The values that are in force for every topic that is or was diskless."""
+
 _B, _S, _I, _L = ConfigType.BOOLEAN, ConfigType.STRING, ConfigType.INT, ConfigType.LONG
 _LIST = ConfigType.LIST
 _SAME_AS_TOTAL: Final = -2
@@ -56,6 +65,7 @@ _UNIT_MS: Final = {"minutes": 60_000, "hours": 3_600_000}
 _FREE_FORM_PREFIX: Final = "aquifer."
 _NO_COPY_LAG: Final = "No effect: a segment is copied as soon as it is eligible."
 _THROTTLED: Final = "Replicas subject to the replication rate limit: `*` or partition:broker pairs."
+_COMPACTION_LAGS: Final = ("min.compaction.lag.ms", "max.compaction.lag.ms")
 _KEEP_ALL: Final = "cleanup.policy=delete, retention.ms=-1 and retention.bytes=-1"
 _REMOVED: Final = "No effect: removed in Kafka 4.0."
 
@@ -456,6 +466,7 @@ def check_topic_configs(
                 metadata={"key": shortened(key), "value": shortened(text)},
             )
     _check_mode(configs, before)
+    _check_compaction_lags(values, configs, before)
     if conversion_of(configs):
         _check_policy_kept(configs, before or {})
     if is_compacted_remotely(configs) or is_converting_compacted(configs):
@@ -464,6 +475,7 @@ def check_topic_configs(
         _check_diskless(values)
     if values.get(REMOTE_STORAGE_ENABLE):
         _check_tiered(values, was_tiered=is_true(before or {}, REMOTE_STORAGE_ENABLE))
+        _check_local_retention(values, configs)
     elif is_true(before or {}, REMOTE_STORAGE_ENABLE) and not (
         values.get("remote.log.delete.on.disable") or is_converting_compacted(before or {})
     ):
@@ -491,6 +503,17 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
         raise refusal(DISKLESS_ENABLE, "false", remedy)
 
 
+def _check_compaction_lags(
+    values: Mapping[str, Any], configs: Mapping[str, str], before: Mapping[str, str] | None
+) -> None:
+    """Refuses lags that contradict each other, unless they are unchanged: release 0.4.0 accepted them."""
+    if before is not None and all(configs.get(key) == before.get(key) for key in _COMPACTION_LAGS):
+        return
+    min_key, max_key = _COMPACTION_LAGS
+    if (lag_ms := values.get(min_key, 0)) > (max_lag_ms := values.get(max_key, LONG_MAX)):
+        raise refusal(min_key, str(lag_ms), f"it must not exceed {max_key} ({max_lag_ms})")
+
+
 def _check_policy_kept(configs: Mapping[str, str], before: Mapping[str, str]) -> None:
     """Refuses to start or stop compaction of a tiered topic in a conversion, because a compacted log is uploaded whole by its own rules."""
     is_switched = is_converting_compacted(configs) != is_converting_compacted(before)
@@ -512,11 +535,7 @@ def _check_diskless(values: Mapping[str, Any]) -> None:
             " of its own; set those, or cleanup.policy=delete, under which retention deletes old records"
         )
         raise refusal("cleanup.policy", ",".join(sorted(policy)), remedy)
-    for key, required, reason in (
-        (REMOTE_STORAGE_ENABLE, True, "needs tiering to release its WAL files"),
-        ("remote.log.copy.disable", False, "needs copying to release its WAL files"),
-        (UNCLEAN_ELECTION, False, "could elect a replica that refers to deleted WAL files"),
-    ):
+    for key, required, reason in _DISKLESS_NEEDS:
         if bool(values.get(key)) != required:
             raise refusal(key, str(not required).lower(), f"{subject} {reason}; remove the setting")
 
@@ -531,6 +550,11 @@ def _check_tiered(values: Mapping[str, Any], *, was_tiered: bool) -> None:
             ",".join(sorted(policy)),
             f"compacted topics are not supported with remote storage; {remedy}",
         )
+
+
+def _check_local_retention(values: Mapping[str, Any], configs: Mapping[str, str]) -> None:
+    if is_coordinated(configs):
+        return  # It has no local segments.
     for key in ("retention.ms", "retention.bytes"):
         local, total = values.get(f"local.{key}", _SAME_AS_TOTAL), values.get(key)
         if total is None or local in (_SAME_AS_TOTAL, total):

@@ -168,7 +168,8 @@ def reassigned(partition: PartitionInfo, target: tuple[int, ...]) -> PartitionIn
     if target not in ((), partition.replicas):
         raise InvalidRequestError(
             f"partition {partition.partition} is coordinated: it has no replicas, and moves by itself"
-            " when brokers start or stop; leave it out of the reassignment",
+            " when brokers start or stop; leave it out of the reassignment. To change the replication factor"
+            " that it shows, run `aquifer rebalance --topic TOPIC --replication-factor N --apply`",
             reason=ErrorReason.INVALID_REPLICATION_FACTOR,
         )
     return partition

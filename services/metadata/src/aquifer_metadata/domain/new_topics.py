@@ -1,10 +1,11 @@
-"""The partition count and replication factor of a topic whose creator names none."""
+"""The partition count and replication factor of new topics."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
-from aquifer_core.cluster_metadata.topology import BrokerInfo
+from aquifer_core.cluster_metadata.topology import BrokerInfo, NewTopic
+from aquifer_core.config.declared import declared_factor, with_factor
 
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 
@@ -15,6 +16,19 @@ class DefaultCount:
 
     value: int
     is_certain: bool
+
+
+def configs_with_factor(new: NewTopic, default: int) -> Mapping[str, str]:
+    """The configs of a new topic, with its replication factor if it is coordinated.
+
+    A default of 1 is not recorded, so that the topic can show a replica in every zone. A restored topic keeps its factor.
+    """
+    factor = next(map(len, new.assignments.values()), new.replication_factor)
+    if factor != -1:
+        return with_factor(new.configs, factor)
+    if default == 1 or declared_factor(new.configs):
+        return new.configs
+    return with_factor(new.configs, default)
 
 
 def default_counts(

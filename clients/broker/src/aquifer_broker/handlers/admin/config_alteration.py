@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from aquifer_core.bounds.stored import CONFIG_CHANGES, CONFIG_KEY, CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
-from aquifer_core.config.declared import configs_to_store, requested_configs
+from aquifer_core.config.declared import configs_to_store, operator_configs
 from aquifer_core.config.definitions import ConfigType
 from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
@@ -89,7 +89,7 @@ class ConfigAlteration:
             # The change is stored, even if the topic is deleted meanwhile.
             with suppress(RemoteResourceNotFoundError):
                 await self._services.view.wait_until(
-                    lambda: requested_configs(self.current(resource)) == requested_configs(after),
+                    lambda: operator_configs(self.current(resource)) == operator_configs(after),
                     _VIEW_WAIT_S,
                 )
 

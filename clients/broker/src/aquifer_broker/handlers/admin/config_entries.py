@@ -14,7 +14,6 @@ from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.cluster.topic_kind import kind_of
-from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
@@ -70,7 +69,6 @@ def topic_entries(
     configs: Mapping[str, str],
     wanted: Iterable[str] | None = None,
     *,
-    view: ClusterView,
     as_given: bool = False,
 ) -> list[dict[str, Any]]:
     """Settings of a topic, from its stored configs; `wanted` None: all.
@@ -79,7 +77,7 @@ def topic_entries(
     keep their spelling, as in Kafka's CreateTopics response.
     """
     names = set(wanted) if wanted is not None else None
-    declared, shown = declared_configs(configs), kind_of(configs).shown_configs(view, configs)
+    declared, shown = declared_configs(configs), kind_of(configs).shown_defaults()
     entries = []
     for name, definition in TOPIC_DEFINITIONS.items():
         if names is None or name in names:
@@ -87,8 +85,8 @@ def topic_entries(
             if name in configs and name not in declared:
                 layers = [(_Source.DEFAULT, name, configs[name])]
             if name in shown:
-                source = _Source.TOPIC if name in declared else _Source.DEFAULT
-                layers = [(source, name, shown[name])]
+                own = [layer for layer in layers if layer[0] is _Source.TOPIC]
+                layers = [*own, (_Source.DEFAULT, name, shown[name])]
             entries.append(_entry(definition, layers, read_only=False, as_given=as_given))
     for name in sorted(declared.keys() - TOPIC_DEFINITIONS.keys() - {STATE_CONFIG}):
         # A release before 0.3.0 can have stored a name that is too long for a response.

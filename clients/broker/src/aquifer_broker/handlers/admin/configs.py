@@ -142,9 +142,7 @@ class DescribeConfigsHandler(ApiHandler):
             topic = self._services.view.topic(resource.resource_name)
             if topic is None:
                 raise no_topic(resource.resource_name)
-            return topic_entries(
-                config, dynamic_of(self._services), topic.configs, wanted, view=self._services.view
-            )
+            return topic_entries(config, dynamic_of(self._services), topic.configs, wanted)
         if resource_type(resource) is ResourceType.BROKER_LOGGER:
             _check_asked(self._services, resource.resource_name)
             return logger_entries(wanted)

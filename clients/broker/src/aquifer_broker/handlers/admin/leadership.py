@@ -15,6 +15,7 @@ from aquifer_core.errors import (
 )
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.handlers.services import ApiHandler, BrokerServices
 from aquifer_broker.protocol.dispatch import Answer, Call
 from aquifer_broker.protocol.entities import millis
@@ -83,11 +84,11 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
             for topic in call.body.topics
             for partition in topic.partitions
         }
-        entries = {
-            key: rejection
-            for key, target in targets.items()
-            if (rejection := self._rejection(key, target, may_resize))
-        }
+        entries = {}
+        for key, target in targets.items():
+            if entry := self._answer_here(call, key, target, may_resize):
+                entries[key] = entry
+            await call.pace.pause()
         results = await _execute(
             self._services,
             call,
@@ -108,15 +109,26 @@ class AlterPartitionReassignmentsHandler(ApiHandler):
             ],
         }
 
-    def _rejection(
-        self, key: _Key, target: Sequence[int] | None, may_resize: bool
+    def _answer_here(
+        self, call: Call, key: _Key, target: Sequence[int] | None, may_resize: bool
     ) -> _Entry | None:
+        """Answers what needs no metadata service. A partition without replicas accepts those that it shows, so tools can repeat them."""
         if target is None:
             return None
         if not target:
             return _entry(ErrorCode.invalid_replica_assignment, "the list of replicas is empty")
-        info = _current(self._services, key)
-        if not may_resize and info is not None and len(target) != info.replication_factor:
+        view = self._services.view
+        if (topic := view.topic(key[0])) is None or (info := topic.partition(key[1])) is None:
+            return None
+        if not (kind := kind_of(topic.configs)).is_replicated:
+            # Metadata considers the zones of the listener, and DescribeTopicPartitions does not.
+            places = (
+                kind.placement(view, topic, listener, call.request.client_id)
+                for listener in (call.client.listener, "")
+            )
+            is_shown = any(place(info).replicas == tuple(target) for place in places)
+            return _entry(ErrorCode.none) if is_shown and kind.is_diskless else None
+        if not may_resize and len(target) != info.replication_factor:
             return _entry(
                 ErrorCode.invalid_replication_factor,
                 f"the request forbids changing the replication factor from {info.replication_factor} to {len(target)}",

@@ -23,7 +23,7 @@ from aquifer_rpc.auth.changes import UNCONFIRMED, Change
 from aquifer_rpc.request_context import audited_by_caller
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.config.topic_config import validate_topic_configs
+from aquifer_broker.config.topic_config import validate_topic_configs, warn_of_unused
 from aquifer_broker.handlers.authorization.events import audit_changes
 from aquifer_broker.handlers.services import BrokerServices
 from aquifer_broker.protocol.dispatch import Call
@@ -96,6 +96,8 @@ class TopicCreation:
                     good, validate_only=validate_only
                 )
             if not validate_only:
+                for created in filter(None, (result.topic for result in made)):
+                    warn_of_unused(created.configs, {})
                 await self._await_view(made, timeout_s)
         results = iter(made)
         return [no if no is not None else next(results) for no in refused]
@@ -138,7 +140,8 @@ class TopicCreation:
     async def with_defaults(self, topics: Sequence[NewTopic], timeout_s: float) -> list[NewTopic]:
         """The same topics with -1 replaced by the cluster's defaults, or this broker's where it has none.
 
-        Passing -1 on would give a topic one replica if the metadata service is older than 0.4.0.
+        Passing -1 on would give a topic one replica if the metadata service is older than 0.4.0. It stays only where
+        the default is one replica, which a coordinated topic does not record as declared.
         """
         if not any(map(_needs_default, topics)):
             return list(topics)
@@ -200,10 +203,12 @@ def _needs_default(topic: NewTopic) -> bool:
 
 def _filled(topic: NewTopic, defaults: Mapping[str, int]) -> NewTopic:
     count, factor = topic.num_partitions, topic.replication_factor
+    if factor == -1 and defaults[DEFAULT_REPLICATION_FACTOR] > 1:
+        factor = defaults[DEFAULT_REPLICATION_FACTOR]
     return replace(
         topic,
         num_partitions=defaults[NUM_PARTITIONS] if count == -1 else count,
-        replication_factor=defaults[DEFAULT_REPLICATION_FACTOR] if factor == -1 else factor,
+        replication_factor=factor,
     )
 
 

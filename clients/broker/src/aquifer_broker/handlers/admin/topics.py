@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import structlog
 from aquifer_core.bounds.stored import TOPICS_PER_REQUEST
-from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicResult
+from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, TopicInfo, TopicResult
 from aquifer_core.config.declared import configs_to_store
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid
@@ -45,12 +45,14 @@ class CreateTopicsHandler:
         """Creates the valid topics, with one result per topic."""
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
-        once = [topic for topic in body.topics if counts[topic.name] == 1]
-        twice = [
-            _failed(name, ErrorCode.invalid_request, _TWICE)
-            for name, count in counts.items()
-            if count > 1
-        ]
+        once, refused = [], {}
+        for topic in body.topics:
+            if counts[topic.name] > 1:
+                refused[topic.name] = _failed(topic.name, ErrorCode.invalid_request, _TWICE)
+            elif topic.assignments and (refusal := _assignment_refusal(topic)):
+                refused[topic.name] = refusal
+            else:
+                once.append(topic)
         try:
             TOPICS_PER_REQUEST.check(len(once))
             timeout_s = _timeout_s(self._services, body)
@@ -61,33 +63,32 @@ class CreateTopicsHandler:
         except (AquiferError, TimeoutError) as error:
             logger.warning("topics_not_created", error=str(error))
             code = creation_error_code(error)
-            return {"topics": [*(_failed(topic.name, code, str(error)) for topic in once), *twice]}
+            failed = [_failed(topic.name, code, str(error)) for topic in once]
+            return {"topics": [*failed, *refused.values()]}
         answers = []
         for topic, result in zip(wanted, results, strict=True):
             answers.append(self._answer(topic, result, len(wanted) <= _TOPICS_WITH_DEFAULTS))
             if len(answers) % _TOPICS_PER_TURN == 0:
                 await asyncio.sleep(0)
-        return {"topics": answers + twice}
+        return {"topics": [*answers, *refused.values()]}
 
     def _answer(self, topic: NewTopic, result: TopicResult, with_defaults: bool) -> dict[str, Any]:
         if result.reason is not None:
-            return _failed(topic.name, _creation_code(topic, result), result.message)
+            return _failed(topic.name, _creation_code(topic, result, adds=True), result.message)
         partitions = len(topic.assignments) or topic.num_partitions
-        replicas = next(
-            (len(broker_ids) for broker_ids in topic.assignments.values()), topic.replication_factor
-        )
+        factor = next(map(len, topic.assignments.values()), max(1, topic.replication_factor))
         configs = configs_to_store(topic.configs)
         # A large response omits the topics. The metadata service may have chosen the mode.
         stored = configs if result.topic is None else dict(result.topic.configs)
-        if not kind_of(stored).is_replicated:
-            configs, replicas = stored, 1  # the home, as in Metadata responses
+        if not (kind := kind_of(stored)).is_replicated:
+            configs = stored
         return {
             "name": topic.name,
             "topic_id": result.topic_id or KafkaUuid.ZERO,
             "error_code": ErrorCode.none,
             "error_message": None,
             "num_partitions": partitions,
-            "replication_factor": replicas,
+            "replication_factor": kind.shown_factor(self._services.view, factor),
             "configs": [
                 {name: entry[name] for name in _CREATED_CONFIG}
                 for entry in topic_entries(
@@ -95,7 +96,6 @@ class CreateTopicsHandler:
                     dynamic_of(self._services),
                     configs,
                     None if with_defaults else topic.configs,
-                    view=self._services.view,
                     as_given=True,
                 )
             ],
@@ -166,11 +166,13 @@ class CreatePartitionsHandler(ApiHandler):
         """Adds partitions; the count may only rise."""
         body = call.body
         counts = Counter(topic.name for topic in body.topics)
-        twice = [
-            _growth(name, ErrorCode.invalid_request, _TWICE)
-            for name, count in counts.items()
-            if count > 1
-        ]
+        refused = {}
+        for topic in body.topics:
+            if counts[topic.name] > 1:
+                refused[topic.name] = _growth(topic.name, ErrorCode.invalid_request, _TWICE)
+            elif topic.assignments and (misfit := self._misfit(topic)):
+                code = ErrorCode.invalid_replica_assignment
+                refused[topic.name] = _growth(topic.name, code, misfit)
         wanted = [
             NewPartitions(
                 name=topic.name,
@@ -181,7 +183,7 @@ class CreatePartitionsHandler(ApiHandler):
                 },
             )
             for topic in body.topics
-            if counts[topic.name] == 1
+            if topic.name not in refused
         ]
         try:
             TOPICS_PER_REQUEST.check(len(wanted))
@@ -192,23 +194,58 @@ class CreatePartitionsHandler(ApiHandler):
         except (AquiferError, TimeoutError) as error:
             logger.warning("partitions_not_created", error=str(error))
             code = creation_error_code(error)
-            return {
-                "results": [*(_growth(topic.name, code, str(error)) for topic in wanted), *twice]
-            }
-        answers = [
-            _growth(topic.name, _creation_code(topic, result), result.message)
-            for topic, result in zip(wanted, results, strict=True)
-        ]
-        return {"results": answers + twice}
+            failed = [_growth(topic.name, code, str(error)) for topic in wanted]
+            return {"results": [*failed, *refused.values()]}
+        answers = map(self._answer, wanted, results)
+        return {"results": [*answers, *refused.values()]}
+
+    def _misfit(self, requested: Any) -> str | None:
+        """Says why assignments do not fit the topic. A coordinated one takes its declared or its shown number of replicas."""
+        view = self._services.view
+        if (topic := self._grown(requested.name, requested.count)) is None:
+            return None
+        kind = kind_of(topic.configs)
+        if (factor := kind.replication_factor(topic)) is None:
+            return None
+        shown = kind.shown_factor(view, factor)
+        sizes = {len(assignment.broker_ids) for assignment in requested.assignments}
+        if wrong := sizes - {factor, shown}:
+            return f"a new partition is assigned {min(wrong)} replicas, but the topic has {shown}; assign as many"
+        return None
+
+    def _grown(self, name: str, count: int) -> TopicInfo | None:
+        """Returns the topic, if it has fewer partitions than `count`."""
+        topic = self._services.view.topic(name)
+        return topic if topic is not None and len(topic.partitions) < count else None
+
+    def _answer(self, topic: NewPartitions, result: TopicResult) -> dict[str, Any]:
+        adds = self._grown(topic.name, topic.total_count) is not None
+        return _growth(topic.name, _creation_code(topic, result, adds=adds), result.message)
+
+
+def _assignment_refusal(requested: Any) -> dict[str, Any] | None:
+    """Refuses a new topic whose assignments contradict each other or its counts. Kafka also refuses counts that agree."""
+    assignments = requested.assignments
+    if len({assignment.partition_index for assignment in assignments}) < len(assignments):
+        text = "a partition is assigned twice"
+        return _failed(requested.name, ErrorCode.invalid_replica_assignment, text)
+    counts_agree = requested.num_partitions in (-1, len(assignments))
+    if not counts_agree or requested.replication_factor not in (-1, len(assignments[0].broker_ids)):
+        text = "with assignments, set the partition count and the replication factor to -1"
+        return _failed(requested.name, ErrorCode.invalid_request, text)
+    return None
 
 
 def _growth(name: str, code: ErrorCode, message: str | None) -> dict[str, Any]:
     return {"name": name, "error_code": code, "error_message": message}
 
 
-def _creation_code(topic: NewTopic | NewPartitions, result: TopicResult) -> ErrorCode:
+def _creation_code(
+    topic: NewTopic | NewPartitions, result: TopicResult, *, adds: bool
+) -> ErrorCode:
+    """The code of a result. If a request with assignments `adds` partitions, Kafka blames a wrong count on the assignments."""
     code = ErrorCode.none if result.reason is None else error_code_of_reason(result.reason)
-    misnumbered = code is ErrorCode.invalid_partitions and isinstance(topic, NewTopic)
+    misnumbered = code is ErrorCode.invalid_partitions and adds
     if topic.assignments and (misnumbered or code is ErrorCode.invalid_replication_factor):
         return ErrorCode.invalid_replica_assignment
     return code

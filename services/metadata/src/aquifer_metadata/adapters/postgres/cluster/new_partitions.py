@@ -27,7 +27,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain import homes, leadership, placement, stateless
-from aquifer_metadata.domain.new_topics import DefaultCount, default_counts
+from aquifer_metadata.domain.new_topics import DefaultCount, configs_with_factor, default_counts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +95,13 @@ class PartitionFactory:
         """Makes the topic coordinated if every broker is stateless."""
         brokers = await self.brokers(connection)
         return replace(new, configs=stateless.with_default_mode(new.configs, brokers))
+
+    async def with_declared_factor(self, connection: AsyncConnection, new: NewTopic) -> NewTopic:
+        """Records the replication factor among the configs of a coordinated topic. Call it after `of_new`, which validates it."""
+        if not is_coordinated(new.configs):
+            return new
+        default = (await self.default_counts(connection))[DEFAULT_REPLICATION_FACTOR].value
+        return replace(new, configs=configs_with_factor(new, default))
 
     async def of_new(self, connection: AsyncConnection, new: NewTopic) -> tuple[PartitionInfo, ...]:
         """All partitions of a new topic.

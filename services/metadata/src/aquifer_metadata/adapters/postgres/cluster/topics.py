@@ -18,7 +18,7 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicResult,
 )
-from aquifer_core.config.declared import configs_to_store
+from aquifer_core.config.declared import configs_to_store, with_factor
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import (
     AlreadyExistsError,
@@ -76,6 +76,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic,
     topic_partition,
 )
+from aquifer_metadata.domain import placement
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 from aquifer_metadata.domain.cluster import TopicResults
 from aquifer_metadata.domain.metadata_topic import check_protected_configs, in_use_error
@@ -263,6 +264,7 @@ class SqlTopicStore:
             _refuse_existing(creation.taken, new.name)
             check_new_name(new)
             partitions = await creation.factory.of_new(connection, new)
+            new = await creation.factory.with_declared_factor(connection, new)
             if kept is not None:
                 partitions = await _of_kept(creation, kept, given, new, partitions)
             elif new.topic_id is not None:
@@ -388,6 +390,9 @@ async def _configure_recovered(
     """Adds a request's settings and partitions to a topic that a rebuild has just restored, so that creating it by id succeeds."""
     changes = creation.changes
     configs = configs_to_store({**existing.configs, **new.configs}, existing.configs, new.configs)
+    if is_coordinated(configs) and new.replication_factor != -1:
+        placement.check_unused_factor(new.replication_factor)
+        configs = with_factor(configs, new.replication_factor)
     await admit_conversion(
         changes.connection, existing.name, before=existing.configs, after=configs
     )
@@ -470,7 +475,10 @@ async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicIn
         topic.c.name == new.name,
         topic.c.configs.contains({EXPIRATION_PAUSED: "true"}),
     )
-    fits = matches and new.replication_factor in (-1, len(matches[0].partitions[0].replicas))
+    fits = matches and (
+        is_coordinated(matches[0].configs)
+        or new.replication_factor in (-1, len(matches[0].partitions[0].replicas))
+    )
     return matches[0] if fits else None
 
 

@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.conversion import CONVERSION, Conversion
-from aquifer_core.config.declared import requested_configs
+from aquifer_core.config.declared import requested_configs, with_factor
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.logs import ONLY_SHARD
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -83,7 +83,9 @@ async def _advance(topic_id: KafkaUuid, connection: AsyncConnection) -> Conversi
     [now] = situations
     if (state := next_phase(now)) == now.conversion:
         return state
-    stored = now.topic.configs
+    # Recorded in every phase, so that a rebuild finds it in the hand-over.
+    factor = max(partition.replication_factor for partition in now.topic.partitions)
+    stored = with_factor(now.topic.configs, factor)
     configs = requested_configs(stored) if state is None else {**stored, CONVERSION: str(state)}
     await connection.execute(update(topic).where(topic.c.topic_id == key).values(configs=configs))
     changes.topic_ids.add(key)
