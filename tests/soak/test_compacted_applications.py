@@ -13,7 +13,7 @@ from aquifer_standalone.ports import hold_port
 from aquifer_standalone.stack import STATELESS, Stack
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from fixtures.apache_kafka.counting_stream import counting_stream
-from fixtures.apache_kafka.mirror_maker import CONNECT
+from fixtures.apache_kafka.mirror_maker import CONNECT, connect_properties
 from fixtures.clients.kafka_clients import create_topic, produce
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
@@ -85,16 +85,7 @@ async def copies(stack, values, offsets_topic):
 async def test_kafka_connect_keeps_its_connectors_and_offsets(stack, mirror_maker):
     with hold_port() as port:
         url = f"http://127.0.0.1:{port.number}"
-    worker = {
-        "bootstrap.servers": stack.bootstrap,
-        "group.id": "connect",
-        "listeners": url,
-        "key.converter": BYTES,
-        "value.converter": BYTES,
-        "plugin.discovery": "service_load",
-        "offset.flush.interval.ms": 2000,
-        **{f"{each}.storage.topic": f"connect-{each}" for each in ("config", "offset", "status")},
-    }
+    worker = {"key.converter": BYTES, "value.converter": BYTES, "offset.flush.interval.ms": 2000}
     connector = {
         "connector.class": "org.apache.kafka.connect.mirror.MirrorSourceConnector",
         "source.cluster.alias": "old",
@@ -113,7 +104,7 @@ async def test_kafka_connect_keeps_its_connectors_and_offsets(stack, mirror_make
         with urllib.request.urlopen(request, timeout=60):
             return True
 
-    properties = "".join(f"{key}={value}\n" for key, value in worker.items())
+    properties = connect_properties(stack.bootstrap, url, worker)
     await asyncio.to_thread(create_topic, stack.bootstrap, "events")
     async with mirror_maker(properties, CONNECT):
         await eventually(lambda: asyncio.to_thread(configure), WAIT_S, 2)
