@@ -21,7 +21,8 @@ x-health: &health
   timeout: 5s
   retries: 3
 
-x-broker-properties: &broker-properties ./deploy/docker/server.properties:/etc/aquifer/server.properties:ro
+# With SELinux, containers may read a file of the checkout only if its mount has `z`.
+x-broker-properties: &broker-properties ./deploy/docker/server.properties:/etc/aquifer/server.properties:ro,z
 
 x-broker: &broker
   <<: *process
@@ -221,13 +222,7 @@ services:
     profiles: [kafka]
     build:
       context: .
-      dockerfile_inline: |
-        FROM maven:3.9.11-eclipse-temurin-17 AS plugin
-        COPY protos /src/protos
-        COPY clients/kafka-plugin /src/clients/kafka-plugin
-        RUN mvn -B -q -f /src/clients/kafka-plugin/pom.xml package -DskipTests
-        FROM apache/kafka:4.4.0
-        COPY --from=plugin /src/clients/kafka-plugin/target/aquifer-kafka-plugin.jar /opt/aquifer/
+      dockerfile: deploy/docker/kafka.Dockerfile
     command:
       - bash
       - -c
@@ -243,7 +238,7 @@ services:
       AQUIFER_HOST: ${AQUIFER_HOST:-localhost}
     volumes:
       - kafka:/var/lib/kafka/data
-      - ./deploy/kafka/server.properties:/etc/aquifer/server.properties:ro
+      - ./deploy/kafka/server.properties:/etc/aquifer/server.properties:ro,z
     ports:
       - "${AQUIFER_BIND:-127.0.0.1}:9192:9192"
     healthcheck:
@@ -343,15 +338,10 @@ services:
     pull_policy: never
     mem_limit: 512m
     build:
-      # The collector's own image has no program for a health check.
-      dockerfile_inline: |
-        FROM otel/opentelemetry-collector-contrib:0.139.0 AS collector
-        FROM busybox:1.37.0
-        COPY --from=collector /otelcol-contrib /otelcol-contrib
-        USER 10001
-        ENTRYPOINT ["/otelcol-contrib", "--config=/etc/otel-collector/config.yaml"]
+      context: deploy/docker
+      dockerfile: otel-collector.Dockerfile
     volumes:
-      - ./deploy/otel-collector/config.yaml:/etc/otel-collector/config.yaml:ro
+      - ./deploy/otel-collector/config.yaml:/etc/otel-collector/config.yaml:ro,z
     ports:
       - "${AQUIFER_BIND:-127.0.0.1}:4317:4317"
     healthcheck:
@@ -373,7 +363,7 @@ services:
     image: prom/prometheus:v3.7.3
     mem_limit: 1024m
     volumes:
-      - ./deploy/prometheus:/etc/prometheus:ro
+      - ./deploy/prometheus:/etc/prometheus:ro,z
       - prometheus:/prometheus
     ports:
       - "${AQUIFER_BIND:-127.0.0.1}:9090:9090"
@@ -390,8 +380,8 @@ services:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/aquifer.json
     volumes:
-      - ./deploy/grafana/provisioning:/etc/grafana/provisioning:ro
-      - ./deploy/grafana/dashboards:/var/lib/grafana/dashboards:ro
+      - ./deploy/grafana/provisioning:/etc/grafana/provisioning:ro,z
+      - ./deploy/grafana/dashboards:/var/lib/grafana/dashboards:ro,z
     ports:
       - "${AQUIFER_BIND:-127.0.0.1}:3000:3000"
     healthcheck:

@@ -48,8 +48,9 @@ def test_images_are_pinned(name: str) -> None:
             s for s in SERVICES.values() if s["image"] == service["image"] and "build" in s
         ]
         assert service["pull_policy"] == "never"
-        inline = builder["build"].get("dockerfile_inline", "")
-        bases = re.findall(r"^FROM (\S+)", inline, re.MULTILINE)
+        text = _dockerfile(builder).read_text()
+        stages = re.findall(r" AS (\S+)", text)
+        bases = [base for base in re.findall(r"^FROM (\S+)", text, re.M) if base not in stages]
     else:
         bases = [image]
     for base in bases:
@@ -187,7 +188,7 @@ def test_mounted_files_exist_and_volumes_are_declared(name: str) -> None:
         source, target, *mode = mount.split(":")
         if source.startswith("."):
             assert (ROOT / source).exists(), source
-            assert mode == ["ro"]
+            assert mode == ["ro,z"]
         else:
             assert source in COMPOSE["volumes"]
         assert target.startswith("/")
@@ -215,7 +216,7 @@ def test_published_ports_do_not_clash_and_stay_on_this_machine() -> None:
 @every_service
 def test_every_built_image_is_the_target_of_its_name(name: str) -> None:
     build = SERVICES[name].get("build")
-    if build is not None and "dockerfile_inline" not in build:
+    if build is not None and "dockerfile" not in build:
         target = SERVICES[name]["image"].removeprefix("aquifer/").partition(":")[0]
         target = {"console": "admin"}.get(target, target)
         assert build == {"context": ".", "target": target}
@@ -274,7 +275,7 @@ def test_apache_kafka_overrides_only_what_its_properties_have() -> None:
         ]
         listen = SERVICES[key]["environment"][f"AQUIFER_{key.upper()}_GRPC__LISTEN"]
         assert endpoint == f"{key}:{listen.rpartition(':')[2]}"
-    jar = service["build"]["dockerfile_inline"].split()[-2].rpartition("/")[2]
+    jar = _dockerfile(service).read_text().split()[-2].rpartition("/")[2]
     for role in ("storage", "metadata"):
         assert properties[f"remote.log.{role}.manager.class.path"] == f"/opt/aquifer/{jar}"
 
@@ -324,6 +325,18 @@ def test_the_console_gets_kafkas_address_and_client_file_on_request() -> None:
     assert [console["environment"][name] for name in given] == ["kafka:9092", mount["target"]]
     command: Any = typer.main.get_command(app).commands["console"]  # type: ignore[attr-defined]
     assert given.keys() <= {name for each in command.params for name in _variables_of(each)}
+
+
+@pytest.mark.parametrize("name", [name for name in SERVICES if "build" in SERVICES[name]])
+def test_the_classic_builder_can_build_every_image(name: str) -> None:
+    """Compose falls back to it without buildx. It ignores other keys, and refuses BuildKit's syntax."""
+    assert SERVICES[name]["build"].keys() <= {"context", "dockerfile", "target", "args"}
+    text = _dockerfile(SERVICES[name]).read_text()
+    assert not re.search(r"^# *syntax=|^RUN --|^(COPY|ADD) --(?!from|chown)|<<", text, re.M)
+
+
+def _dockerfile(service: dict[str, Any]) -> Path:
+    return ROOT / service["build"]["context"] / service["build"].get("dockerfile", "Dockerfile")
 
 
 def _broker_config(name: str) -> BrokerConfig:

@@ -117,7 +117,7 @@ def test_documented_alerts_match_the_rules() -> None:
 
 def test_prometheus_reads_its_rules_from_what_is_mounted() -> None:
     mounts = _config("docker-compose.yml")["services"]["prometheus"]["volumes"]
-    assert "./deploy/prometheus:/etc/prometheus:ro" in mounts
+    assert "./deploy/prometheus:/etc/prometheus:ro,z" in mounts
     for name in _config("deploy/prometheus/prometheus.yml")["rule_files"]:
         assert (ROOT / "deploy/prometheus" / name).is_file()
 

@@ -3,6 +3,7 @@
 import json
 import re
 import runpy
+import subprocess
 
 import pytest
 from fixtures.deployment.members import ROOT, closure, members
@@ -130,3 +131,10 @@ def test_the_generated_dockerfiles_are_current():
     found = {each for each in ROOT.glob("*/*/Dockerfile") if each.parents[1].name != "build"}
     found.remove(ROOT / "deploy/strimzi/Dockerfile")
     assert {path: path.read_text() for path in found} == generated
+
+
+def test_a_checkout_on_windows_changes_no_line_end():
+    """Git for Windows sets core.autocrlf, and no container's shell runs a script with CRLF."""
+    listed = subprocess.check_output(["git", "ls-files", "--eol"], cwd=ROOT, text=True)
+    wanted = r"i/(lf|none|-text) +\S+ +attr/(text=auto eol=lf|-text)"
+    assert not [line for line in listed.splitlines() if not re.match(wanted, line)]
