@@ -10,6 +10,7 @@ from dataclasses import replace
 import pytest
 from aquifer_client.kafka_oauth.tokens import token_source
 from aquifer_client.kafka_security import librdkafka_security, security_arguments
+from aquifer_core import __version__
 from aquifer_core.errors import InvalidConfigurationError, UnauthenticatedError, UnavailableError
 from fixtures.clients.tokens import SigningKey
 from fixtures.http_stub import http_stub
@@ -92,6 +93,7 @@ async def test_each_spelling_of_the_client(more, login):
     [request] = requests
     assert b64decode(request.headers["Authorization"].removeprefix("Basic ")).decode() == login
     assert request.body == b"grant_type=client_credentials&scope=a%20b"
+    assert request.headers["User-Agent"] == f"aquifer/{__version__}"
 
 
 async def test_all_clients_share_a_token_and_keep_it_through_an_outage():

@@ -1,6 +1,8 @@
 """Reading an identity provider's keys from servers on loopback that behave badly."""
 
 import asyncio
+import base64
+import hashlib
 import json
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -11,8 +13,9 @@ from aquifer_broker.config.oauth import KeySource
 from aquifer_broker.security.oauth import download, provider
 from aquifer_broker.security.oauth.key_set import KeySet
 from aquifer_broker.security.oauth.provider import ProviderKeys
+from aquifer_core import __version__
 from aquifer_core.errors import InvalidConfigurationError, UnavailableError
-from fixtures.clients.tokens import SigningKey, key_set
+from fixtures.clients.tokens import SigningKey, key_set, segment
 from fixtures.polling import eventually
 from fixtures.spans import spans_of
 from structlog.testing import capture_logs
@@ -36,6 +39,7 @@ class Server:
 
     async def handle(self, request):
         self.requests += 1
+        self.agent = request.headers["User-Agent"]
         return await self.respond(request)
 
 
@@ -173,3 +177,36 @@ def test_malformed_keys_are_skipped_and_private_members_ignored():
     keys = KeySet(json.dumps({"keys": [*broken, NEW.jwk(private=True)]}).encode())
     assert keys.ids == {None, NEW.key_id}
     assert keys.key(NEW.key_id, "ES256").key == NEW.private.public_key()
+    assert len(keys.skipped) == len(broken)
+
+
+@pytest.mark.parametrize(("member", "algorithm"), [("x5t", "sha1"), ("x5t#S256", "sha256")])
+@pytest.mark.parametrize("is_stated", [True, False])
+async def test_a_new_key_is_found_by_its_certificates_thumbprint(member, algorithm, is_stated):
+    def thumbprint(certificate):
+        return segment(hashlib.new(algorithm, certificate).digest())
+
+    def published(key, certificate):
+        if is_stated:
+            return key.jwk(**{member: thumbprint(certificate)})
+        return key.jwk(x5c=[base64.b64encode(certificate).decode()])
+
+    server, wanted = Server(), ((member, thumbprint(b"new")),)
+    server.publish(json.dumps({"keys": [published(OLD, b"old")]}))
+    async with reading(server) as keys:
+        assert (await keys.including(None, wanted)).key(None, "ES256", wanted) is None
+        server.publish(json.dumps({"keys": [published(OLD, b"old"), published(NEW, b"new")]}))
+        found = await keys.including(None, wanted)
+        assert found.key(None, "ES256", wanted).key == NEW.private.public_key()
+
+
+async def test_a_skipped_key_is_logged_once_and_the_request_names_aquifer():
+    server = Server()
+    server.publish(json.dumps({"keys": [OLD.jwk(), NEW.jwk(kid="other", use="enc")]}))
+    with capture_logs() as logs:
+        async with reading(server) as keys:
+            await keys.including("unknown")
+            await keys.including("unknown")
+    [entry] = (entry for entry in logs if entry["event"] == "signing_key_skipped")
+    assert (entry["key_id"], "use" in entry["reason"]) == ("other", True)
+    assert server.agent == f"aquifer/{__version__}"

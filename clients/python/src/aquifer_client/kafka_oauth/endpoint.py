@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, quote_plus, unquote, urlsplit
 
+from aquifer_core import __version__
 from aquifer_core.errors import ErrorReason, UnauthenticatedError, UnavailableError
 from aquifer_core.text.escaping import shortened
 from aquifer_core.text.redaction import HIDDEN
@@ -134,7 +135,12 @@ def _request(login: OAuthLogin) -> urllib.request.Request:
     if login.scope:
         # Unless told to encode, Java sends the scope as it is, so a file may have it encoded.
         body += f"&scope={quote(login.scope, safe='' if login.encodes else '%+')}"
-    headers = {"Accept": "application/json", "Authorization": f"Basic {_basic(login)}"}
+    headers = {
+        "Accept": "application/json",
+        "Authorization": f"Basic {_basic(login)}",
+        # Cloudflare, which is in front of many providers, refuses urllib's own.
+        "User-Agent": f"aquifer/{__version__}",
+    }
     return urllib.request.Request(login.url, body.encode(), headers)
 
 

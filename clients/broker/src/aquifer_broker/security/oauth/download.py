@@ -8,6 +8,7 @@ from typing import Final
 
 import aiohttp
 from aquifer_client.kafka_tls.stores import Trust
+from aquifer_core import __version__
 from aquifer_core.bounds.connections import KEY_SET_BYTES, KEY_SET_READ
 from aquifer_core.errors import InvalidConfigurationError
 
@@ -17,6 +18,7 @@ from aquifer_broker.config.security import invalid_setting
 _HEADERS: Final = {
     "Accept": "application/jwk-set+json, application/json",
     "Accept-Encoding": "identity",
+    "User-Agent": f"aquifer/{__version__}",
 }
 
 

@@ -1,11 +1,17 @@
 """Parses a JSON Web Key Set (RFC 7517), and chooses the key for a token."""
 
+import base64
+import hashlib
 import json
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
 
 import jwt
 from aquifer_core.bounds.connections import SIGNING_KEYS
+from aquifer_core.text.escaping import shortened
+from jwt.utils import base64url_decode, base64url_encode
 
 _ALGORITHMS_BY_KIND: Final = {
     "RSA": ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
@@ -22,10 +28,33 @@ ALGORITHMS: Final = tuple(
 
 _PUBLIC_MEMBERS: Final = ("kty", "crv", "n", "e", "x", "y")
 _MIN_RSA_BITS: Final = 2048
+_COORDINATE_BYTES: Final = {"EC P-256": 32, "EC P-384": 48, "EC P-521": 66}
+THUMBPRINTS: Final = {"x5t": "sha1", "x5t#S256": "sha256"}
+"""The members of a key or of a token's header that name the key's certificate, with their hash algorithms."""
+
+Thumbprints: TypeAlias = tuple[tuple[str, str], ...]
+"""Pairs of a member of `THUMBPRINTS` and its value."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Key:
+    """A usable key, with a verifier for each of its algorithms."""
+
+    thumbprints: Mapping[str, str]
+    verifiers: Mapping[str, jwt.PyJWK]
+
+
+class _UnusableKeyError(Exception):
+    """A key cannot verify signatures. The message gives the reason."""
 
 
 class KeySet:
-    """The keys that can verify signatures. Others are skipped, as the RFC asks."""
+    """The keys that can verify signatures. Others are skipped, as the RFC asks.
+
+    Attributes:
+        ids: The key ids. A set that is not empty includes None, for tokens without a key id.
+        skipped: The name of each skipped key, and the reason.
+    """
 
     def __init__(self, document: bytes = b'{"keys": []}') -> None:
         """Raises `ValueError` if it is no key set, and `InvalidRequestError` if it has too many keys."""
@@ -36,33 +65,80 @@ class KeySet:
         if not isinstance(entries, list):
             raise ValueError('its content is not a JSON object with a list of "keys"')
         SIGNING_KEYS.check(len(entries))
-        self._keys: dict[tuple[str | None, str], jwt.PyJWK] = {}
-        for entry in entries:
-            for key in _verifiers(entry):
-                # As in Kafka, a token without a key id gets the first key for its algorithm.
-                for key_id in (entry.get("kid"), None):
-                    self._keys.setdefault((key_id, key.algorithm_name), key)
-        self.ids: Final = frozenset(key_id for key_id, _ in self._keys)
-        """The key ids. A set that is not empty includes None, for tokens without a key id."""
+        self._keys: dict[str | None, list[_Key]] = {}
+        self.skipped: Final[list[tuple[str, str]]] = []
+        for position, entry in enumerate(entries, start=1):
+            given = entry if isinstance(entry, dict) else {}
+            members = {name: value for name, value in given.items() if value is not None}
+            try:
+                key = _parse(members)
+            except _UnusableKeyError as error:
+                name = shortened(str(members.get("kid", f"number {position}")))
+                self.skipped.append((name, str(error)))
+                continue
+            for key_id in {members.get("kid"), None}:
+                self._keys.setdefault(key_id, []).append(key)
+        self.ids: Final = frozenset(self._keys)
 
-    def key(self, key_id: str | None, algorithm: str) -> jwt.PyJWK | None:
-        """The key with that id, if it is meant for the algorithm."""
-        return self._keys.get((key_id, algorithm))
+    def has(self, key_id: str | None, thumbprints: Thumbprints = ()) -> bool:
+        """Whether a key has that id and those thumbprints."""
+        return any(self._matching(key_id, thumbprints))
+
+    def key(
+        self, key_id: str | None, algorithm: str, thumbprints: Thumbprints = ()
+    ) -> jwt.PyJWK | None:
+        """The first key with that id and those thumbprints that is meant for the algorithm."""
+        found = (key.verifiers.get(algorithm) for key in self._matching(key_id, thumbprints))
+        return next(filter(None, found), None)
+
+    def _matching(self, key_id: str | None, thumbprints: Thumbprints) -> Iterator[_Key]:
+        """Yields the keys that a token may mean. As in Kafka, a key without a thumbprint matches any."""
+        for key in self._keys.get(key_id, ()):
+            if all(key.thumbprints.get(name, value) == value for name, value in thumbprints):
+                yield key
 
 
-def _verifiers(entry: Any) -> Iterator[jwt.PyJWK]:
+def _parse(members: Mapping[str, Any]) -> _Key:
     try:
-        is_for_signatures = entry.get("use", "sig") == "sig" and "verify" in entry.get(
-            "key_ops", ["verify"]
-        )
-        if not is_for_signatures or not isinstance(entry.get("kid", ""), str):
-            return
-        public = {name: entry[name] for name in _PUBLIC_MEMBERS if name in entry}
-        kind = f"{entry['kty']} {entry.get('crv', '')}".strip()
-        for algorithm in _ALGORITHMS_BY_KIND[kind]:
-            if entry.get("alg", algorithm) == algorithm:
-                key = jwt.PyJWK(public, algorithm)
-                if kind != "RSA" or key.key.key_size >= _MIN_RSA_BITS:
-                    yield key
-    except (jwt.PyJWTError, AttributeError, KeyError, TypeError, ValueError):
-        return
+        uses = members.get("key_ops", ["verify"])
+        if members.get("use", "sig") != "sig" or "verify" not in uses:
+            raise _UnusableKeyError("its use or key_ops is not for signatures")
+        if not isinstance(members.get("kid", ""), str):
+            raise _UnusableKeyError("its kid is not a string")
+        return _Key(thumbprints=_thumbprints(members), verifiers=_verifiers(members))
+    except (jwt.PyJWTError, AttributeError, LookupError, TypeError, ValueError):
+        # The library's text may quote the key, which may have private members.
+        raise _UnusableKeyError("a member is missing or malformed") from None
+
+
+def _verifiers(members: Mapping[str, Any]) -> dict[str, jwt.PyJWK]:
+    kind = "RSA" if members["kty"] == "RSA" else f"{members['kty']} {members.get('crv')}"
+    if kind not in _ALGORITHMS_BY_KIND:
+        raise _UnusableKeyError(f"its kty and crv are not one of {', '.join(_ALGORITHMS_BY_KIND)}")
+    public = {name: members[name] for name in _PUBLIC_MEMBERS if name in members}
+    if length := _COORDINATE_BYTES.get(kind):
+        # Keycloak used to drop leading zero bytes, and Java's BigInteger can add one.
+        for name in ("x", "y"):
+            number = base64url_decode(public[name]).lstrip(b"\0")
+            public[name] = base64url_encode(number.rjust(length, b"\0")).decode()
+    verifiers = {
+        algorithm: jwt.PyJWK(public, algorithm)
+        for algorithm in _ALGORITHMS_BY_KIND[kind]
+        if members.get("alg", algorithm) == algorithm
+    }
+    if not verifiers:
+        raise _UnusableKeyError(f"its alg is not one of {', '.join(_ALGORITHMS_BY_KIND[kind])}")
+    if kind == "RSA" and next(iter(verifiers.values())).key.key_size < _MIN_RSA_BITS:
+        raise _UnusableKeyError(f"it has fewer than {_MIN_RSA_BITS:,} bits")
+    return verifiers
+
+
+def _thumbprints(members: Mapping[str, Any]) -> dict[str, str]:
+    """The thumbprints that a key states, or else those of its certificate."""
+    found = {}
+    with suppress(LookupError, TypeError, ValueError):
+        certificate = base64.b64decode(members["x5c"][0])
+        for name, algorithm in THUMBPRINTS.items():
+            digest = hashlib.new(algorithm, certificate, usedforsecurity=False).digest()
+            found[name] = base64url_encode(digest).decode()
+    return found | {name: members[name] for name in THUMBPRINTS if name in members}

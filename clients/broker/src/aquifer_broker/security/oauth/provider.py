@@ -21,7 +21,7 @@ from opentelemetry import metrics, trace
 from aquifer_broker.config.oauth import KeySource
 from aquifer_broker.config.oauth_keys import JWKS_URL
 from aquifer_broker.security.oauth.download import Download, read_file
-from aquifer_broker.security.oauth.key_set import KeySet
+from aquifer_broker.security.oauth.key_set import KeySet, Thumbprints
 
 logger = structlog.get_logger(__name__)
 
@@ -66,15 +66,15 @@ class ProviderKeys:
             backoff_max_s=source.backoff_max_ms / 1000,
         )
 
-    async def including(self, key_id: str | None) -> KeySet:
-        """Returns the keys. If they lack `key_id`, it first waits for a read that starts after the call.
+    async def including(self, key_id: str | None, thumbprints: Thumbprints = ()) -> KeySet:
+        """Returns the keys. If they lack a token's key, it first waits for a read that starts after the call.
 
         Raises:
             UnavailableError: That read failed, so the key may well exist.
         """
-        if key_id not in self._keys.ids:
-            is_read = await self._read_again(lambda: key_id in self._keys.ids)
-            if key_id not in self._keys.ids and (self._failure or not is_read):
+        if not self._keys.has(key_id, thumbprints):
+            is_read = await self._read_again(lambda: self._keys.has(key_id, thumbprints))
+            if not self._keys.has(key_id, thumbprints) and (self._failure or not is_read):
                 raise UnavailableError(f"a token's key is unknown, and {self._name} cannot be read")
         return self._keys
 
@@ -136,8 +136,10 @@ class ProviderKeys:
 
     def _use(self, document: bytes) -> None:
         """Replaces the keys. It does so even if the new set has no usable key, because the provider has withdrawn the old ones."""
-        before, self._keys, self._failure = self._keys.ids, KeySet(document), None
-        if self._keys.ids != before:
+        before, self._keys, self._failure = self._keys, KeySet(document), None
+        for key_id, reason in sorted(set(self._keys.skipped) - set(before.skipped)):
+            logger.info("signing_key_skipped", url=self._name, key_id=key_id, reason=reason)
+        if self._keys.ids != before.ids:
             key_ids = sorted(filter(None, self._keys.ids))
             logger.info("signing_keys_read", url=self._name, key_ids=key_ids)
         if not self._keys.ids:

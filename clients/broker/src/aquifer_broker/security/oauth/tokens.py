@@ -8,7 +8,7 @@ from typing import Any, Final
 import jwt
 
 from aquifer_broker.config.oauth import OAuthSettings
-from aquifer_broker.security.oauth.key_set import ALGORITHMS
+from aquifer_broker.security.oauth.key_set import ALGORITHMS, THUMBPRINTS, Thumbprints
 from aquifer_broker.security.oauth.provider import ProviderKeys
 
 _MAX_TIME_S: Final = 2**63 // 1000
@@ -58,7 +58,7 @@ class TokenValidator:
         """
         settings = self._settings
         try:
-            key = await self._key(*_algorithm_and_key_id(token.partition(".")[0]))
+            key = await self._key(*_algorithm_and_key_names(token.partition(".")[0]))
             claims = self._decoder.decode(
                 token,
                 key,
@@ -77,20 +77,21 @@ class TokenValidator:
         _check_scopes(claims, settings.scope_claim)
         return Bearer(user=_user(claims, settings.subject_claim), expires_s=_expiry_s(claims))
 
-    async def _key(self, algorithm: str, key_id: str | None) -> jwt.PyJWK:
-        keys = await self._keys.including(key_id)
-        if (key := keys.key(key_id, algorithm)) is None:
+    async def _key(self, algorithm: str, key_id: str | None, thumbprints: Thumbprints) -> jwt.PyJWK:
+        keys = await self._keys.including(key_id, thumbprints)
+        if (key := keys.key(key_id, algorithm, thumbprints)) is None:
             raise TokenRefusedError("the provider has no key with the token's id and algorithm")
         return key
 
 
 @lru_cache(32)
-def _algorithm_and_key_id(encoded_header: str) -> tuple[str, str | None]:
+def _algorithm_and_key_names(encoded_header: str) -> tuple[str, str | None, Thumbprints]:
     """Decodes a token's header. The result is cached, because all tokens of one key have the same header."""
     header = jwt.get_unverified_header(f"{encoded_header}..")
     if header.get("alg") not in ALGORITHMS:
         raise TokenRefusedError(f"the token is not signed with one of {', '.join(ALGORITHMS)}")
-    return header["alg"], header.get("kid")
+    thumbprints = tuple((name, header[name]) for name in THUMBPRINTS if header.get(name))
+    return header["alg"], header.get("kid"), thumbprints
 
 
 def _user(claims: Mapping[str, Any], claim: str) -> str:
