@@ -17,11 +17,14 @@ LABEL = "topology.kubernetes.io/zone"
 
 def zone_of(node: str, account: Path) -> str:
     """Asks the API server once; the kubelet restarts a failed init container."""
+    context = ssl.create_default_context(cafile=account / "ca.crt")
+    # As in aquifer_rpc.tls.contexts: the defaults depend on the version of Python.
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     connection = HTTPSConnection(
         os.environ["KUBERNETES_SERVICE_HOST"],
         int(os.environ["KUBERNETES_SERVICE_PORT"]),
         timeout=30,
-        context=ssl.create_default_context(cafile=account / "ca.crt"),
+        context=context,
     )
     headers = {"Authorization": f"Bearer {(account / 'token').read_text().strip()}"}
     try:

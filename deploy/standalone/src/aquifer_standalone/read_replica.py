@@ -1,7 +1,7 @@
 """A read replica of a running stack: a second database and metadata service, and its brokers."""
 
 import asyncio
-import ssl
+from aquifer_rpc.tls.contexts import new_context
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -139,7 +139,7 @@ class ReadReplica:
         tls = None
         if stack.credentials:
             properties |= stack.credentials.broker_properties(*map(_address, ports), name="replica")
-            tls = ssl.create_default_context(cafile=stack.credentials.ca_file)
+            tls = new_context(ca_path=stack.credentials.ca_file)
         file = root / f"{name}.properties"
         file.write_bytes(format_properties(properties | dict(settings.broker)))
         return ProcessSpec(

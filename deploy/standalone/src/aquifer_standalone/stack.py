@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 import shutil
-import ssl
+from aquifer_rpc.tls.contexts import new_context
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -513,7 +513,7 @@ class Stack:
         properties.write_text("".join(f"{key}={value}\n" for key, value in values.items()))
         tls = None
         if self.credentials:
-            tls = ssl.create_default_context(cafile=self.credentials.ca_file)
+            tls = new_context(ca_path=self.credentials.ca_file)
         listeners = filter(self.runs, _BROKER_LISTENERS)
         return ProcessSpec(
             name=f"broker-{broker_id}",

@@ -32,7 +32,8 @@ class Handler(BaseHTTPRequestHandler):
         self.server.requests.append((self.path, self.headers))
         answers = self.server.answers
         status, headers, body = answers.pop(0) if len(answers) > 1 else answers[0]
-        self.send_response(status)
+        self.send_response_only(status)
+        self.send_header("Date", self.date_time_string())
         for name, value in {"Content-Length": str(len(body)), **headers}.items():
             self.send_header(name, value)
         self.end_headers()
@@ -228,6 +229,19 @@ async def test_googles_batch_has_a_result_for_each_object_in_any_order():
             assert await store.delete_in_bulk(list("abcde")) == ["b", "c"]
 
 
+async def test_azures_batch_has_a_result_for_each_object_in_any_order():
+    missing = "404 Not Found\r\nx-ms-error-code: "
+    results = {2: "202 Accepted", 0: "403 Forbidden", 3: f"{missing}ContainerNotFound", 1: f"{missing}BlobNotFound"}
+    body = "".join(
+        f"--b\r\nContent-Type: application/http\r\nContent-ID: {number}\r\n\r\nHTTP/1.1 {status}\r\n\r\n\r\n"
+        for number, status in results.items()
+    )
+    answer = (202, {"Content-Type": "multipart/mixed; boundary=b"}, f"{body}--b--".encode())
+    with scripted(answer) as server:
+        async with cloud_store(azure(server.url)) as store:
+            assert await store.delete_in_bulk(list("abcde")) == ["b", "c"]
+
+
 def document(**fields):
     return 200, JSON, json.dumps(fields).encode()
 
@@ -313,7 +327,7 @@ async def test_s3s_costly_settings_are_found_in_headers_or_rules():
         "x-amz-replication-status": "PENDING",
     }
     found = await s3_surcharges((200, headers, b""))
-    assert set(found) == set(Surcharge) - {Surcharge.SOFT_DELETE, Surcharge.FOLDERS}
+    assert set(filter(found.get, found)) == set(Surcharge) - {Surcharge.SOFT_DELETE, Surcharge.FOLDERS}
     found = await s3_surcharges(
         (200, versioned, b""),
         xml("<L><Rule><DefaultRetention><Mode>GOVERNANCE</Mode></DefaultRetention></Rule></L>"),
@@ -323,6 +337,18 @@ async def test_s3s_costly_settings_are_found_in_headers_or_rules():
     assert "rule" in found[Surcharge.REPLICATION]
     found = await s3_surcharges((200, versioned, b""), (403, {}, b""))
     assert found[Surcharge.OBJECT_LOCK] is found[Surcharge.REPLICATION] is None
+
+
+@pytest.mark.parametrize(
+    ("headers", "unknown"),
+    [
+        ({"Server": "AmazonS3"}, set()),
+        ({}, {Surcharge.SOFT_DELETE}),
+        ({"X-Goog-Generation": "1"}, set(Surcharge) - {Surcharge.VERSIONING, Surcharge.STORAGE_CLASS}),
+    ],
+)
+async def test_what_the_s3_api_does_not_show_is_unknown(headers, unknown):
+    assert await s3_surcharges((200, headers, b""), (404, {}, b"")) == dict.fromkeys(unknown)
 
 
 @contextmanager

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.tls.contexts import new_context
 from aquifer_rpc.tls.files import TlsFiles
 
 from aquifer_broker.protocol.key_stores import KEY_LOCATION, KeyStores, read_key_stores
@@ -102,9 +103,7 @@ class ListenerTls:
         stores = self._files.material
         assert isinstance(stores, KeyStores)
         trust = stores.trust
-        server = ssl.create_default_context(
-            ssl.Purpose.CLIENT_AUTH, cafile=trust.location or None, cadata=trust.pem or None
-        )
+        server = new_context(server=True, ca_path=trust.location, ca_pem=trust.pem)
         client = trust.new_context()
         server.verify_mode, client.check_hostname = self._verify_mode, self._checks_host_name
         for context in (server, client):

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from aquifer_core.text.redaction import quotable
+from aquifer_rpc.tls.contexts import new_context
 
 from aquifer_client.kafka_tls.properties import invalid, take_choice, take_list
 
@@ -85,7 +86,7 @@ def _versions_with(suites: list[str], ciphers: str) -> set[ssl.TLSVersion]:
 
 def _openssl_ciphers(suites: list[str]) -> str:
     """The TLS 1.2 suites among Java's names, under OpenSSL's."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = new_context(server=True)  # A client's would load the system's CAs.
     context.set_ciphers("ALL:!aNULL")
     known = {cipher["name"] for cipher in context.get_ciphers()}
     names = []

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from aquifer_core.text.redaction import quotable
+from aquifer_rpc.tls.contexts import new_context
 
 from aquifer_client.kafka_tls.properties import invalid
 
@@ -55,9 +56,7 @@ class Trust:
     def new_context(self) -> ssl.SSLContext:
         """Creates a client's context that trusts these CAs."""
         try:
-            if self.location and Path(self.location).is_dir():
-                return ssl.create_default_context(capath=self.location)
-            return ssl.create_default_context(cafile=self.location or None, cadata=self.pem or None)
+            return new_context(ca_path=self.location, ca_pem=self.pem)
         except OSError as error:
             raise invalid(
                 TRUSTSTORE, f"cannot be loaded ({error}); set it to a file of CA certificates"

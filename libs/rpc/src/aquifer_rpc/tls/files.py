@@ -2,6 +2,7 @@
 
 import codecs
 import ssl
+from aquifer_rpc.tls.contexts import new_context
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -232,7 +233,7 @@ def _check_pair(certificates: Path, key: Path, password: str) -> None:
 
 def _context() -> ssl.SSLContext:
     """Returns a context for validating files. It accepts any key size, because the handshake enforces the minimum."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = new_context(server=True)
     context.set_ciphers("ALL:@SECLEVEL=0")
     return context
 

@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import logging
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -18,6 +19,7 @@ from azure.storage.blob import BlobBlock, BlobServiceClient
 from requests import Response, Session
 
 from aquifer_storage.adapters.cloud.azure_surcharges import azure_surcharges
+from aquifer_storage.adapters.cloud.batch_parts import matching_parts
 from aquifer_storage.adapters.cloud.client import (
     ABSENT,
     STAMP,
@@ -34,12 +36,13 @@ from aquifer_storage.adapters.cloud.errors import (
     unavailable,
 )
 from aquifer_storage.adapters.cloud.options import AzureOptions
-from aquifer_storage.adapters.cloud.session import configure_session
+from aquifer_storage.adapters.cloud.session import configure_session, token_session
 from aquifer_storage.domain.ports import ObjectInfo, Surcharges
 
 _API_VERSION: Final = "2025-01-05"
 """The library's default is newer than Azurite, and at times than some regions."""
 _MAX_SINGLE_PUT_BYTES: Final = 5000 << 20
+_GONE: Final = re.compile(r"HTTP/\S+ (202\b|404\b.*\n(?i:x-ms-error-code): *BlobNotFound\b)", re.DOTALL)
 
 
 class AzureClient(CloudClient):
@@ -58,6 +61,7 @@ class AzureClient(CloudClient):
         logging.getLogger("azure").setLevel(logging.WARNING)  # it logs every request as INFO
         self._may_create = options.create_container
         self._identity: DefaultAzureCredential | None = None
+        self._token_session = token_session()
         self._session = Session()
         configure_session(self._session, options)
         self._timeouts: dict[str, Any] = {
@@ -102,12 +106,13 @@ class AzureClient(CloudClient):
         self._library.delete_blob(key)
 
     def remove_many(self, keys: Sequence[str]) -> list[str]:
-        answers = self._library.delete_blobs(*keys, raise_on_any_failure=False)
-        return [
-            key
-            for key, answer in zip(keys, answers, strict=True)
-            if answer.status_code == 202 or answer.headers.get("x-ms-error-code") == "BlobNotFound"
-        ]
+        """Deletes with one batch. It reads the raw response, because the library pairs the parts with requests by position."""
+        calls: list[Any] = []
+        self._library.delete_blobs(*keys, raise_on_any_failure=False, raw_response_hook=calls.append)
+        gone: set[int] = set()
+        for response in (call.http_response for call in calls):
+            gone |= matching_parts(response.content_type, response.body(), _GONE)
+        return [key for number, key in enumerate(keys) if number in gone]
 
     def list_page(self, prefix: str, token: str | None, size: int) -> ObjectsPage:
         pages: Any = self._library.list_blobs(prefix or None, results_per_page=size).by_page(token)
@@ -148,6 +153,7 @@ class AzureClient(CloudClient):
 
     def close(self) -> None:
         self._session.close()
+        self._token_session.close()
         if self._identity is not None:
             self._identity.close()
 
@@ -187,8 +193,9 @@ class AzureClient(CloudClient):
             return AzureNamedKeyCredential(options.account, options.account_key.strip())
         if options.sas_token:
             return AzureSasCredential(options.sas_token.strip())
+        transport = RequestsTransport(session=self._token_session, session_owner=False, **self._timeouts)
         try:
-            self._identity = DefaultAzureCredential(**self._timeouts)
+            self._identity = DefaultAzureCredential(transport=transport, **self._timeouts)
         except ValueError as error:
             raise InvalidConfigurationError(f"correct the AZURE_* variables: {error}") from None
         return self._identity

@@ -15,7 +15,7 @@ from google.auth import default as default_credentials
 from google.auth.credentials import AnonymousCredentials
 from google.auth.exceptions import GoogleAuthError, TransportError
 from google.auth.identity_pool import Credentials as FederatedCredentials
-from google.auth.transport.requests import AuthorizedSession
+from google.auth.transport.requests import AuthorizedSession, Request
 from google.cloud.storage import Client
 from google.oauth2.service_account import Credentials as ServiceAccountCredentials
 from requests import Response
@@ -40,12 +40,14 @@ from aquifer_storage.adapters.cloud.gcs_batch import BATCH_TYPE, deletions, gone
 from aquifer_storage.adapters.cloud.gcs_surcharges import gcs_surcharges
 from aquifer_storage.adapters.cloud.gcs_tokens import RenewedToken
 from aquifer_storage.adapters.cloud.options import GcsOptions
-from aquifer_storage.adapters.cloud.session import configure_session
+from aquifer_storage.adapters.cloud.session import configure_session, token_session
 from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
 from aquifer_storage.domain.ports import ObjectInfo, Surcharges
 
 _ENDPOINT: Final = "https://storage.googleapis.com"
 _SCOPES: Final = ("https://www.googleapis.com/auth/devstorage.read_write",)
+_TOKEN_RETRIES: Final = 3
+"""The library's default."""
 _COMPOSED_AT_ONCE: Final = 32
 """Google's limit."""
 
@@ -67,10 +69,11 @@ class GcsClient(CloudClient):
         os.environ.setdefault("DISABLE_GCS_PYTHON_CLIENT_OTEL_BUCKET_METADATA", "true")
         self._endpoint = (options.endpoint or _ENDPOINT).rstrip("/")
         self._timeout = (options.connect_timeout_s, options.read_timeout_s)
+        self._token_session = token_session(retries=_TOKEN_RETRIES)
         self._once = {"timeout": self._timeout, "retry": None}
         try:
             credentials = _credentials(options)
-            self._session = AuthorizedSession(credentials)
+            self._session = AuthorizedSession(credentials, auth_request=Request(self._token_session))
             self._library = Client(
                 project=None,
                 credentials=credentials,
@@ -189,6 +192,7 @@ class GcsClient(CloudClient):
     def close(self) -> None:
         self._token.close()
         self._session.close()
+        self._token_session.close()
 
     def _download(self, key: str, byte_range: str | None) -> Response:
         response: Response = self._session.get(

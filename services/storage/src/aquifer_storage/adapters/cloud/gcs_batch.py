@@ -5,14 +5,14 @@ The library numbers no parts, and has no public way to read their responses.
 
 import re
 from collections.abc import Iterable
-from email import message_from_bytes
 from typing import Final
+
+from aquifer_storage.adapters.cloud.batch_parts import matching_parts
 
 _BOUNDARY: Final = "aquifer_batch"
 """No line of a part begins with two hyphens, so any boundary will do."""
 BATCH_TYPE: Final = f"multipart/mixed; boundary={_BOUNDARY}"
 
-_NUMBER: Final = re.compile(r"<response-([0-9]{1,9})>")
 _GONE: Final = re.compile(r"HTTP/\S+ (20[04] |404 .*No such object)", re.DOTALL)
 
 
@@ -28,10 +28,4 @@ def deletions(paths: Iterable[str]) -> bytes:
 
 def gone(content_type: str, body: bytes) -> set[int]:
     """The positions of the objects that a response reports as deleted or missing."""
-    response = message_from_bytes(f"Content-Type: {content_type}\r\n\r\n".encode() + body)
-    return {
-        int(number[1])
-        for part in response.walk()
-        if (number := _NUMBER.fullmatch(part.get("Content-ID", "")))
-        and _GONE.match(str(part.get_payload()))
-    }
+    return matching_parts(content_type, body, _GONE)

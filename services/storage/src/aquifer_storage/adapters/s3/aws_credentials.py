@@ -32,6 +32,7 @@ from minio.credentials.providers import (
 from opentelemetry import trace
 
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
+from aquifer_storage.adapters.s3.trusted_cas import https_context
 
 logger = structlog.get_logger(__name__)
 
@@ -121,14 +122,13 @@ class RefreshingCredentials(Provider):
         return self.current
 
     def _refresh(self) -> None:
-        with (
-            _TRACER.start_as_current_span(
-                CREDENTIALS_SPAN.name, kind=trace.SpanKind.CLIENT
-            ) as span,
-            urllib3.PoolManager(timeout=_TIMEOUT_S, retries=False, ca_certs=self._ca_file) as http,
-        ):
+        with _TRACER.start_as_current_span(
+            CREDENTIALS_SPAN.name, kind=trace.SpanKind.CLIENT
+        ) as span:
             try:
-                found = self._fetch(http)
+                tls = https_context(self._ca_file)
+                with urllib3.PoolManager(timeout=_TIMEOUT_S, retries=False, ssl_context=tls) as http:
+                    found = self._fetch(http)
                 if self._lifetime_s(found) <= 0:
                     raise ValueError("they have already expired by this machine's clock")
                 self.current, longest_s = found, _MAX_AGE_S

@@ -17,7 +17,7 @@ _WITH_MINIMUM_DURATION: Final = frozenset(
 
 def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str]) -> Surcharges:
     """Reads the headers of a new object, which need no permission on the bucket, and then the bucket's rules."""
-    found: dict[Surcharge, str | None] = {}
+    found: dict[Surcharge, str | None] = dict.fromkeys(_invisible(head))
     is_versioned = head.get("x-amz-version-id", "null") != "null"
     if is_versioned:
         found[Surcharge.VERSIONING] = "the bucket has versioning enabled"
@@ -37,6 +37,13 @@ def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str]) -> Surcharges
     elif any(status.text == "Enabled" for status in rules.iterfind("{*}Rule/{*}Status")):
         found[Surcharge.REPLICATION] = "the bucket has a replication rule"
     return found
+
+
+def _invisible(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
+    """The settings that this store may have, but that the S3 API does not show."""
+    if any(name.lower().startswith(("x-goog-", "x-guploader-")) for name in head):
+        return Surcharge.SOFT_DELETE, Surcharge.OBJECT_LOCK, Surcharge.REPLICATION, Surcharge.FOLDERS
+    return () if head.get("server") == "AmazonS3" else (Surcharge.SOFT_DELETE,)
 
 
 def _configuration(bucket: BucketRequests, name: str) -> ElementTree.Element | None:

@@ -6,7 +6,7 @@ from typing import Final
 
 import certifi
 from aquifer_rpc.tls.files import TlsFiles
-from urllib3.util.ssl_ import create_urllib3_context
+from aquifer_rpc.tls.contexts import new_context
 
 RELOAD_INTERVAL_S: Final = 5.0
 
@@ -39,11 +39,15 @@ class TrustedCas:
         return made[1]
 
 
-def _context(authorities: bytes | None) -> ssl.SSLContext:
-    context = create_urllib3_context()
-    if authorities is None:
-        context.load_verify_locations(certifi.where())
-    else:
-        # Non-ASCII text occurs only in comments.
-        context.load_verify_locations(cadata=authorities.decode("ascii", "ignore"))
+def https_context(ca_path: str | None = None, *, ca_pem: str | None = None) -> ssl.SSLContext:
+    """Creates a client's context that, like urllib3's own, finds host names only among a certificate's alternative names."""
+    context = new_context(ca_path=ca_path, ca_pem=ca_pem)
+    context.hostname_checks_common_name = False
     return context
+
+
+def _context(authorities: bytes | None) -> ssl.SSLContext:
+    if authorities is None:
+        return https_context(certifi.where())
+    # Non-ASCII text occurs only in comments.
+    return https_context(ca_pem=authorities.decode("ascii", "ignore"))

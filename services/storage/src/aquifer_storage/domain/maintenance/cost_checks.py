@@ -26,7 +26,7 @@ async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str
     if found:
         raise CheckFailedError(found)
     if found is None:
-        return f"not verified: the credentials may not read the setting; make sure that there is no {name}"
+        return f"not verified: the back end or its credentials cannot read the setting; make sure that there is no {name}"
     return f"no {name} was found"
 
 

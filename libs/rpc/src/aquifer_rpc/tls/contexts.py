@@ -1,0 +1,31 @@
+"""Creates every `ssl.SSLContext` of the suite, so that the same certificates pass on every version of Python."""
+
+import ssl
+from pathlib import Path
+
+
+def new_context(
+    *, server: bool = False, ca_path: str | Path | None = None, ca_pem: str | None = None
+) -> ssl.SSLContext:
+    """Creates a context that verifies certificates as Java does.
+
+    Any trusted certificate ends a chain, also that of an intermediate CA, which Python allows by default only since 3.13.
+    The key usage and key identifier extensions are optional, although Python requires them since 3.13.
+
+    Args:
+        server: whether the context accepts connections. It asks for no certificate until `verify_mode` is set.
+        ca_path: a PEM file of trusted CAs, or a folder in OpenSSL's layout.
+        ca_pem: trusted CAs as text. A client with neither trusts the system's CAs.
+
+    Raises:
+        OSError: the CAs cannot be loaded.
+    """
+    is_folder = bool(ca_path) and Path(ca_path or "").is_dir()
+    context = ssl.create_default_context(
+        ssl.Purpose.CLIENT_AUTH if server else ssl.Purpose.SERVER_AUTH,
+        cafile=None if is_folder else ca_path or None,
+        capath=ca_path if is_folder else None,
+        cadata=ca_pem or None,
+    )
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context

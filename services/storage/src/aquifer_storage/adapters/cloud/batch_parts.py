@@ -1,0 +1,19 @@
+"""Reads the multipart response to a batch request of Google or Azure."""
+
+import re
+from email import message_from_bytes
+from typing import Final
+
+_NUMBER: Final = re.compile(r"(?:<response-)?([0-9]{1,9})>?")
+"""Azure repeats a request's Content-ID, and Google puts a prefix before it."""
+
+
+def matching_parts(content_type: str, body: bytes, wanted: re.Pattern[str]) -> set[int]:
+    """Returns the numbers of the requests whose HTTP response matches `wanted`. Neither store promises an order."""
+    response = message_from_bytes(f"Content-Type: {content_type}\r\n\r\n".encode() + body)
+    return {
+        int(number[1])
+        for part in response.walk()
+        if (number := _NUMBER.fullmatch(part.get("Content-ID", "")))
+        and wanted.match(str(part.get_payload()))
+    }
