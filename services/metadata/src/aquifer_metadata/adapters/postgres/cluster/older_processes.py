@@ -33,12 +33,15 @@ async def record_older_processes(database: Database, callers: Collection[str]) -
 
 
 async def older_process(connection: AsyncConnection) -> str | None:
-    """Describes an older process that has run in the last minute. A metadata service behind a transaction pooler goes unnoticed."""
+    """Describes an older process that has run in the last minute.
+
+    A metadata service goes unnoticed behind a transaction pooler, or with another role if ours lacks `pg_read_all_stats`.
+    """
     caller: str | None = await connection.scalar(_FIND, {"listen": OLDER_LISTEN})
     return caller
 
 
 async def runs_older_metadata(connection: AsyncConnection) -> bool:
-    """Whether a metadata service of release 0.4.0 or earlier runs. One behind a transaction pooler goes unnoticed."""
+    """Whether a metadata service of release 0.4.0 or earlier runs. It has the blind spots of `older_process`."""
     listens = {"older": OLDER_LISTEN, "newer": LISTEN_OF_0_4}
     return bool(await connection.scalar(_FIND_METADATA, listens))
