@@ -1,7 +1,6 @@
 """A read replica of a running stack: a second database and metadata service, and its brokers."""
 
 import asyncio
-from aquifer_rpc.tls.contexts import new_context
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -10,6 +9,7 @@ from typing import Final
 
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.formats.log_dir.properties import format_properties
+from aquifer_rpc.tls.contexts import new_context
 
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort
 from aquifer_standalone.readiness import kafka_serving

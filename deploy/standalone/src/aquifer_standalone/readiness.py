@@ -10,8 +10,8 @@ from uuid import uuid4
 import grpc
 import psycopg
 import urllib3
-from aquifer_rpc.tls.contexts import new_context
 from aquifer_rpc.settings import TlsClientSettings
+from aquifer_rpc.tls.contexts import new_context
 from aquifer_rpc.tls.credentials import client_credentials
 from aquifer_rpc.tls.files import client_files
 from grpc_health.v1 import health_pb2
@@ -46,8 +46,8 @@ class S3Target:
             region=self.region,
             http_client=urllib3.PoolManager(
                 timeout=urllib3.Timeout(connect=_CONNECT_S, read=timeout_s),
- retries=False,
- ssl_context=new_context() if self.secure else None,
+                retries=False,
+                ssl_context=new_context() if self.secure else None,
             ),
         )
 

@@ -3,7 +3,6 @@
 import asyncio
 import secrets
 import shutil
-from aquifer_rpc.tls.contexts import new_context
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -18,6 +17,7 @@ from aquifer_core.errors import InvalidConfigurationError, PreconditionError
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.auth.identities import Role
 from aquifer_rpc.channel import connect
+from aquifer_rpc.tls.contexts import new_context
 
 from aquifer_standalone.backends import Backends, Database, Store
 from aquifer_standalone.emulators import Azurite, Emulator, FakeGcsServer

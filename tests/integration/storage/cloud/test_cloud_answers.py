@@ -231,7 +231,12 @@ async def test_googles_batch_has_a_result_for_each_object_in_any_order():
 
 async def test_azures_batch_has_a_result_for_each_object_in_any_order():
     missing = "404 Not Found\r\nx-ms-error-code: "
-    results = {2: "202 Accepted", 0: "403 Forbidden", 3: f"{missing}ContainerNotFound", 1: f"{missing}BlobNotFound"}
+    results = {
+        2: "202 Accepted",
+        0: "403 Forbidden",
+        3: f"{missing}ContainerNotFound",
+        1: f"{missing}BlobNotFound",
+    }
     body = "".join(
         f"--b\r\nContent-Type: application/http\r\nContent-ID: {number}\r\n\r\nHTTP/1.1 {status}\r\n\r\n\r\n"
         for number, status in results.items()
@@ -327,7 +332,10 @@ async def test_s3s_costly_settings_are_found_in_headers_or_rules():
         "x-amz-replication-status": "PENDING",
     }
     found = await s3_surcharges((200, headers, b""))
-    assert set(filter(found.get, found)) == set(Surcharge) - {Surcharge.SOFT_DELETE, Surcharge.FOLDERS}
+    assert set(filter(found.get, found)) == set(Surcharge) - {
+        Surcharge.SOFT_DELETE,
+        Surcharge.FOLDERS,
+    }
     found = await s3_surcharges(
         (200, versioned, b""),
         xml("<L><Rule><DefaultRetention><Mode>GOVERNANCE</Mode></DefaultRetention></Rule></L>"),
@@ -344,7 +352,10 @@ async def test_s3s_costly_settings_are_found_in_headers_or_rules():
     [
         ({"Server": "AmazonS3"}, set()),
         ({}, {Surcharge.SOFT_DELETE}),
-        ({"X-Goog-Generation": "1"}, set(Surcharge) - {Surcharge.VERSIONING, Surcharge.STORAGE_CLASS}),
+        (
+            {"X-Goog-Generation": "1"},
+            set(Surcharge) - {Surcharge.VERSIONING, Surcharge.STORAGE_CLASS},
+        ),
     ],
 )
 async def test_what_the_s3_api_does_not_show_is_unknown(headers, unknown):

@@ -13,7 +13,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from fixtures.deployment.members import ROOT, tracked_files
 
 _PEM = serialization.Encoding.PEM
-_CREATE = {"create_default_context", "create_urllib3_context", "_create_unverified_context", "SSLContext"}
+_CREATE = {
+    "create_default_context",
+    "create_urllib3_context",
+    "_create_unverified_context",
+    "SSLContext",
+}
 # Without this argument, these create a context of their own.
 _NEED = {"PoolManager": "ssl_context", "HTTPSConnection": "context", "HTTPSHandler": "context"}
 _NEED |= {"AuthorizedSession": "auth_request", "DefaultAzureCredential": "transport"}
@@ -39,8 +44,12 @@ class Holder:
         self.pem = builder.sign(issuer.key, hashes.SHA256()).public_bytes(_PEM).decode()
 
     def load_into(self, context, folder, *chain):
-        key = self.key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-        (file := folder / "own.pem").write_text(key.decode() + self.pem + "".join(ca.pem for ca in chain))
+        key = self.key.private_bytes(
+            _PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        )
+        (file := folder / "own.pem").write_text(
+            key.decode() + self.pem + "".join(ca.pem for ca in chain)
+        )
         context.load_cert_chain(file)
 
 
@@ -63,7 +72,10 @@ def test_a_chain_may_end_at_any_trusted_ca_but_no_other(tmp_path, side, trusted)
     cas = {"root": root, "issuing": Holder("issuing", root), "sibling": Holder("sibling", root)}
     cas["stranger"] = Holder("issuing")
     trust = {"client": root.pem, "server": root.pem, side: cas[trusted].pem}
-    client, server = new_context(ca_pem=trust["client"]), new_context(server=True, ca_pem=trust["server"])
+    client, server = (
+        new_context(ca_pem=trust["client"]),
+        new_context(server=True, ca_pem=trust["server"]),
+    )
     server.verify_mode = ssl.CERT_REQUIRED
     for context, name in ((client, "app"), (server, "broker")):
         Holder(name, cas["issuing"], is_ca=False).load_into(context, tmp_path, cas["issuing"])
@@ -91,8 +103,8 @@ def test_no_other_code_creates_a_context():
             continue
         text = file.read_text()
         if any(word in text for word in (*_CREATE, *_NEED, "ssl=True")):
-            if names := list(_creating_calls(ast.parse(text))):
-                found[str(file.relative_to(ROOT))] = names
+            for name in _creating_calls(ast.parse(text)):
+                found.setdefault(str(file.relative_to(ROOT)), []).append(name)
     assert found == _ALLOWED, "use aquifer_rpc.tls.contexts.new_context"
 
 
@@ -100,5 +112,9 @@ def _creating_calls(tree):
     for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
         name = ast.unparse(call.func).rpartition(".")[2]
         given = {keyword.arg: ast.unparse(keyword.value) for keyword in call.keywords}
-        if name in _CREATE or given.get("ssl") == "True" or (name in _NEED and _NEED[name] not in given):
+        if (
+            name in _CREATE
+            or given.get("ssl") == "True"
+            or (name in _NEED and _NEED[name] not in given)
+        ):
             yield name

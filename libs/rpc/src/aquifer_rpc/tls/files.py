@@ -2,7 +2,6 @@
 
 import codecs
 import ssl
-from aquifer_rpc.tls.contexts import new_context
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ from opentelemetry import metrics
 
 from aquifer_rpc.settings import TlsClientSettings, TlsServerSettings
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.tls.contexts import new_context
 
 logger = structlog.get_logger(__name__)
 

@@ -42,7 +42,9 @@ from aquifer_storage.domain.ports import ObjectInfo, Surcharges
 _API_VERSION: Final = "2025-01-05"
 """The library's default is newer than Azurite, and at times than some regions."""
 _MAX_SINGLE_PUT_BYTES: Final = 5000 << 20
-_GONE: Final = re.compile(r"HTTP/\S+ (202\b|404\b.*\n(?i:x-ms-error-code): *BlobNotFound\b)", re.DOTALL)
+_GONE: Final = re.compile(
+    r"HTTP/\S+ (202\b|404\b.*\n(?i:x-ms-error-code): *BlobNotFound\b)", re.DOTALL
+)
 
 
 class AzureClient(CloudClient):
@@ -108,7 +110,9 @@ class AzureClient(CloudClient):
     def remove_many(self, keys: Sequence[str]) -> list[str]:
         """Deletes with one batch. It reads the raw response, because the library pairs the parts with requests by position."""
         calls: list[Any] = []
-        self._library.delete_blobs(*keys, raise_on_any_failure=False, raw_response_hook=calls.append)
+        self._library.delete_blobs(
+            *keys, raise_on_any_failure=False, raw_response_hook=calls.append
+        )
         gone: set[int] = set()
         for response in (call.http_response for call in calls):
             gone |= matching_parts(response.content_type, response.body(), _GONE)
@@ -193,7 +197,9 @@ class AzureClient(CloudClient):
             return AzureNamedKeyCredential(options.account, options.account_key.strip())
         if options.sas_token:
             return AzureSasCredential(options.sas_token.strip())
-        transport = RequestsTransport(session=self._token_session, session_owner=False, **self._timeouts)
+        transport = RequestsTransport(
+            session=self._token_session, session_owner=False, **self._timeouts
+        )
         try:
             self._identity = DefaultAzureCredential(transport=transport, **self._timeouts)
         except ValueError as error:

@@ -73,7 +73,9 @@ class GcsClient(CloudClient):
         self._once = {"timeout": self._timeout, "retry": None}
         try:
             credentials = _credentials(options)
-            self._session = AuthorizedSession(credentials, auth_request=Request(self._token_session))
+            self._session = AuthorizedSession(
+                credentials, auth_request=Request(self._token_session)
+            )
             self._library = Client(
                 project=None,
                 credentials=credentials,

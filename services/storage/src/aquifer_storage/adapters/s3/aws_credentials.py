@@ -127,7 +127,9 @@ class RefreshingCredentials(Provider):
         ) as span:
             try:
                 tls = https_context(self._ca_file)
-                with urllib3.PoolManager(timeout=_TIMEOUT_S, retries=False, ssl_context=tls) as http:
+                with urllib3.PoolManager(
+                    timeout=_TIMEOUT_S, retries=False, ssl_context=tls
+                ) as http:
                     found = self._fetch(http)
                 if self._lifetime_s(found) <= 0:
                     raise ValueError("they have already expired by this machine's clock")

@@ -42,7 +42,12 @@ def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str]) -> Surcharges
 def _invisible(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
     """The settings that this store may have, but that the S3 API does not show."""
     if any(name.lower().startswith(("x-goog-", "x-guploader-")) for name in head):
-        return Surcharge.SOFT_DELETE, Surcharge.OBJECT_LOCK, Surcharge.REPLICATION, Surcharge.FOLDERS
+        return (
+            Surcharge.SOFT_DELETE,
+            Surcharge.OBJECT_LOCK,
+            Surcharge.REPLICATION,
+            Surcharge.FOLDERS,
+        )
     return () if head.get("server") == "AmazonS3" else (Surcharge.SOFT_DELETE,)
 
 

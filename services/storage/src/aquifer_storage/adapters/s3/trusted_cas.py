@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Final
 
 import certifi
-from aquifer_rpc.tls.files import TlsFiles
 from aquifer_rpc.tls.contexts import new_context
+from aquifer_rpc.tls.files import TlsFiles
 
 RELOAD_INTERVAL_S: Final = 5.0
 
