@@ -60,6 +60,19 @@ async def test_a_password_comes_from_a_prompt_or_a_pipe(admin, piped_command):
     assert "is empty" in await aquifer.error("users", "create", "erin", code=2)
 
 
+async def test_an_acl_that_cannot_match_is_refused_but_a_stored_one_is_deleted(admin, piped_command):
+    account = "system:serviceaccount:shop"
+    options = f"--principal {account} --operation write --topic t".split()
+    for verb in ("create", "explain"):
+        assert f"User:{account}" in await piped_command.error("acls", verb, *options, code=2)
+    assert await admin.acls() == set()
+
+    await admin.set_acls(acl("a", "write topic t,u")._replace(principal=account))
+    options[-1] = "t,u"
+    await piped_command.out("acls", "delete", *options, "--yes")
+    assert await admin.acls() == set()
+
+
 async def test_a_delete_shows_its_acls_as_text_and_asks(admin, piped_command):
     stored = acl("a\x1b[2J\n[/x]", "read topic t")
     await admin.set_acls(stored)

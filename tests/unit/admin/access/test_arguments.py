@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 from aquifer_admin import cli
-from aquifer_admin.access.selection import Selection, operation_of
+from aquifer_admin.access.selection import Selection, check_effective, doubts_about, operation_of
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.terminal.passwords import read_password
 from aquifer_core.cluster_metadata.access import Operation, ResourceType
@@ -33,6 +33,14 @@ GRANT = "acls create --principal a"
         (f"{GRANT} --topic t --producer --allow --deny", "cannot be used together"),
         ("acls create --principal user:a --topic t --producer", "write User:NAME"),
         ("acls create --principal '' --topic t --producer", "write User:NAME"),
+        (f"{GRANT} --topic a,b --producer", "repeat --topic"),
+        (f"{GRANT} --topic 'a ' --producer", "no topic can match"),
+        (f"{GRANT} --topic a/ --prefixed --producer", "no topic can match"),
+        (f"{GRANT} --topic .. --producer", "no topic can match"),
+        (f"{GRANT} --topic {'t' * 250} --prefixed --producer", "longer than 249"),
+        (f"{GRANT} --topic t --producer --host 0.0.0.0", "for every host"),
+        ("acls create --principal User:a,User:b --topic t --producer", "repeat --principal"),
+        ("acls explain --principal a --operation read --topic a,b", "no topic can match"),
         ("acls delete --yes", "give --principal"),
         ("acls delete --principal a --yes", "give --principal, and --topic"),
         ("acls delete --all --operation read --yes", "--all needs"),
@@ -75,6 +83,26 @@ def test_wrong_usage(capsys, line, message):
 @pytest.mark.parametrize("text", ["describe-configs", "DESCRIBE_CONFIGS", "DescribeConfigs"])
 def test_an_operation_has_kafkas_spellings(text):
     assert operation_of(text) is Operation.DESCRIBE_CONFIGS
+
+
+@pytest.mark.parametrize(
+    ("principal", "kind", "name", "doubts"),
+    [
+        ("User:CN=*.example.com,O=Shop", ResourceType.TOPIC, "..", 0),
+        ("User:system:serviceaccount:shop:billing", ResourceType.GROUP, "a/b c", 0),
+        ("User:svc-*", ResourceType.GROUP, "a,b", 2),
+    ],
+)
+def test_unusual_names_are_accepted(principal, kind, name, doubts):
+    [acl] = Selection(
+        principals=[principal],
+        resources=[(kind, name)],
+        operations=[Operation.READ],
+        hosts=["0.0.0.0/0"],
+        prefixed=True,
+    ).exact()
+    check_effective(acl)
+    assert len(list(doubts_about(acl))) == doubts
 
 
 def test_addresses_are_stored_as_java_prints_them():

@@ -1,6 +1,7 @@
 """Finds the rule that allows or denies an operation, with the broker's own evaluation."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
@@ -15,14 +16,23 @@ from aquifer_core.cluster_metadata.access import (
 from aquifer_core.cluster_metadata.acl_index import AclIndex, Decision
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
 from aquifer_core.errors import AquiferError
+from aquifer_core.text.escaping import shell_word, shortened
 
 from aquifer_admin.access.failures import STANDARD_AUTHORIZER
 from aquifer_admin.access.selection import CLUSTER, Resource, java_host, word
 from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.output.errors import UsageError
 
 _SUPER_USERS: Final = "super.users"
 _ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 _AUTHORIZER: Final = "authorizer.class.name"
+_PRINCIPAL_BUILDER: Final = "principal.builder.class"
+_USUAL_BUILDERS: Final = (
+    "",
+    "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder",
+)
+_LAST_LEVEL_WITHOUT_CIDR: Final = 30
+"""The highest `metadata.version` of Apache Kafka 4.3."""
 _ONLY_ON_NODES: Final = "aquifer.authentication.timeout.ms"
 
 
@@ -54,6 +64,8 @@ class Authorizer:
 
     Attributes:
         why_unknown: completes "... is unknown, because".
+        has_other_principals: a plugin of Apache Kafka may match principals of another type than User.
+        ignores_cidr: the brokers compare a host only as text, as Apache Kafka does before 4.4.
     """
 
     super_users: frozenset[str] | None = None
@@ -62,6 +74,8 @@ class Authorizer:
     is_suspended: bool | None = None
     class_name: str | None = None
     why_unknown: str = ""
+    has_other_principals: bool = False
+    ignores_cidr: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,6 +108,8 @@ async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
         )
     each_broker = list(map(_authorizer, configs))
     first = each_broker[0]
+    if first.class_name == STANDARD_AUTHORIZER:
+        first = replace(first, ignores_cidr=await _predates_cidr(cluster))
     differing = {
         name: None
         for name in ("super_users", "allows_everyone")
@@ -102,10 +118,46 @@ async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
     return replace(first, **differing, why_unknown="brokers differ in it") if differing else first
 
 
+async def _predates_cidr(cluster: KafkaCluster) -> bool:
+    with suppress(AquiferError):
+        response = await cluster.ask_any(
+            "api_versions", client_software_name="aquifer", client_software_version="unknown"
+        )
+        return any(
+            feature.name == "metadata.version" and feature.max_version <= _LAST_LEVEL_WITHOUT_CIDR
+            for feature in response.supported_features
+        )
+    return False
+
+
+async def check_supported(cluster: KafkaCluster, acls: Sequence[Acl]) -> None:
+    """Raises `UsageError` for an ACL that only other brokers could match. Usual ACLs need no request."""
+    unusual = [acl for acl in acls if "/" in acl.host or not acl.principal.startswith("User:")]
+    authorizer = await read_authorizer(cluster) if unusual else Authorizer()
+    for acl in unusual:
+        check_principal_type(acl.principal, authorizer)
+        if "/" in acl.host and authorizer.ignores_cidr:
+            raise UsageError(
+                f"Apache Kafka before 4.4 never matches the CIDR block {acl.host}; repeat --host for each address"
+            )
+
+
+def check_principal_type(principal: str, authorizer: Authorizer) -> None:
+    """Raises `UsageError` unless a client of these brokers can have a principal of this type."""
+    if not principal.startswith("User:") and not authorizer.has_other_principals:
+        raise UsageError(
+            f"every client's principal has the type User, not {shortened(principal.partition(':')[0])!r};"
+            f" for a name with colons, write --principal {shortened(shell_word(f'User:{principal}'))}"
+        )
+
+
 def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> Explanation:
     """Decides as a broker does."""
     if question.principal in (authorizer.super_users or ()):
         return Explanation(allowed=True, ground=Ground.SUPER_USER)
+    if authorizer.ignores_cidr:
+        # They still count as ACLs of their resources.
+        acls = [acl._replace(host=f"{acl.host} (ignored)") if "/" in acl.host else acl for acl in acls]
     index = AclIndex(acls, default=bool(authorizer.allows_everyone))
     by_name = _is_protected(question) and bool(authorizer.on_broker_nodes)
     found = _verdict(_decide(index, question, by_name=by_name), authorizer, by_name=by_name)
@@ -130,7 +182,12 @@ def _authorizer(configs: Mapping[str, str]) -> Authorizer:
     on_nodes = bool(configs.get(_ONLY_ON_NODES))
     users, everyone = configs.get(_SUPER_USERS), configs.get(_ALLOW_EVERYONE, "false")
     listed = frozenset(filter(None, map(str.strip, (users or "").split(";"))))
+    builders = (value for key, value in configs.items() if key.endswith(_PRINCIPAL_BUILDER))
+    has_plugins = (configs.get(_AUTHORIZER) or STANDARD_AUTHORIZER) != STANDARD_AUTHORIZER or any(
+        builder not in _USUAL_BUILDERS for builder in builders
+    )
     return Authorizer(
+        has_other_principals=has_plugins and not on_nodes,
         super_users=None if users == "" and not on_nodes else listed,
         allows_everyone=everyone.strip().lower() == "true" if everyone else None,
         on_broker_nodes=on_nodes,

@@ -2,6 +2,7 @@
 
 import ipaddress
 import itertools
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -17,6 +18,7 @@ from aquifer_core.cluster_metadata.access import (
     Permission,
     ResourceType,
 )
+from aquifer_core.cluster_metadata.topology import topic_name_problem
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.text.escaping import shortened
 
@@ -148,14 +150,10 @@ def check_effective(acl: Acl) -> None:
         raise UsageError(
             f"* matches only on its own; for {shortened(name)!r}, give the start of the names and --prefixed"
         )
+    if acl.resource_type == ResourceType.TOPIC:
+        check_topic(name, is_prefix=acl.pattern_type == PatternType.PREFIXED)
     check_principal(acl.principal)
-    try:
-        if acl.host != WILDCARD:
-            ipaddress.ip_network(acl.host, strict=False)
-    except ValueError:
-        raise UsageError(
-            f"invalid host {shortened(acl.host)!r}; brokers compare addresses, so give one, a CIDR block or *"
-        ) from None
+    _check_host(acl.host)
     if acl.operation != Operation.ALL:
         check_operation(ResourceType(acl.resource_type), Operation(acl.operation))
     try:
@@ -164,11 +162,47 @@ def check_effective(acl: Acl) -> None:
         raise UsageError(error.message) from None
 
 
+def doubts_about(acl: Acl) -> Iterator[str]:
+    """Yields a sentence for each name that is legal, but looks like a pattern or a list."""
+    names = {"principal": acl.principal.partition(":")[2]}
+    if acl.resource_type in (ResourceType.GROUP, ResourceType.TRANSACTIONAL_ID):
+        names[word(ResourceType, acl.resource_type)] = acl.resource_name
+    for kind, name in names.items():
+        # A certificate's subject has commas, and may have a wildcard.
+        is_subject = kind == "principal" and "=" in name
+        if name != WILDCARD and not is_subject and re.search(r"[*,]|^\s|\s$", name):
+            yield f"The {kind} {shortened(name)!r} is matched literally, with any *, comma or space."
+
+
+def check_topic(name: str, *, is_prefix: bool = False) -> None:
+    """Raises `UsageError` unless a topic can have this name or prefix, or it is the wildcard."""
+    # A name may begin with dots, but not consist of one or two.
+    problem = topic_name_problem(f"{name}x" if is_prefix and name in (".", "..") else name)
+    if problem and name not in ("", WILDCARD):
+        remedy = "; repeat --topic for each name" if "," in name else ""
+        raise UsageError(f"no topic can match {shortened(name)!r}, which {problem}{remedy}")
+
+
+def _check_host(host: str) -> None:
+    if host == WILDCARD:
+        return
+    try:
+        network = ipaddress.ip_network(host, strict=False)
+    except ValueError:
+        raise UsageError(
+            f"invalid host {shortened(host)!r}; brokers compare addresses, so give one, a CIDR block or *"
+        ) from None
+    if network.is_unspecified or network.is_multicast:
+        raise UsageError(f"no client connects from {host}; for every host, give *")
+
+
 def check_principal(principal: str) -> None:
     """Raises `UsageError` for a misspelling of `User:name`."""
     kind, _, name = principal.partition(":")
     if not name or name != name.strip() or (kind != "User" and kind.strip().lower() == "user"):
         raise UsageError(f"invalid principal {shortened(principal)!r}; write User:NAME")
+    if re.search(r"[,;\s]User:", name):
+        raise UsageError(f"{shortened(principal)!r} is a list; repeat --principal for each user")
 
 
 def check_operation(kind: ResourceType, operation: Operation) -> None:

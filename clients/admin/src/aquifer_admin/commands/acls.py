@@ -19,7 +19,7 @@ from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.text.escaping import shortened
 
 from aquifer_admin.access.acls import create_acls, delete_acls, read_acls
-from aquifer_admin.access.explanation import Explanation, Ground, Question, explain, read_authorizer
+from aquifer_admin.access.explanation import Explanation, Ground, Question, check_principal_type, check_supported, explain, read_authorizer
 from aquifer_admin.access.selection import (
     CLUSTER,
     Resource,
@@ -27,6 +27,8 @@ from aquifer_admin.access.selection import (
     check_effective,
     check_operation,
     check_principal,
+    check_topic,
+    doubts_about,
     java_host,
     operation_of,
     principal_of,
@@ -167,13 +169,15 @@ async def create(
         check_effective(acl)
     async with connect(session, admin_settings(session)) as kafka:
         stored = set(await read_acls(kafka))
+        await check_supported(kafka, acls)
         if not dry_run:
             # Also those that are listed: the broker's copy can be behind a deletion.
             await create_acls(kafka, acls)
     new = _rows(acl for acl in acls if acl not in stored)
     existing = [acl for acl in acls if acl in stored]
     report = change_report("created", "ACL", _COLUMNS, new, dry_run=dry_run)
-    return _with_others(report, "existing", "Already there", existing)
+    doubts = dict.fromkeys(doubt for acl in acls for doubt in doubts_about(acl))
+    return with_notices(_with_others(report, "existing", "Already there", existing), list(doubts))
 
 
 @command(app, "delete", talks_kafka=True)
@@ -253,6 +257,7 @@ async def explain_operation(
     settings = admin_settings(session)
     async with connect(session, settings) as kafka:
         acls, authorizer = await read_acls(kafka), await read_authorizer(kafka)
+    check_principal_type(question.principal, authorizer)
     if not settings.bootstrap:
         # The metadata service has named these brokers. Only it knows of a suspension.
         authorizer = replace(authorizer, on_broker_nodes=True)
@@ -274,6 +279,8 @@ def _question(
         host=host,
     )
     check_principal(question.principal)
+    if resources[0][0] == ResourceType.TOPIC:
+        check_topic(resources[0][1])
     check_operation(resources[0][0], question.operation)
     try:
         if host is not None:

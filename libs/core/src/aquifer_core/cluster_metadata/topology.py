@@ -3,6 +3,7 @@
 Internal: applications use the values of `aquifer_client`.
 """
 
+import re
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -14,6 +15,9 @@ from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
+
+_MAX_NAME_LENGTH: Final = 249
+_LEGAL_NAME: Final = re.compile(r"[a-zA-Z0-9._-]+\Z")
 
 NO_LEADER: Final = -1
 REPLICATION_FEATURE: Final = "replication"
@@ -376,3 +380,16 @@ class TransactionState:
     partitions: tuple[TopicPartition, ...] = ()
     start_timestamp_ms: int = -1
     version: int = 0
+
+
+def topic_name_problem(name: str) -> str:
+    """Says why Kafka refuses a topic name, as a predicate; empty if it is legal."""
+    if not name:
+        return "is empty"
+    if name in (".", ".."):
+        return "is '.' or '..'"
+    if len(name) > _MAX_NAME_LENGTH:
+        return f"is longer than {_MAX_NAME_LENGTH} characters"
+    if not _LEGAL_NAME.match(name):
+        return "has characters other than ASCII letters, digits, '.', '_' and '-'"
+    return ""

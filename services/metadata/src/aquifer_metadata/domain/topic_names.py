@@ -1,14 +1,9 @@
 """Kafka's rules for topic names."""
 
-import re
-
 from aquifer_core.cluster_metadata.internal_topics import KRAFT_LOG, check_not_reserved
-from aquifer_core.cluster_metadata.topology import NewTopic
+from aquifer_core.cluster_metadata.topology import NewTopic, topic_name_problem
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from aquifer_core.text.escaping import shortened
-
-_MAX_LENGTH = 249
-_LEGAL = re.compile(r"[a-zA-Z0-9._-]+\Z")
 
 
 def check_topic_name(name: str) -> None:
@@ -17,7 +12,7 @@ def check_topic_name(name: str) -> None:
     Raises:
         InvalidRequestError: INVALID_TOPIC.
     """
-    problem = _problem(name)
+    problem = topic_name_problem(name)
     if problem:
         raise InvalidRequestError(
             f"topic name {shortened(name)!r} {problem}",
@@ -36,15 +31,3 @@ def check_new_name(new: NewTopic) -> None:
 def collision_name(name: str) -> str:
     """Returns a key that is equal for names that differ only in '.' and '_', which metrics cannot tell apart."""
     return name.replace(".", "_")
-
-
-def _problem(name: str) -> str:
-    if not name:
-        return "is empty"
-    if name in (".", ".."):
-        return "is '.' or '..'"
-    if len(name) > _MAX_LENGTH:
-        return f"is longer than {_MAX_LENGTH} characters"
-    if not _LEGAL.match(name):
-        return "has characters other than ASCII letters, digits, '.', '_' and '-'"
-    return ""
