@@ -39,9 +39,14 @@ async def test_a_broker_is_retired_and_every_record_stays(coordinated_cluster):
         )
         for value in (values[:5], values[5:]):
             await in_thread(lambda n=name, v=value: produce(cluster.bootstrap, n, v))
-    assert "but only 1 would be available" in await refusal(
-        admin, "brokers", "drain", "2", "--apply"
-    )
+    too_few = await refusal(admin, "brokers", "drain", "1", "2", "--apply")
+    assert "topics alter classic led --set diskless.enable=true" in too_few
+    too_few = await refusal(admin, "brokers", "drain", "2", "--apply")
+    assert "but only 1 would be available" in too_few
+    assert ("'classic'" in too_few, "'led'" in too_few) == (True, True)
+    altered = await admin.run(*"topics alter classic missing led --set retention.ms=30d --json".split())
+    assert [result["topic"] for result in altered.document["results"]] == ["classic", "led"]
+    assert (altered.code, [row["topic"] for row in altered.document["failed"]]) == (1, ["missing"])
     assert "brokers drain 2 --apply" in await refusal(admin, "brokers", "remove", "2")
     await cluster.start(3)
 

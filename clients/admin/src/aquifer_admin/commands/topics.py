@@ -20,7 +20,7 @@ from aquifer_core.config.topic import (
     REMOTE_STORAGE_ENABLE,
     may_have_placeholders,
 )
-from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import shell_arguments
 
@@ -32,6 +32,7 @@ from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_configs
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.in_turn import in_turn
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_REPLICAS
 from aquifer_admin.terminal.columns import PARTITION, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
@@ -48,7 +49,7 @@ from aquifer_admin.terminal.render import (
     with_notices,
 )
 from aquifer_admin.terminal.units import topic_config_value
-from aquifer_admin.topics.changes import alter_topic, delete_topics
+from aquifer_admin.topics.changes import Alteration, alter_topic, delete_topics
 from aquifer_admin.topics.creation import create_topic
 from aquifer_admin.trash.losses import change_text, deletion_texts
 from aquifer_admin.views.cluster_view import ClusterView
@@ -238,7 +239,7 @@ async def delete(
 @command(app, "alter", kafka_tool="kafka-configs.sh or kafka-topics.sh")
 async def alter(
     session: Session,
-    topic: TopicArgument,
+    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Names of topics.")],
     *,
     topic_id: TopicIdOption = None,
     assign: Annotated[
@@ -265,7 +266,7 @@ async def alter(
     validate_only: CheckOnly = False,
     yes: YesOption = False,
 ) -> Report:
-    """Change settings of a topic, or add partitions. If that deletes records now, it asks first; without a terminal it warns."""
+    """Change settings of topics, or add partitions. If that deletes records now, it asks first; without a terminal it warns."""
     changes = [
         *_changes(ConfigOperation.SET, assign),
         *_changes(ConfigOperation.APPEND, append),
@@ -279,16 +280,45 @@ async def alter(
         raise typer.BadParameter(
             "nothing to change; pass --set, --unset, --append, --subtract or --partitions"
         )
-    loss = await change_text(session, topic, changes) if changes and not yes else None
-    confirm_loss(loss, yes=validate_only)
-    done = await alter_topic(
-        session.metadata,
-        topic,
-        topic_id,
-        changes=changes,
-        partitions=partitions,
-        validate_only=validate_only,
+    names = list(dict.fromkeys(topics))
+    if topic_id is not None and len(names) > 1:
+        raise typer.BadParameter("--topic-id names one topic; give only that one")
+    asks = bool(changes) and not yes
+    losses = {name: await change_text(session, name, changes) for name in names if asks}
+    confirm_loss(" ".join(filter(None, losses.values())) or None, yes=validate_only)
+
+    async def alter_one(name: str) -> Report:
+        done = await alter_topic(
+            session.metadata,
+            name,
+            topic_id,
+            changes=changes,
+            partitions=partitions,
+            validate_only=validate_only,
+        )
+        return _alteration(name, done, losses.get(name), validate_only=validate_only)
+
+    if len(topics) == 1:
+        return await alter_one(names[0])
+    return _of_several(*await in_turn(names, alter_one))
+
+
+def _of_several(reports: Sequence[Report], failed: Sequence[tuple[str, AquiferError]]) -> Report:
+    """Joins the reports of single topics. A topic that was refused does not hold up the others."""
+    errors = [error for report in reports for error in report.errors]
+    errors += (f"{name}: {error.message}" for name, error in failed)
+    return Report(
+        document={
+            "results": [report.document for report in reports],
+            "failed": [{"topic": name, "error": error.message} for name, error in failed],
+        },
+        body=stacked(*(report.body for report in reports)),
+        exit_code=int(bool(errors)),
+        errors=errors,
     )
+
+
+def _alteration(topic: str, done: Alteration, loss: str | None, *, validate_only: bool) -> Report:
     title = "Would be extended" if validate_only else "Extended"
     parts = [] if done.extended is None else [_outcomes(title, [done.extended])]
     if done.configs is not None:

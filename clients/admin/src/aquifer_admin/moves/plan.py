@@ -5,6 +5,7 @@ A move in progress counts as done, so planning again after an interruption adds 
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.topology import (
     NO_LEADER,
@@ -21,6 +22,8 @@ from aquifer_core.text.escaping import shell_arguments, shell_word
 from aquifer_admin.moves.aligned import place_aligned
 from aquifer_admin.moves.classic import place_classic
 from aquifer_admin.moves.draft import Draft
+
+_MAX_NAMED_TOPICS: Final = 50
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +98,7 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
     aligned: list[Draft] = []
     classic: list[Draft] = []
     leaderless = []
+    lacking: dict[str, _Lack] = {}
     for topic in sorted(topics, key=lambda topic: topic.name):
         _check_factor(topic, goal)
         for info in () if is_coordinated(topic.configs) else topic.partitions:
@@ -104,9 +108,12 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
                 draft.is_forced = False
             elif draft.is_forced:
                 draft.replicas = [kept for kept in draft.replicas if kept not in goal.drained]
-                _check_enough(draft, usable_ids)
+                if (possible := len({*usable_ids, *draft.replicas})) < draft.factor:
+                    lacking.setdefault(topic.name, _Lack(draft.factor, possible))
             can_align = diskless_mode(topic.configs) is not None and draft.factor <= len(usable)
             (aligned if can_align else classic).append(draft)
+    if lacking:
+        raise _too_few_brokers(lacking, can_convert=any(broker.is_stateless for broker in brokers))
     place_aligned(aligned, usable)
     # After a rebuild, a replica may be on a broker that has not registered yet.
     racks = {broker_id: "" for draft in classic for broker_id in draft.replicas}
@@ -160,16 +167,37 @@ def _check_factor(topic: TopicInfo, goal: Goal) -> None:
         )
 
 
-def _check_enough(draft: Draft, usable: Collection[int]) -> None:
-    possible = len({*usable, *draft.replicas})
-    if possible >= draft.factor:
-        return
-    lower = f"`aquifer rebalance --topic {shell_word(draft.topic)} --replication-factor {possible}`"
-    raise _refusal(
-        f"topic {draft.topic!r} needs {draft.factor} brokers for its replicas, but only {possible}"
-        " would be available (stopped, drained and stateless ones get none); add or start a broker"
-        + (f", or use {lower}" if possible else "")
+class _Lack(NamedTuple):
+    """How many brokers a topic needs, and how many it could have."""
+
+    needed: int
+    possible: int
+
+
+def _too_few_brokers(lacking: Mapping[str, _Lack], *, can_convert: bool) -> InvalidRequestError:
+    """Names the topics that the remaining brokers cannot hold, and every way out."""
+    names = list(lacking)[:_MAX_NAMED_TOPICS]
+    first, *others = names
+    needed, possible = lacking[first]
+    text = (
+        f"topic {first!r} needs {needed} {'broker' if needed == 1 else 'brokers'} for its replicas, but only"
+        f" {possible} would be available (stopped, drained and stateless ones get none)"
     )
+    if others:
+        more = f" and {len(lacking) - len(names)} more" if len(lacking) > len(names) else ""
+        text += f"; too few also for {', '.join(map(repr, others))}{more}"
+    remedies = ["add or start a broker with a disk"]
+    if possible:
+        remedies.append(
+            f"use `aquifer rebalance --topic {shell_word(first)} --replication-factor {possible}`"
+        )
+    if can_convert or not possible:
+        options = "--set diskless.enable=true --set diskless.mode=coordinator"
+        remedies += (
+            f"convert with `aquifer topics alter {shell_arguments(*names, options=options)}`",
+            "delete the topics that are no longer needed",
+        )
+    return _refusal(f"{text}; {', or '.join(remedies)}")
 
 
 def _refusal(text: str) -> InvalidRequestError:
