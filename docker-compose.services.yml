@@ -24,6 +24,7 @@ services:
     environment:
       AQUIFER_ADMIN_MANAGER:
       AQUIFER_ADMIN_TRACE_VIEWER:
+      AQUIFER_ADMIN_TELEMETRY__OTLP_ENDPOINT:
       AQUIFER_ADMIN_BOOTSTRAP:
       AQUIFER_ADMIN_COMMAND_CONFIG: ${AQUIFER_ADMIN_COMMAND_CONFIG:+/etc/aquifer/client.properties}
     volumes:

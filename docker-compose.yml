@@ -277,6 +277,7 @@ services:
     environment:
       AQUIFER_METADATA_GRPC__LISTEN: 0.0.0.0:7200
       AQUIFER_METADATA_DATABASE__DSN: postgresql://aquifer@replica-postgres:5432/aquifer
+      OTEL_SERVICE_NAME: aquifer-replica-metadata
       PGPASSWORD: ${AQUIFER_POSTGRES_PASSWORD:-aquifer-local}
       AQUIFER_METADATA_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
       AQUIFER_METADATA_LOG__FORMAT: json
@@ -313,6 +314,7 @@ services:
       AQUIFER_ADMIN_LISTEN: 0.0.0.0:7900
       AQUIFER_ADMIN_ALLOW_HOST: console,${AQUIFER_HOST:-localhost}
       AQUIFER_ADMIN_TRACE_VIEWER: http://${AQUIFER_HOST:-localhost}:16686/trace/{trace_id}
+      AQUIFER_ADMIN_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
     ports:
       - "${AQUIFER_BIND:-127.0.0.1}:7900:7900"
     healthcheck:

@@ -1,4 +1,4 @@
-"""Writes the generated pages of docs/.
+"""Writes the generated pages of docs/, and the remedies in the alert rules.
 
 python docs/generate.py            writes
 python docs/generate.py --check    fails when a page is out of date or a requirement said to be met has no test
@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from aquifer_admin.health.kafka_faults import FAULTS
 from aquifer_core.health.findings import FindingCode
+from generators.alerts import alert_rules
 from generators.configuration import advanced_page, configuration_page, variables_page
 from generators.page import DOCS, MARK, ROOT, table
 from generators.telemetry import telemetry_page
@@ -132,6 +133,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "reference/variables.md": variables_page,
     "reference/why.md": why_page,
     "internals/requirements.md": requirements_page,
+    "../deploy/prometheus/alerts.yml": alert_rules,
 }
 
 
@@ -141,7 +143,7 @@ def main() -> None:
     parser.add_argument("--check", action="store_true", help="compare only")
     check = parser.parse_args().check
     for name, page in PAGES.items():
-        path, text = DOCS / name, page()
+        path, text = (DOCS / name).resolve(), page()
         if not check:
             path.parent.mkdir(exist_ok=True)
             path.write_text(text)

@@ -1,28 +1,37 @@
-# Alerting rules. Remedies: docs/operate/monitoring.md, "Alerts".
+# Alerting rules. `make docs` writes each description and runbook_url from docs/operate/monitoring.md, "Alerts".
+# Set Prometheus's external label aquifer_source_url to where you browse the source, ending in a slash, for absolute links.
 groups:
   - name: aquifer
     rules:
       - alert: AquiferSilent
-        expr: absent(aquifer_probe_up_ratio)
+        # Processes before 0.5.0 export only their probes.
+        expr: absent(aquifer_process_up_ratio) and absent(aquifer_probe_up_ratio)
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "no Aquifer service reports metrics, so no other alert can fire"
+          description: "No service reports metrics. Check the collector, Prometheus's scrape of it, and whether the services are running."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferServiceSilent
         expr: >-
-          (count by (service_name) (last_over_time(aquifer_probe_up_ratio[1d]))
-          unless count by (service_name) (aquifer_probe_up_ratio))
-          * scalar(count(aquifer_probe_up_ratio)) > 0
+          (count by (service_name)
+          (last_over_time(aquifer_process_up_ratio[1d]) or last_over_time(aquifer_probe_up_ratio[1d]))
+          unless count by (service_name) (aquifer_process_up_ratio or aquifer_probe_up_ratio))
+          * scalar(count(aquifer_process_up_ratio or aquifer_probe_up_ratio)) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "every instance of {{ $labels.service_name }} has stopped reporting metrics"
+          description: "Every instance of a service, broker, console or plugin has stopped reporting. Start it, or restore its route to the collector. If you removed it on purpose, the alert clears in a day."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferDependencyDown
         expr: min by (service_name, service_instance_id, aquifer_probe) (aquifer_probe_up_ratio) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.service_name }} cannot reach its {{ $labels.aquifer_probe }}"
+          description: "A service cannot reach the store or PostgreSQL. Restore the connection. Nothing needs a restart."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferTasksFailing
         expr: >-
           sum by (aquifer_task) (aquifer_task_failing) > 0
@@ -31,6 +40,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} tasks of kind {{ $labels.aquifer_task }} are failing"
+          description: "Copies, deletions or other tiering tasks keep failing. `aquifer status` and `aquifer why TOPIC` name the partition and the error."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferCopyLagOld
         expr: >-
           max by (aquifer_topic) (aquifer_remote_copy_lag_age_milliseconds) > 3600000
@@ -39,6 +50,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a rolled segment of {{ $labels.aquifer_topic }} has been waiting to be copied for over an hour"
+          description: "A closed segment has waited an hour to be copied. Run `aquifer why TOPIC`. Usually the store is down or throttling, or producers write faster than segments are copied."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferLoopFailing
         # Some loops run once a day, so age alone says nothing.
         expr: >-
@@ -48,12 +61,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the loop {{ $labels.aquifer_loop }} of {{ $labels.service_name }} keeps failing"
+          description: "A background job keeps failing. The process's `loop_failed` log line names the cause. If the job is `rollback detection`, the database may need a rebuild (docs/operate/recovery.md)."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferStoreRefuses
         expr: min by (service_instance_id, aquifer_operation) (aquifer_object_store_limit) < 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "the object store refuses every {{ $labels.aquifer_operation }}"
+          description: "The store refuses every request of one kind. Check the store's credentials, quota and capacity; run `aquifer store check`."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferInternalErrors
         # The first error creates the series at 1, which increase() does not see.
         expr: >-
@@ -65,6 +82,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.service_name }} failed in {{ $labels.rpc_method }}, or found corrupt data"
+          description: "A service failed unexpectedly, or found corrupt data. The process's log has the error and trace id. For corrupt data, run `aquifer scrub TOPIC`."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferCertificatesRefused
         expr: >-
           sum by (service_name, service_instance_id)
@@ -73,6 +92,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.service_name }} rejected its new TLS files and is using the previous ones"
+          description: "New TLS files are unusable. The log line `tls_files_refused` names the file. Install a matching certificate, key and CA."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferProviderUnreachable
         expr: >-
           sum by (service_instance_id)
@@ -81,59 +102,79 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.service_instance_id }} cannot read the identity provider's keys, so tokens with a new key will not work"
+          description: "A broker cannot fetch OAuth signing keys. Restore its connection to the identity provider (docs/secure/kafka-security.md#sign-in-with-oauth) before the keys rotate. `aquifer status` gives the cause."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferDatabaseConnectionsExhausted
         expr: sum by (service_instance_id) (increase(db_client_connection_timeouts_total[10m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "metadata timed out waiting for connections to PostgreSQL"
+          description: "The metadata service has no free database connection. Raise `AQUIFER_METADATA_DATABASE__POOL_SIZE`, or find what slows PostgreSQL."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferColdReadsHeldUp
         expr: max by (service_instance_id) (aquifer_broker_remote_reads_limit) <= 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "a broker is short of CPU and has throttled cold reads for 15 minutes"
+          description: "A broker lacks CPU, and slows reads from the bucket. Add CPU, move consumers, or raise `aquifer.remote.fetch.max.loop.delay.ms`."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferWalUploadsFailing
         expr: sum by (service_instance_id) (rate(aquifer_diskless_puts_total{aquifer_outcome!="ok"}[2m])) > 0
         for: 3m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.service_instance_id }} fails to upload WAL files"
+          description: "Diskless writes fail, and producers retry. Check storage and the store. The broker's `wal_put_failed` log line names the cause."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferWalReadsFailing
         expr: sum by (aquifer_outcome) (rate(aquifer_diskless_read_errors_total[2m])) > 0
         for: 3m
         labels: {severity: critical}
         annotations:
           summary: "diskless records cannot be read ({{ $labels.aquifer_outcome }})"
+          description: "Diskless records cannot be read. The log line `wal_read_failed` names the file. If the store is available, run `aquifer scrub TOPIC`."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferWalFilesOld
         expr: max(aquifer_wal_oldest_age_seconds) > 14400
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "a WAL file is more than four hours old"
+          description: "A WAL file is over four hours old. Run `aquifer wal` to see why it is kept (docs/operate/operations.md#wal-files)."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferWalFilesUnreadable
         expr: max(aquifer_wal_unreadable_files) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} WAL files have an unreadable footer"
+          description: "A WAL file is damaged. The manager's `wal_file_unreadable` log line names it. Restore it, or delete it once all records written at that time are tiered."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferFinding
         expr: max by (aquifer_finding_code) (aquifer_health_findings{aquifer_finding_severity="error"}) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "aquifer status fails with {{ $value }} findings of the kind {{ $labels.aquifer_finding_code }}"
+          description: "`aquifer status` reports an error. Run it, and look up the finding (docs/operate/failures.md#symptoms-and-findings)."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferShardsUnserved
         expr: max(aquifer_cluster_shards_unserved) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "no batch coordinator serves {{ $value }} shards in full"
+          description: "Coordinated topics take no records, or some cannot be read. `aquifer status` says whether the coordinator (docs/operate/failures.md#the-batch-coordinator) is down, or why it cannot serve."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferJournalNotMirrored
         expr: max(aquifer_coordinator_unmirrored_age_seconds) > 60
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "the offsets of the last {{ $value }} seconds are only in PostgreSQL"
+          description: "The coordinator cannot write to the bucket. Check storage and the store. Meanwhile coordinated topics are not tiered, and a rebuild could change their newest offsets."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferCoordinatorNearlyFull
         # Three quarters of the limits at which batches are refused.
         expr: >-
@@ -143,30 +184,40 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a batch coordinator is close to refusing batches"
+          description: "The coordinator will soon refuse batches. If `aquifer.coordinator.backlog` is high, its checkpoints (docs/glossary.md#diskless-topics) fail or are slow; read its log. Otherwise it remembers too many batches, so lower `AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS`."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferPartitionsOffline
         expr: max(aquifer_cluster_partitions_offline) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions have no leader"
+          description: "Partitions have no leader. Start the brokers that `aquifer status` names; see offline partitions (docs/operate/replication.md#offline-partitions)."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferTransactionsHanging
         expr: sum(aquifer_transactions_hanging) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} transactions have no coordinator and block read_committed consumers"
+          description: "Transactions block `read_committed` consumers. Commit or abort (docs/use/transactions.md#hanging-transactions) those that `aquifer status` names."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferPartitionsUnderReplicated
         expr: max(aquifer_cluster_partitions_under_replicated) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partitions have replicas that are not in sync"
+          description: "Replicas are out of sync. Check the brokers that `aquifer status` names, their disks and any replication throttle."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferPartitionsUnderMinIsr
         expr: max(aquifer_replication_under_min_isr_partitions) > 0
         for: 6m
         labels: {severity: critical}
         annotations:
           summary: "partitions are below min.insync.replicas and reject acks=all"
+          description: "Partitions refuse `acks=all`. Bring back the replicas that `aquifer status` names."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferConsumerGroupLagging
         # A busy group's lag is large but rises and falls, and a group that is catching up needs no help.
         expr: >-
@@ -177,6 +228,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "consumer group {{ $labels.aquifer_group }} is {{ $value }} records behind in {{ $labels.aquifer_topic }} and is not catching up"
+          description: "A group's lag has stayed above 1,000 for 15 minutes without falling. Run `aquifer groups describe GROUP`, and repair or add consumers before retention deletes the records. Delete an abandoned group with `kafka-consumer-groups.sh`. For `(other)` (docs/operate/monitoring.md#group-lag), run `aquifer groups list`."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferShareGroupLagging
         expr: >-
           sum by (aquifer_group, aquifer_topic) (aquifer_share_group_lag) > 1000
@@ -186,3 +239,5 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "share group {{ $labels.aquifer_group }} is {{ $value }} records behind in {{ $labels.aquifer_topic }} and is not catching up"
+          description: "A share group is falling behind. Describe it with `kafka-share-groups.sh`, and repair or add consumers before retention deletes the records."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"

@@ -19,6 +19,8 @@ from fixtures.clients.kafka_traffic import (
     produce,
     records_of,
 )
+from fixtures.polling import eventually
+from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic, TieredTopic
 from kio.schema.errors import ErrorCode
@@ -26,6 +28,7 @@ from kio.schema.errors import ErrorCode
 pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
 
 FAILURES: Final = "__remote_segments_to_be_deleted"
+BEHIND_A_SERVICE: Final = {"s3": "object store", "postgres": "database"}
 TOLD_S: Final = 40.0
 """Time by which a cold reader gets a storage error."""
 
@@ -65,6 +68,20 @@ OUTAGES = (
     Outage(process="metadata", paused=True, topics_can_be_created=False, cold_goes_on=True),
     Outage(process="postgres", topics_can_be_created=False, cold_goes_on=True),
 )
+
+
+async def until_status_names(suite: RunningSuite, subject: str) -> None:
+    """Waits until the first finding of `aquifer status` is the outage."""
+    roles = ("metadata", "manager", "storage")
+    command = AdminCommand(**{role: suite.stack.address(role) for role in roles})
+
+    async def is_named() -> bool:
+        findings = (await command.run("status", "--json")).document["findings"]
+        return [(item["code"], item["subject"]) for item in findings[:1]] == [
+            ("service_down", subject)
+        ]
+
+    await eventually(is_named, 60, 1.0)
 
 
 def produce_one_by_one(bootstrap: str, topic: str, count: int) -> list[Record]:
@@ -127,6 +144,8 @@ async def test_outage_spares_local_traffic_and_tiering_catches_up(
                 errors = await cold_answers(topic, TOLD_S if outage.told else 2.0, told=outage.told)
                 assert errors <= {ErrorCode.none, ErrorCode.kafka_storage_error}
                 assert not outage.told or ErrorCode.kafka_storage_error in errors
+            if outage.process in BEHIND_A_SERVICE:
+                await until_status_names(chaos_suite, BEHIND_A_SERVICE[outage.process])
         assert_same(await asyncio.to_thread(patient.pull, len(acked)), acked)
     after = await topic.until_cold()
     assert after.tiered > before.tiered

@@ -1,6 +1,7 @@
 """Evaluates the alert rules with promtool."""
 
 import json
+import re
 import subprocess
 
 import pytest
@@ -11,6 +12,7 @@ from fixtures.programs import require_program
 RULES = ROOT / "deploy/prometheus/alerts.yml"
 STORAGE = 'aquifer_probe_up_ratio{service_name="aquifer-storage"}'
 METADATA = 'aquifer_probe_up_ratio{service_name="aquifer-metadata"}'
+LIFE = 'aquifer_process_up_ratio{service_name="aquifer-%s"}'
 ERRORS = 'aquifer_rpc_server_duration_seconds_count{aquifer_rpc_code="DATA_LOSS"}'
 TLS = 'aquifer_tls_reads_total{aquifer_outcome="refused"}'
 KEY_READS = 'aquifer_oauth_key_reads_total{aquifer_outcome="failed"}'
@@ -21,6 +23,7 @@ HEALTHY = {
     "aquifer_cluster_partitions_under_replicated": "0x35 3x5",
     STORAGE: "1x40",
     METADATA: "1x40",
+    LIFE % "manager": "1x40",
     ERRORS: "3x40",
     TLS: "1x40",
     'aquifer_diskless_puts_total{aquifer_outcome="ok"}': "0+240x40",
@@ -43,6 +46,9 @@ CASES = [
     (None, {STORAGE: "1x37 stale"}),
     ("AquiferSilent", dict.fromkeys(HEALTHY, "1x10 stale")),
     ("AquiferServiceSilent", {STORAGE: "1x10 stale"}),
+    ("AquiferServiceSilent", {LIFE % "manager": "1x10 stale"}),
+    # An upgrade adds the sign of life.
+    (None, {LIFE % "storage": "_x20 1x20"}),
     ("AquiferDependencyDown", {STORAGE: "1x30 0x10"}),
     ("AquiferPartitionsOffline", {"aquifer_cluster_partitions_offline": "0x35 1x5"}),
     ("AquiferTransactionsHanging", {"aquifer_transactions_hanging": "1x40"}),
@@ -98,6 +104,16 @@ def test_every_alert_has_a_case():
     assert {rule["alert"] for group in groups for rule in group["rules"]} == {
         alert for alert, _ in CASES if alert
     }
+
+
+def test_every_alert_carries_its_remedy_and_links_to_pages_that_exist():
+    [group] = yaml.safe_load(RULES.read_text())["groups"]
+    for rule in group["rules"]:
+        annotations = rule["annotations"]
+        assert annotations["description"].count(". ") >= 1, rule["alert"]
+        assert "docs/operate/monitoring.md#alerts" in annotations["runbook_url"]
+        for page in re.findall(r"docs/[\w/-]+\.md", " ".join(annotations.values())):
+            assert (ROOT / page).is_file()
 
 
 @pytest.mark.parametrize(("alert", "changes"), CASES)

@@ -104,7 +104,9 @@ def test_brokers_wait_for_metadata_and_never_for_the_cold_path() -> None:
 def test_the_service_accepts_its_variables(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     settings_type, prefix = _SETTINGS[name]
     variables = resolved(SERVICES[name]["environment"])
-    assert all(key.startswith(prefix) for key in variables.keys() - {"PGPASSWORD"})
+    assert all(
+        key.startswith(prefix) for key in variables.keys() - {"PGPASSWORD", "OTEL_SERVICE_NAME"}
+    )
     for key, value in variables.items():
         monkeypatch.setenv(key, value)
     settings = load_settings(settings_type, prefix)
@@ -116,6 +118,11 @@ def test_the_admin_command_understands_its_variables(service: str, name: str) ->
     command: Any = typer.main.get_command(app).commands[name]  # type: ignore[attr-defined]
     known = {variable for each in command.params for variable in _variables_of(each)}
     assert known >= set(SERVICES[service]["environment"])
+
+
+def test_the_console_exports_its_findings() -> None:
+    variables = SERVICES["console"]["environment"]
+    assert variables["AQUIFER_ADMIN_TELEMETRY__OTLP_ENDPOINT"] == "http://otel-collector:4317"
 
 
 def _variables_of(parameter: Any) -> list[str]:

@@ -20,6 +20,16 @@ def test_a_replica_has_brokers_and_a_metadata_service_and_calls_the_source_with_
         assert config.properties[f"remote.log.{service}.token.file"] == "/etc/aquifer/source/token"
 
 
+def test_its_processes_report_under_names_of_their_own():
+    manifests = render(**VALUES, otlpEndpoint="http://collector:4317")
+    for pod in pods(manifests):
+        if (name := pod.container["name"]) != "broker":
+            variables = {entry["name"]: entry.get("value") for entry in pod.container["env"]}
+            prefix = name.replace("console", "admin").upper()
+            assert variables[f"AQUIFER_{prefix}_TELEMETRY__OTLP_ENDPOINT"].endswith(":4317")
+            assert variables["OTEL_SERVICE_NAME"] == f"aquifer-replica-{name}"
+
+
 def test_a_source_without_brokers_gets_a_manager_on_request():
     assert "aquifer-manager" not in of_kind(render(), "StatefulSet")
     assert "aquifer-manager" in of_kind(render(manager={"forReplicas": True}), "StatefulSet")

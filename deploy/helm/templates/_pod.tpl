@@ -33,6 +33,10 @@ securityContext:
 {{- range $key, $value := index . 1 | fromYaml -}}
 {{- $_ := set $variables (printf "AQUIFER_%s_%s" (include "aquifer.program" $ | replace "console" "admin" | upper) $key) $value -}}
 {{- end -}}
+{{- /* Under the names of the source's processes, no alert would notice that a read replica's have stopped. */ -}}
+{{- if and (first .).Values.otlpEndpoint ((first .).Values.readReplica).of (has (last .) (list "metadata" "console")) -}}
+{{- $_ := set $variables "OTEL_SERVICE_NAME" (print "aquifer-replica-" (last .)) -}}
+{{- end -}}
 {{- range $key, $value := (include "aquifer.values" (list (first .) (last .)) | fromJson).env -}}
 {{- $_ := set $variables $key $value -}}
 {{- end -}}

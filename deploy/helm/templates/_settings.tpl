@@ -156,6 +156,9 @@ METADATA: {{ include "aquifer.address" (list . "metadata") }}
 {{- if include "aquifer.deployed" (list . "manager") }}
 MANAGER: {{ include "aquifer.managers" . }}
 {{- end }}
+{{- with .Values.otlpEndpoint }}
+TELEMETRY__OTLP_ENDPOINT: {{ quote . }}
+{{- end }}
 {{- with .Values.console.traceViewer }}
 TRACE_VIEWER: {{ quote . }}
 {{- end }}

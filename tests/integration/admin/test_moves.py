@@ -44,7 +44,9 @@ async def test_a_broker_is_retired_and_every_record_stays(coordinated_cluster):
     too_few = await refusal(admin, "brokers", "drain", "2", "--apply")
     assert "but only 1 would be available" in too_few
     assert ("'classic'" in too_few, "'led'" in too_few) == (True, True)
-    altered = await admin.run(*"topics alter classic missing led --set retention.ms=30d --json".split())
+    altered = await admin.run(
+        "topics", "alter", "classic", "missing", "led", "--set=retention.ms=30d", "--json"
+    )
     assert [result["topic"] for result in altered.document["results"]] == ["classic", "led"]
     assert (altered.code, [row["topic"] for row in altered.document["failed"]]) == (1, ["missing"])
     assert "brokers drain 2 --apply" in await refusal(admin, "brokers", "remove", "2")

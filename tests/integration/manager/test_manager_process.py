@@ -140,6 +140,8 @@ async def test_copy_has_one_trace_and_updates_metrics(
             return [point.value for point in otlp_collector.points if point.name == name]
 
         await eventually(lambda: 1024 in measured("aquifer.remote.copy.bytes"))
+        await eventually(lambda: 1 in measured("aquifer.process.up"))
+        await eventually(lambda: 0 in measured("aquifer.remote.delete.errors"))
         await eventually(lambda: 0 in measured("aquifer.remote.copy.lag.segments"))
         await eventually(lambda: len(measured("aquifer.task.since_success")) >= 2)
         await eventually(lambda: 0 in measured("aquifer.remote.reader.pending"))

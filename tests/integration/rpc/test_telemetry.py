@@ -92,7 +92,7 @@ async def test_more_series_than_a_message_holds_arrive(otlp_collector: OtlpColle
         sys.executable, "-c", _MANY, otlp_collector.endpoint, str(_SERIES)
     )
     assert await process.wait() == 0
-    topics = {point.attributes.get("topic") for point in otlp_collector.points}
+    topics = {point.attributes.get("topic") for point in otlp_collector.points} - {None}
     assert len(topics) == _SERIES
 
 

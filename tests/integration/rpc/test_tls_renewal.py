@@ -292,6 +292,14 @@ async def test_refused_files_are_counted_for_the_operator(
         assert process.stdout is not None
         async with asyncio.timeout(60):
             await process.stdout.readline()
+        at_start = {
+            ("aquifer.process.up", 1),
+            ("aquifer.tls.reads", 0),
+            ("aquifer.loop.failures", 0),
+        }
+        await eventually(
+            lambda: at_start <= {(point.name, point.value) for point in otlp_collector.points}
+        )
         rotation.server.key_file.write_bytes(FORMER.issue().key)
         await eventually(lambda: _counted(otlp_collector, "refused"))
         rotation.server.write(NEXT, pair=NEXT.issue())
@@ -303,7 +311,9 @@ async def test_refused_files_are_counted_for_the_operator(
 
 def _counted(collector: OtlpCollector, outcome: str) -> bool:
     return any(
-        point.name == "aquifer.tls.reads" and point.attributes["aquifer.outcome"] == outcome
+        point.name == "aquifer.tls.reads"
+        and point.attributes["aquifer.outcome"] == outcome
+        and point.value
         for point in collector.points
     )
 

@@ -161,7 +161,7 @@ async def test_a_located_error_keeps_class_reason_and_metadata() -> None:
             "manager at a:1,b:2: epoch 3 < 4 refresh", metadata={"given": "3"}
         )
         late = peer.located(DeadlineExceededError("time was up"))
-        assert late.message.endswith("; increase --timeout")
+        assert late.message.endswith("names no outage, increase --timeout")
 
 
 def test_connection_error_shows_the_os_message() -> None:

@@ -65,6 +65,14 @@ async def console(
             help=f"Link to your trace viewer; {TRACE_ID_FIELD} in the URL stands for a trace.",
         ),
     ] = None,
+    otlp: Annotated[
+        str | None,
+        typer.Option(
+            envvar="AQUIFER_ADMIN_TELEMETRY__OTLP_ENDPOINT",
+            metavar="URL",
+            help="Export the findings and a sign of life to this OTLP/gRPC collector. Default: the OTEL_* variables decide.",
+        ),
+    ] = None,
 ) -> Report:
     """Serve a read-only web console until interrupted. With TLS it needs a viewer's --token-file."""
     settings = ConsoleSettings(
@@ -86,7 +94,8 @@ async def console(
 
     from aquifer_admin.web.server import serving, stop_signal  # noqa: PLC0415
 
-    with telemetry(TelemetrySettings(), "aquifer-console"), stop_signal() as stopped:
+    exporting = TelemetrySettings(otlp_endpoint=otlp or None)
+    with telemetry(exporting, "aquifer-console"), stop_signal() as stopped:
         async with serving(session, settings) as url:
             report = Report(document={"url": url}, body=f"The console is at {url}")
             emit(report, as_json=context.params["as_json"])

@@ -99,6 +99,8 @@ class ReadReplica:
         environment = {
             **stack.settings.metadata,
             "AQUIFER_METADATA_DATABASE__DSN": stack.postgres.dsn_of(name.replace("-", "_")),
+            # Under the name of the source's service, no alert would notice that it has stopped.
+            "OTEL_SERVICE_NAME": "aquifer-replica-metadata",
         }
         if stack.credentials:
             identities = stack.credentials.replica_identities_file
@@ -113,7 +115,11 @@ class ReadReplica:
         return replace(
             spec,
             name=f"{name}-console",
-            env={**spec.env, "AQUIFER_ADMIN_METADATA": self.metadata},
+            env={
+                **spec.env,
+                "AQUIFER_ADMIN_METADATA": self.metadata,
+                "OTEL_SERVICE_NAME": "aquifer-replica-console",
+            },
             depends_on=(f"{name}-metadata",),
         )
 

@@ -442,6 +442,11 @@ class Stack:
             "COLLECTOR": self.settings.otlp_endpoint if self.settings.console_shows_traces else "",
         }
         environment = {f"AQUIFER_ADMIN_{name}": value or "" for name, value in values.items()}
+        if self.settings.otlp_endpoint:
+            # The console's own traces would be in the way among those that it shows.
+            signal = "METRICS_" if self.settings.console_shows_traces else ""
+            environment[f"OTEL_EXPORTER_OTLP_{signal}ENDPOINT"] = self.settings.otlp_endpoint
+            environment[f"OTEL_EXPORTER_OTLP_{signal}PROTOCOL"] = "grpc"
         if self.credentials:
             environment |= self.credentials.cli_environment(Role.VIEWER)
         address = f"{LOOPBACK}:{port.number}"

@@ -5,6 +5,7 @@ metadata key `kind` names it, from the fixed list below.
 """
 
 import asyncio
+import re
 from contextlib import suppress
 from typing import Final
 
@@ -100,6 +101,23 @@ _TRUSTED_ONLY_FROM_AQUIFER: Final = frozenset(
 RESPONSE_TOO_LARGE: Final = "the response is too large"
 _TOO_LARGE: Final = "message larger than max"
 _REQUESTS_TOO_LARGE: Final = ("CLIENT: Sent", "SERVER: Received")
+
+# gRPC's own texts name parts of HTTP/2 and of its implementation. The first match applies.
+_PLAIN_WORDS: Final = (
+    (
+        re.compile(r"^failed to connect.*(SETTINGS frame|timed out|timeout|deadline)", re.I | re.S),
+        "failed to connect: no answer",
+    ),
+    (
+        re.compile(r"^(?!failed to connect).*(ping|watchdog) timeout", re.I),
+        "the peer stopped answering",
+    ),
+    (
+        re.compile(r"^(Stream removed|Socket closed|Cancelling all calls|(Received )?RST_STREAM)"),
+        "the connection was closed during the call",
+    ),
+)
+_GRPC_DEADLINE: Final = re.compile(r"^(Stream removed|Deadline Exceeded)")
 
 _BY_KIND: Final[dict[str, type[AquiferError]]] = {cls.__name__: cls for cls in CODES}
 _CODE_OF_NUMBER: Final[dict[int, StatusCode]] = {code.value[0]: code for code in StatusCode}
@@ -204,7 +222,7 @@ def from_cancellation(error: BaseException) -> AquiferError | asyncio.CancelledE
 
 def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> AquiferError:
     """Decodes a status without Aquifer's details, which gRPC, a proxy or a foreign server made."""
-    text = message or code.name
+    text = _in_plain_words(code, message) or code.name
     if code in (StatusCode.UNAVAILABLE, StatusCode.CANCELLED) or _is_unknown(code, message):
         return core.RemoteStorageUnavailableError(
             text, reason=_R.PEER_UNAVAILABLE, retry_after_ms=retry_after_ms
@@ -221,6 +239,13 @@ def _bare(code: StatusCode, message: str, retry_after_ms: int | None) -> Aquifer
     if code not in _BY_CODE:
         text = f"{code.name}: {text}"
     return cls(text, retry_after_ms=retry_after_ms)
+
+
+def _in_plain_words(code: StatusCode, message: str) -> str:
+    """Rewords what gRPC says of a peer that hangs or disappears. The error's cause keeps the original."""
+    if code is StatusCode.DEADLINE_EXCEEDED:
+        return "no answer before the deadline" if _GRPC_DEADLINE.match(message) else message
+    return next((words for pattern, words in _PLAIN_WORDS if pattern.match(message)), message)
 
 
 def _too_large(text: str) -> AquiferError:

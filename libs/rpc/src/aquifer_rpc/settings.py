@@ -121,8 +121,8 @@ class GrpcServerSettings(Group):
     """Enables gRPC reflection, for tools such as grpcurl."""
     probe_interval_s: PositiveFloat = 1.0
     """Interval between readiness probes of dependencies."""
-    probe_deadline_s: PositiveFloat = 2.0
-    """Timeout of a readiness probe."""
+    probe_deadline_s: PositiveFloat = 5.0
+    """How long a dependency may leave readiness probes unanswered before it counts as down."""
     drain_delay_s: float = Field(default=0.0, ge=0)
     """Time between NOT_SERVING and refusing new RPCs, for load balancers to notice."""
     drain_grace_s: float = Field(default=10.0, ge=0)

@@ -52,6 +52,7 @@ from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
 )
 from aquifer_core.bounds.services import REPLICA_WATCHES
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_rpc.dependency_health import DATABASE
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -179,7 +180,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server = GrpcServer(
             settings.grpc,
             name="metadata",
-            probes={"postgresql": database.reserved.ping},
+            probes={DATABASE: database.reserved.ping},
             endless_methods=_ENDLESS_METHODS,
             guard=DatabaseGuard(detector, older),
             # The Kafka plugin of release 0.4.0 or earlier reopens all its watches at once.

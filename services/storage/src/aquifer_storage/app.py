@@ -25,9 +25,11 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.dependency_health import KEY_RING, OBJECT_STORE
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
+from aquifer_rpc.server.probing import OverlappingProbe, Probe
 from pydantic import SecretStr
 
 from aquifer_storage import __version__
@@ -106,7 +108,10 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             ReadOnlyObjectStore(backend, settings.key_prefix) if settings.read_only else backend
         )
         ring = key_ring(settings)
-        probes = {"object store": objects.check, **await _key_ring_probe(ring)}
+        store_probe = OverlappingProbe(
+            probe=objects.check, last_answer_s=lambda: backend.totals.last_answer_s
+        )
+        probes: dict[str, Probe] = {OBJECT_STORE: store_probe, **await _key_ring_probe(ring)}
         limits = await work_limits(settings, stack)
         connections, hedge_ratio = _request_settings(settings)
         max_deletions = max(1, connections * 3 // 4)
@@ -256,7 +261,7 @@ async def _key_ring_probe(ring: KeyRing | None) -> dict[str, Callable[[], Awaita
     if ring is None:
         return {}
     await ring.check()
-    return {"key ring": ring.check}
+    return {KEY_RING: ring.check}
 
 
 def object_store(settings: StorageSettings) -> Store:

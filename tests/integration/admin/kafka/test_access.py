@@ -60,7 +60,9 @@ async def test_a_password_comes_from_a_prompt_or_a_pipe(admin, piped_command):
     assert "is empty" in await aquifer.error("users", "create", "erin", code=2)
 
 
-async def test_an_acl_that_cannot_match_is_refused_but_a_stored_one_is_deleted(admin, piped_command):
+async def test_an_acl_that_cannot_match_is_refused_but_a_stored_one_is_deleted(
+    admin, piped_command
+):
     account = "system:serviceaccount:shop"
     options = f"--principal {account} --operation write --topic t".split()
     for verb in ("create", "explain"):

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 from aquifer_core.cluster_metadata.access import (
     INSPECTING,
@@ -110,7 +110,7 @@ async def read_authorizer(cluster: KafkaCluster) -> Authorizer:
     first = each_broker[0]
     if first.class_name == STANDARD_AUTHORIZER:
         first = replace(first, ignores_cidr=await _predates_cidr(cluster))
-    differing = {
+    differing: dict[str, Any] = {
         name: None
         for name in ("super_users", "allows_everyone")
         if any(getattr(other, name) != getattr(first, name) for other in each_broker)
@@ -157,7 +157,9 @@ def explain(question: Question, acls: Sequence[Acl], authorizer: Authorizer) -> 
         return Explanation(allowed=True, ground=Ground.SUPER_USER)
     if authorizer.ignores_cidr:
         # They still count as ACLs of their resources.
-        acls = [acl._replace(host=f"{acl.host} (ignored)") if "/" in acl.host else acl for acl in acls]
+        acls = [
+            acl._replace(host=f"{acl.host} (ignored)") if "/" in acl.host else acl for acl in acls
+        ]
     index = AclIndex(acls, default=bool(authorizer.allows_everyone))
     by_name = _is_protected(question) and bool(authorizer.on_broker_nodes)
     found = _verdict(_decide(index, question, by_name=by_name), authorizer, by_name=by_name)

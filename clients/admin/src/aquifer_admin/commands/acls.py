@@ -19,7 +19,15 @@ from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.text.escaping import shortened
 
 from aquifer_admin.access.acls import create_acls, delete_acls, read_acls
-from aquifer_admin.access.explanation import Explanation, Ground, Question, check_principal_type, check_supported, explain, read_authorizer
+from aquifer_admin.access.explanation import (
+    Explanation,
+    Ground,
+    Question,
+    check_principal_type,
+    check_supported,
+    explain,
+    read_authorizer,
+)
 from aquifer_admin.access.selection import (
     CLUSTER,
     Resource,

@@ -117,10 +117,12 @@ async def status(session: Session) -> Report:
     """Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error."""
     health = await read_health(session)
     texts = [finding for finding in health.findings if finding.code not in _IN_OTHER_FIELDS]
-    down = (finding.subject for finding in health.findings if finding.code in _DOWN)
+    down = dict.fromkeys(finding.subject for finding in health.findings if finding.code in _DOWN)
+    # Programs also find there the services that an outage keeps from serving.
+    cut_off = [f"{row.role} at {row.address}" for row in health.services if row.outage]
     document: Document = {
         "ok": not any(finding.is_error for finding in health.findings),
-        "down": list(dict.fromkeys(down)),
+        "down": [*down, *cut_off],
         "errors": [finding.text for finding in texts if finding.is_error],
         "warnings": [finding.text for finding in texts if not finding.is_error],
         "findings": finding_documents(health.findings),
@@ -137,9 +139,7 @@ async def status(session: Session) -> Report:
         "trash": health.trash and asdict(health.trash),
     }
     verdict = (
-        "Everything is up."
-        if document["ok"]
-        else f"Down: {', '.join(document['down']) or 'see the errors'}."
+        "Everything is up." if document["ok"] else f"Down: {', '.join(down) or 'see the errors'}."
     )
     notices = filter(None, [*health.notices, health.trash.notice if health.trash else None])
     body = stacked(*_tables(health, document), *notices, *finding_lines(health.findings), verdict)

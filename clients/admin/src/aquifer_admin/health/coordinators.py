@@ -12,6 +12,7 @@ from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import State, failed_check, probe
+from aquifer_admin.health.service_watch import ServiceWatch
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.services.peer import Role
@@ -53,18 +54,19 @@ class CoordinatorStatus:
     findings: list[Finding] = field(default_factory=list)
 
 
-async def coordinator_status(session: Session, snapshot: Snapshot) -> CoordinatorStatus:
+async def coordinator_status(watch: ServiceWatch, snapshot: Snapshot) -> CoordinatorStatus:
     """Checks the coordinators if a topic needs them. A failed lookup is a finding."""
     found = CoordinatorStatus()
     if any(is_coordinated(topic.configs) for topic in snapshot.topics):
         try:
-            await _check(session, found)
+            await _check(watch, found)
         except AquiferError as error:
             found.findings.append(failed_check("coordinators", Role.METADATA, error))
     return found
 
 
-async def _check(session: Session, found: CoordinatorStatus) -> None:
+async def _check(watch: ServiceWatch, found: CoordinatorStatus) -> None:
+    session = watch.session
     described = await session.metadata.describe_coordinators()
     if names := described.topics_without_log:
         cause = f"journal: the database has no log for partitions of {', '.join(names)}"
@@ -72,7 +74,8 @@ async def _check(session: Session, found: CoordinatorStatus) -> None:
     # The mirror is read first, because it follows the head.
     mirrored = None
     try:
-        mirrored = await _mirrored_sequences(session, described.cluster_id)
+        listing = _mirrored_sequences(session, described.cluster_id)
+        mirrored = await watch.unless_silent(Role.STORAGE, listing)
     except AquiferError as error:
         found.findings.append(failed_check("journal mirror", Role.STORAGE, error))
     if (shards := await session.metadata.shards()) is None:

@@ -1,6 +1,7 @@
 """Whether the services and brokers serve."""
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
@@ -11,6 +12,8 @@ from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_rpc.client.readiness import dependency_trouble
+from aquifer_rpc.dependency_health import DATABASE, KEY_RING, OBJECT_STORE, Trouble
 
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Peer, Role, cause
@@ -27,6 +30,40 @@ _DEPENDENCY: Final[Mapping[str, str]] = {
     Role.METADATA: " and PostgreSQL",
     Role.STORAGE: " and the object store",
 }
+
+
+class Dependency(NamedTuple):
+    """Something without which a running service does not serve.
+
+    Attributes:
+        probe: Its name in the service's health check.
+        subject: Its name as the subject of a finding.
+        name: Its name in a sentence.
+    """
+
+    role: Role
+    probe: str
+    subject: str
+    name: str
+
+
+_DEPENDENCIES: Final = (
+    Dependency(Role.METADATA, DATABASE, "database", "the PostgreSQL database"),
+    Dependency(Role.STORAGE, OBJECT_STORE, "object store", "the object store"),
+    Dependency(Role.STORAGE, KEY_RING, "key ring", "the key ring"),
+)
+
+
+class Outage(NamedTuple):
+    """A dependency that a service reports as unusable."""
+
+    dependency: Dependency
+    trouble: Trouble
+
+    @property
+    def text(self) -> str:
+        """The outage as a clause."""
+        return f"{self.dependency.name} {self.trouble}"
 
 
 class State(StrEnum):
@@ -48,13 +85,18 @@ class Probe(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceState:
-    """One replica of a service. A storage service that serves has an `error` if it refuses its store."""
+    """One replica of a service. A storage service that serves has an `error` if it refuses its store.
+
+    Attributes:
+        outage: Why a running service does not serve, if the cause lies behind it.
+    """
 
     role: Role
     address: str
     state: State
     error: str | None = None
     capabilities: storage_pb2.GetCapabilitiesResponse | None = None
+    outage: Outage | None = None
 
     @property
     def is_serving(self) -> bool:
@@ -89,11 +131,28 @@ async def probe(peer: Peer, service: str = "", deadline_s: float | None = None) 
 async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceState:
     """Describes a replica of a service from its health check alone."""
     state, error = await probe(peer, deadline_s=deadline_s)
-    return ServiceState(role=Role(peer.name), address=peer.address, state=state, error=error)
+    outage = await _outage(peer, deadline_s) if state is State.NOT_SERVING else None
+    return ServiceState(
+        role=Role(peer.name),
+        address=peer.address,
+        state=state,
+        error=outage.text if outage else error,
+        outage=outage,
+    )
 
 
-async def service_row(session: Session, peer: Peer) -> ServiceState:
-    """Describes a replica of a service, and adds a storage service's capabilities."""
+async def _outage(peer: Peer, deadline_s: float | None) -> Outage | None:
+    for dependency in _DEPENDENCIES:
+        if dependency.role is peer.role:
+            with suppress(AquiferError):  # it has no such dependency, or is older than 0.5.0
+                wait_s = deadline_s or peer.timeout_s
+                if trouble := await dependency_trouble(peer.channel, dependency.probe, wait_s):
+                    return Outage(dependency, trouble)
+    return None
+
+
+async def describe_service(peer: Peer) -> ServiceState:
+    """Describes a replica of a service, and adds a storage service's capabilities. Nothing is asked of its store or database."""
     found = await probe_service(peer)
     if not isinstance(peer, Storage) or found.state is State.UNREACHABLE:
         return found
@@ -101,10 +160,20 @@ async def service_row(session: Session, peer: Peer) -> ServiceState:
         response = await peer.get_capabilities()
     except AquiferError as error:
         return replace(found, error=error.message)
-    mismatch = (
-        response.store_mismatch if response.verifies_store else await _sample_store(session, peer)
-    )
-    return replace(found, error=mismatch or None, capabilities=response)
+    return replace(found, error=response.store_mismatch or found.error, capabilities=response)
+
+
+async def service_row(session: Session, peer: Peer) -> ServiceState:
+    """Describes a replica of a service, and samples the store of a storage service that does not verify it."""
+    return await with_store_sample(session, peer, await describe_service(peer))
+
+
+async def with_store_sample(session: Session, peer: Peer, found: ServiceState) -> ServiceState:
+    """Adds the error of a storage service that does not verify its store, and has the wrong one."""
+    is_unverified = found.capabilities is not None and not found.capabilities.verifies_store
+    if not isinstance(peer, Storage) or not is_unverified or found.outage:
+        return found
+    return replace(found, error=await _sample_store(session, peer))
 
 
 async def _sample_store(session: Session, storage: Storage) -> str | None:
@@ -181,22 +250,45 @@ def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
 
 
 def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
-    """Yields a finding for each replica that is down or refuses its store."""
+    """Yields a finding for each store or database that is unavailable, and each replica that is down or refuses its store."""
     serving = {row.role for row in rows if row.is_serving}
+    effects = {
+        role: "another replica serves" if role in serving else f"meanwhile {_WITHOUT[role]}"
+        for role in Role
+    }
+    reporters = defaultdict(list)
     for row in rows:
+        if row.outage:
+            reporters[row.outage].append(row.address)
+    for outage, addresses in reporters.items():
+        yield _outage_finding(outage, addresses, effects[outage.dependency.role])
+    for row in (row for row in rows if not row.outage):
         role, address = row.role, row.address
         subject, name = f"{role} at {address}", f"the {role} service at {address}"
         if row.state not in (State.SERVING, State.NOT_NEEDED):
-            effect = "another replica serves" if role in serving else f"meanwhile {_WITHOUT[role]}"
             yield FindingCode.SERVICE_DOWN.found(
                 subject,
                 f"{name} is down: {row.error or row.state}",
-                f"{effect}. Start it, or check its log{_DEPENDENCY.get(role, '')}. If the address is wrong, set `{role.option}`",
+                f"{effects[role]}. Start it, or check its log{_DEPENDENCY.get(role, '')}. If the address is wrong, set `{role.option}`",
             )
         elif row.error:
             yield FindingCode.STORE_REFUSED.found(
                 subject, f"{name} reports an error: {row.error}", ""
             )
+
+
+def _outage_finding(outage: Outage, addresses: Sequence[str], effect: str) -> Finding:
+    dependency = outage.dependency
+    action = (
+        f"Check {dependency.name} and the network to it"
+        if outage.trouble is Trouble.SILENT
+        else f"The line probe_failed in the {dependency.role} service's log has the error"
+    )
+    return FindingCode.SERVICE_DOWN.found(
+        dependency.subject,
+        f"{dependency.name} is unavailable to the {dependency.role} service at {', '.join(addresses)}: it {outage.trouble}",
+        f"{effect}. {action}; the service resumes by itself",
+    )
 
 
 def broker_findings(rows: Sequence[BrokerState]) -> Iterator[Finding]:

@@ -27,7 +27,6 @@ from aquifer_admin.health.processes import (
     broker_row,
     failed_check,
     service_findings,
-    service_row,
     without_nodes,
 )
 from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
@@ -40,6 +39,7 @@ from aquifer_admin.health.replicas import (
     unhealthy_partitions,
     withdrawal_findings,
 )
+from aquifer_admin.health.service_watch import ServiceWatch
 from aquifer_admin.health.tiering import (
     TieringTotals,
     read_wal_findings,
@@ -57,6 +57,8 @@ from aquifer_admin.views.cluster_view import ClusterView
 from aquifer_admin.views.lookup import Clusters, read_clusters
 from aquifer_admin.views.nodes import NodeView
 
+_AUDIT_GRACE_S: Final = 2.0
+"""The audit reads no object, but the brokers that it asks may be waiting for one."""
 _NO_BROKER: Final = FindingCode.NO_BROKER.found(
     "brokers", "no broker is running", "start one; any new one will do"
 )
@@ -91,37 +93,63 @@ class Health:
     notices: Sequence[str] = ()
     read_replica: ReadReplicaState | None = None
     trash: TrashSummary | None = None
+    has_nodes: bool = True
 
 
 async def read_health(session: Session) -> Health:
     """Runs all checks, even on an outdated database. Whatever cannot be read becomes a finding."""
-    replicas = [peer for role in Role for peer in session.replicas(role)]
     with despite_outdated_database():
-        services = await in_parallel(service_row(session, peer) for peer in replicas)
-        health = Health(services=services, findings=list(service_findings(services)))
-        try:
-            snapshot = await session.metadata.snapshot()
-            health.read_replica = await read_replica_state(session.metadata)
-            if health.read_replica is not None:
-                return await _of_read_replica(session, snapshot, health, health.read_replica)
-            of_database = await database_findings(session, snapshot)
-        except AquiferError as error:
-            health.findings.append(failed_check("cluster", Role.METADATA, error))
-            return health
-    if not has_broker_nodes(snapshot):
-        health.services = without_nodes(services)
-        health.findings = list(service_findings(health.services))
+        watch = await ServiceWatch.begin(session)
+    health = Health(services=(), findings=[])
+    try:
+        await watch.unless_silent(Role.METADATA, _check_cluster(watch, health))
+    except AquiferError as error:
+        health = Health(
+            services=(),
+            findings=[*health.findings, failed_check("cluster", Role.METADATA, error)],
+            read_replica=health.read_replica,
+            has_nodes=health.has_nodes,
+        )
+    health.services = _own_services(watch, health)
+    health.findings = errors_first([*service_findings(health.services), *health.findings])
+    return health
+
+
+def _own_services(watch: ServiceWatch, health: Health) -> Sequence[ServiceState]:
+    """Returns the services as this kind of cluster needs them. A read replica has only a metadata service."""
+    if health.read_replica is not None:
+        return [service for service in watch.states if service.role is Role.METADATA]
+    return watch.states if health.has_nodes else without_nodes(watch.states)
+
+
+async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
+    """Fills in all but the services and their findings."""
+    session = watch.session
+    with despite_outdated_database():
+        snapshot = await session.metadata.snapshot()
+        health.read_replica = await read_replica_state(session.metadata)
+        if health.read_replica is not None:
+            await _check_read_replica(watch, snapshot, health, health.read_replica)
+            return
+        of_database = await database_findings(session, snapshot)
+        await watch.sample_stores()
+    health.has_nodes = has_broker_nodes(snapshot)
     health.findings += of_database
     is_trusted = not any(finding.is_error for finding in of_database)
 
     async def audit_nodes() -> Audit:
         # The manager is refused by a database that needs a rebuild.
-        return await read_audit(session) if snapshot.topics and is_trusted else Audit()
+        if not snapshot.topics or not is_trusted:
+            return Audit()
+        try:
+            return await watch.unless_silent(Role.STORAGE, read_audit(session), _AUDIT_GRACE_S)
+        except AquiferError as error:
+            return Audit(findings=[failed_check("audit", Role.STORAGE, error)])
 
     of_nodes, (clusters, of_kafka), managed = await asyncio.gather(
         audit_nodes(),
         _apache(session, snapshot, audits=is_trusted),
-        _observe(session, snapshot, health),
+        _observe(watch, snapshot, health),
     )
     health.audit = joined(of_nodes, of_kafka)
     health.kafka_clusters = [view for view in clusters.of_kafka if view.snapshot.brokers]
@@ -150,21 +178,19 @@ async def read_health(session: Session) -> Health:
             *health.audit.findings,
         ]
     )
-    return health
 
 
-async def _of_read_replica(
-    session: Session, snapshot: Snapshot, health: Health, replica: ReadReplicaState
-) -> Health:
-    """Checks a read replica, which has only a metadata service and brokers. Those check the source's services."""
-    health.services = [service for service in health.services if service.role is Role.METADATA]
+async def _check_read_replica(
+    watch: ServiceWatch, snapshot: Snapshot, health: Health, replica: ReadReplicaState
+) -> None:
+    """Checks a read replica's database and brokers. Those check the source's services."""
+    session = watch.session
     health.brokers = await in_parallel(broker_row(session, broker) for broker in snapshot.brokers)
     health.unhealthy = unhealthy_partitions(snapshot)
     health.partitions = _totals([NodeView(session, snapshot)])
-    serving = {service.address for service in health.services if service.is_serving}
+    serving = {service.address for service in watch.states if service.is_serving}
     health.findings = errors_first(
         [
-            *service_findings(health.services),
             *await database_findings(session, snapshot),
             *([] if health.brokers else [_NO_BROKER]),
             *broker_findings(health.brokers),
@@ -175,7 +201,6 @@ async def _of_read_replica(
             *await read_findings(session, health.brokers),
         ]
     )
-    return health
 
 
 async def _apache(session: Session, snapshot: Snapshot, *, audits: bool) -> tuple[Clusters, Audit]:
@@ -190,10 +215,11 @@ async def _apache(session: Session, snapshot: Snapshot, *, audits: bool) -> tupl
     return clusters, audit
 
 
-async def _observe(session: Session, snapshot: Snapshot, health: Health) -> Listing | None:
+async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> Listing | None:
     """Checks the broker nodes. Returns the managers' partitions, unless the managers cannot be asked."""
-    serving = {service.address for service in health.services if service.is_serving}
-    has_managers = all(service.state is not State.NOT_NEEDED for service in health.services)
+    session, services = watch.session, _own_services(watch, health)
+    serving = {service.address for service in services if service.is_serving}
+    has_managers = all(service.state is not State.NOT_NEEDED for service in services)
     with despite_outdated_database():
         (
             brokers,
@@ -206,7 +232,7 @@ async def _observe(session: Session, snapshot: Snapshot, health: Health) -> List
             in_parallel(broker_row(session, broker) for broker in snapshot.brokers),
             clock_findings(session, serving),
             _tiering(session, has_managers=has_managers),
-            coordinator_status(session, snapshot),
+            coordinator_status(watch, snapshot),
             read_moves(session, snapshot),
             read_wal_findings(session),
         )

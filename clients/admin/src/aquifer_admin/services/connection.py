@@ -1,8 +1,9 @@
 """A command's session, which hands out the typed clients."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from copy import copy
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self, cast
 
@@ -111,6 +112,18 @@ class Session:
     def broker(self, address: str) -> Broker:
         """The log service of a broker."""
         return cast(Broker, self._peer(None, (address,)))
+
+    def without(self, avoided: Collection[str]) -> Self:
+        """A view of this session that leaves out some replicas of metadata and storage, unless a service has no others."""
+
+        def others(addresses: tuple[str, ...]) -> tuple[str, ...]:
+            return tuple(address for address in addresses if address not in avoided) or addresses
+
+        view, options = copy(self), self.options
+        view.options = replace(
+            options, metadata=others(options.metadata), storage=others(options.storage)
+        )
+        return view
 
     def _peer(self, role: Role | None, addresses: tuple[str, ...]) -> Peer:
         key = (role, addresses)

@@ -135,7 +135,7 @@ class Peer:
         place = f", or set its address with {role.option} or {role.variable}" if role else ""
         return {
             ErrorReason.PEER_UNAVAILABLE: f"start it{place}",
-            ErrorReason.DEADLINE_EXCEEDED: "increase --timeout",
+            ErrorReason.DEADLINE_EXCEEDED: "if `aquifer status` names no outage, increase --timeout",
             ErrorReason.NOT_READY: "it is starting or stopping; see `aquifer status`",
             ErrorReason.CONCURRENT_UPDATE: "a concurrent change interfered; run the command again",
             ErrorReason.UNAUTHENTICATED: "check --token-file or --tls-certificate",

@@ -30,6 +30,7 @@ from aquifer_broker.read_replica.log_ends import SourceLogEnds
 from aquifer_broker.read_replica.new_topics import NewTopics
 from aquifer_broker.read_replica.partitions import SourcePartitions
 from aquifer_broker.read_replica.probe import SourceProbe
+from aquifer_broker.read_replica.store_outage import store_outage
 from aquifer_broker.read_replica.tiered_end import TieredEnds
 from aquifer_broker.read_replica.topics import SourceTopicsFollower
 from aquifer_broker.tiering.copy.broker_log_server import BrokerLogServer
@@ -113,17 +114,21 @@ async def start_read_replica(
     base.partitions.catch_up_tails = partitions.catch_up
     # It offers no log to copy, but answers probes and `aquifer status`.
     logs = BrokerLogs(lambda _: None, storage)
+    name, channels = (
+        f"broker {config.node_id}",
+        await _storage_channels(running, config, cluster_id),
+    )
     probe = SourceProbe(
-        broker=f"broker {config.node_id}",
+        broker=name,
         partitions=lambda: [topic.id_of(info.partition) for topic, info in base.view.partitions()],
         is_known=lambda tip: base.view.topic_by_id(tip.topic_id) is not None,
         ranges=source.ranges,
-        check_storage=partial(check_storage, await _storage_channels(running, config, cluster_id)),
+        check_storage=partial(check_storage, channels),
         manager=manager,
         metadata=metadata,
         storage=storage,
     )
-    health = ReadHealth(probe.run, partitions.losses)
+    health = ReadHealth(probe.run, partitions.losses, partial(store_outage, name, channels))
     await enter(health.loop)
     logs.read_findings = health.findings
     server = await enter(BrokerLogServer(config, BrokerLogServicer(logs), base.is_ready))

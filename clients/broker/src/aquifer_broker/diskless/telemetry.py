@@ -10,17 +10,22 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.named_counters import NamedCounter
 from aquifer_rpc.telemetry.records import offset_attributes, partition_attributes
+from aquifer_rpc.telemetry.zeroes import error_counter
 from opentelemetry import metrics, trace
 
 TRACER: Final = trace.get_tracer("aquifer_broker")
 _METER: Final = metrics.get_meter("aquifer_broker")
 
-PUTS: Final = _METER.create_counter(**semconv.DISKLESS_PUTS.arguments)
+PUTS: Final = error_counter(_METER, semconv.DISKLESS_PUTS, "failed")
 PUT_BYTES: Final = _METER.create_counter(**semconv.DISKLESS_PUT_BYTES.arguments)
 COMMIT_REQUESTS: Final = _METER.create_counter(**semconv.DISKLESS_COMMIT_REQUESTS.arguments)
 COMMIT_BYTES: Final = _METER.create_counter(**semconv.DISKLESS_COMMIT_BYTES.arguments)
-FAILED_BATCHES: Final = _METER.create_counter(**semconv.DISKLESS_FAILED_BATCHES.arguments)
-READ_ERRORS: Final = _METER.create_counter(**semconv.DISKLESS_READ_ERRORS.arguments)
+FAILED_BATCHES: Final = error_counter(
+    _METER, semconv.DISKLESS_FAILED_BATCHES, "KAFKA_STORAGE_ERROR"
+)
+READ_ERRORS: Final = error_counter(
+    _METER, semconv.DISKLESS_READ_ERRORS, "unavailable", "failed", "not_found"
+)
 BEHIND_TIME: Final = NamedCounter(
     _METER, semconv.DISKLESS_BEHIND_TIME, max_series=CLIENTS_BEHIND.most
 )

@@ -28,8 +28,10 @@ class ReadHealth:
         self,
         probe: Callable[[], Awaitable[Sequence[Finding]]],
         losses: Callable[[], Iterable[Finding]],
+        outage: Callable[[], Awaitable[Finding | None]] | None = None,
     ) -> None:
-        """`losses` returns the lost segments that loads and consumers have met."""
+        """`losses` returns the lost segments that loads and consumers have met. `outage` is a quick check whose finding counts at once."""
+        self._outage = outage
         self._probe = probe
         self._losses = losses
         self._suspected: set[tuple[str, str]] = set()
@@ -53,11 +55,14 @@ class ReadHealth:
 
     async def findings(self) -> list[Finding]:
         """Returns the findings. If the probe has any, it first gets 2 s to notice a repair."""
-        if self._confirmed:
+        outage = await self._outage() if self._outage else None
+        if self._confirmed and outage is None:
             self.loop.wake()
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._checked.wait(), _RECHECK_WAIT_S)
         found = self.current()
+        if outage is not None:
+            found = [outage, *(finding for finding in found if _key(finding) != _key(outage))]
         if (more := len(found) - _MAX_PARTITIONS) > 0:
             cause = f"{more} more partitions have offsets that cannot be read"
             remedy = "run `aquifer status` at the source"

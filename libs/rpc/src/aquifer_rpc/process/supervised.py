@@ -74,6 +74,7 @@ class SupervisedLoop:
     async def __aenter__(self) -> Self:
         self._last_success_s = time.monotonic()
         _LOOPS.add(self)
+        _FAILURES.add(0, {semconv.LOOP.key: self.name})
         self._task = asyncio.create_task(
             self._run(), name=f"loop {self.name}", context=contextvars.Context()
         )

@@ -8,6 +8,8 @@ import structlog
 from grpc_health.v1 import health, health_pb2
 from opentelemetry import metrics
 
+from aquifer_rpc.dependency_health import ENTRY_PREFIX, STATUSES, Trouble
+from aquifer_rpc.server.probing import Probe, Prober
 from aquifer_rpc.telemetry import semconv
 
 logger = structlog.get_logger(__name__)
@@ -16,17 +18,21 @@ _SERVING: Final = health_pb2.HealthCheckResponse.SERVING
 _NOT_SERVING: Final = health_pb2.HealthCheckResponse.NOT_SERVING
 _UP: Final = metrics.get_meter("aquifer_rpc").create_gauge(**semconv.PROBE_UP.arguments)
 
-Probe = Callable[[], Awaitable[None]]
-
 
 class _Servicer(health.aio.HealthServicer):
-    def __init__(self, before_check: Callable[[], Awaitable[None]]) -> None:
+    def __init__(
+        self, before_check: Callable[[], Awaitable[None]], troubles: Mapping[str, Trouble | None]
+    ) -> None:
         super().__init__()
+        self._troubles = troubles
         self._before_check = before_check
 
     async def Check(  # noqa: N802
         self, request: health_pb2.HealthCheckRequest, context: Any
     ) -> health_pb2.HealthCheckResponse:
+        # Not among the base class's entries, which all turn NOT_SERVING when the server drains.
+        if request.service in self._troubles:
+            return health_pb2.HealthCheckResponse(status=STATUSES[self._troubles[request.service]])
         await self._before_check()
         return await super().Check(request, context)
 
@@ -45,13 +51,12 @@ class Readiness:
         probe_deadline_s: float,
         is_process_ready: Callable[[], bool] = lambda: True,
     ) -> None:
-        self.servicer = _Servicer(self._announce_overall)
+        self._troubles: dict[str, Trouble | None] = {}
+        self.servicer = _Servicer(self._announce_overall, self._troubles)
         self.ready = False
         self._is_process_ready = is_process_ready
-        self._probes = dict(probes)
-        self._deadline_s = probe_deadline_s
+        self._probers = {name: Prober(probe, probe_deadline_s) for name, probe in probes.items()}
         self._names: tuple[str, ...] = ()
-        self._up: dict[str, bool] = {}
 
     async def begin(self, service_names: Iterable[str]) -> None:
         """Announces the services as NOT_SERVING."""
@@ -60,8 +65,13 @@ class Readiness:
 
     async def probe(self) -> None:
         """Probe all dependencies concurrently and publish the result. Never raises."""
-        results = await asyncio.gather(*(self._ask(name) for name in self._probes))
+        results = await asyncio.gather(*(self._ask(name) for name in self._probers))
         await self._announce(all(results))
+
+    async def close(self) -> None:
+        """Ends the probes that still run."""
+        for prober in self._probers.values():
+            await prober.close()
 
     async def drain(self) -> None:
         """Reports NOT_SERVING from now on."""
@@ -81,21 +91,13 @@ class Readiness:
         await self.servicer.set("", _SERVING if ready else _NOT_SERVING)
 
     async def _ask(self, name: str) -> bool:
-        error: Exception | None = None
-        try:
-            async with asyncio.timeout(self._deadline_s):
-                await self._probes[name]()
-        except Exception as failure:
-            error = failure
-        up = error is None
-        _UP.set(int(up), {semconv.PROBE.key: name})
-        if self._up.get(name) is not up:
-            self._up[name] = up
-            self._log(name, error)
-        return up
-
-    def _log(self, name: str, error: Exception | None) -> None:
-        if error is None:
-            logger.info("probe_succeeded", probe=name)
-        else:
-            logger.warning("probe_failed", probe=name, error=repr(error))
+        trouble, error = await self._probers[name].check()
+        _UP.set(int(trouble is None), {semconv.PROBE.key: name})
+        entry = ENTRY_PREFIX + name
+        if entry not in self._troubles or self._troubles[entry] is not trouble:
+            self._troubles[entry] = trouble
+            if trouble is None:
+                logger.info("probe_succeeded", probe=name)
+            else:
+                logger.warning("probe_failed", probe=name, error=error)
+        return trouble is None

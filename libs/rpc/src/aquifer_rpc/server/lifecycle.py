@@ -20,8 +20,9 @@ from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.connection_limits import connection_options
 from aquifer_rpc.server.guard import CallGuard
-from aquifer_rpc.server.health import Probe, Readiness
+from aquifer_rpc.server.health import Readiness
 from aquifer_rpc.server.methods import Decoder, ServedMethods
+from aquifer_rpc.server.probing import Probe
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_rpc.tls.credentials import server_credentials
 from aquifer_rpc.tls.files import TlsFiles, server_files
@@ -164,6 +165,7 @@ class GrpcServer:
             await asyncio.sleep(self._settings.drain_delay_s)
             grace_s = self._settings.drain_grace_s
         await server.stop(grace_s)
+        await self._readiness.close()
         logger.info("server_stopped", server=self._name)
 
     async def run_until_signal(self) -> None:

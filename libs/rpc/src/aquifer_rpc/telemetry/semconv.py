@@ -186,6 +186,12 @@ TLS_READS: Final = Metric(
     doc="Reloads of changed TLS files: `ok`, or `refused` if they were invalid.",
     attributes=(OUTCOME,),
 )
+PROCESS_UP: Final = Metric(
+    name="aquifer.process.up",
+    unit="1",
+    kind=InstrumentKind.GAUGE,
+    doc="Always 1: the sign of life of every process, and of the Kafka plugin.",
+)
 PROBE_UP: Final = Metric(
     name="aquifer.probe.up",
     unit="1",

@@ -26,7 +26,7 @@ from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SpanExporter
 
 from aquifer_rpc.request_context import use_propagator
 from aquifer_rpc.settings import TelemetrySettings
-from aquifer_rpc.telemetry import variables
+from aquifer_rpc.telemetry import semconv, variables
 from aquifer_rpc.telemetry.ended_series import ForgettingReader
 from aquifer_rpc.telemetry.otlp_exporters import metric_exporter, span_exporter
 from aquifer_rpc.telemetry.sampling import (
@@ -35,6 +35,7 @@ from aquifer_rpc.telemetry.sampling import (
     WorkSampler,
     foreground,
 )
+from aquifer_rpc.telemetry.zeroes import start_at_zero
 
 logger = structlog.get_logger(__name__)
 
@@ -66,6 +67,10 @@ def telemetry(
                 settings, metric_sinks, _resource(settings, service_name, attributes)
             )
             metrics.set_meter_provider(meters)
+            meters.get_meter("aquifer_rpc").create_observable_gauge(
+                **semconv.PROCESS_UP.arguments, callbacks=[lambda _: [metrics.Observation(1)]]
+            )
+            start_at_zero()
             stack.callback(
                 _bounded, lambda: meters.shutdown(timeout_s * 1000), timeout_s, "metrics"
             )

@@ -16,11 +16,12 @@ from opentelemetry import metrics
 
 from aquifer_rpc.settings import TlsClientSettings, TlsServerSettings
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.zeroes import error_counter
 from aquifer_rpc.tls.contexts import new_context
 
 logger = structlog.get_logger(__name__)
 
-_READS: Final = metrics.get_meter("aquifer_rpc").create_counter(**semconv.TLS_READS.arguments)
+_READS: Final = error_counter(metrics.get_meter("aquifer_rpc"), semconv.TLS_READS, "refused")
 _KNOWN_CLIENTS: Final = 64
 
 _Fingerprint = tuple[tuple[int, int, int, int, int], ...]

@@ -1,5 +1,6 @@
 """Finds out, before a takeover, whether this process could write the journal's mirror."""
 
+from contextlib import suppress
 from typing import Any, Final
 
 from aquifer.storage.v1.remote_storage_service_pb2 import GetCapabilitiesRequest
@@ -7,6 +8,8 @@ from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServ
 from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.client.readiness import dependency_trouble
+from aquifer_rpc.dependency_health import OBJECT_STORE
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.request_context import untraced
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -37,6 +40,9 @@ class StorageProbe:
             health.Check, health_pb2.HealthCheckRequest(), deadline_s=_INTERVAL_S
         )
         if state.status != state.SERVING:
+            with suppress(AquiferError):  # a storage service before 0.5.0 does not say why
+                if trouble := await dependency_trouble(self._storage, OBJECT_STORE, _INTERVAL_S):
+                    return f"the object store {trouble}"
             return "it is not serving"
         method = RemoteStorageServiceStub(self._storage).GetCapabilities
         capabilities = await call_unary(method, GetCapabilitiesRequest(), deadline_s=_INTERVAL_S)

@@ -38,6 +38,7 @@ _COUNTED: Final = (
 _COUNTERS: Final = {
     metric.name.removeprefix(_PREFIX): NamedCounter(_METER, metric) for metric in _COUNTED
 }
+_ERRORS: Final = [counter for name, counter in _COUNTERS.items() if name.endswith(".errors")]
 
 
 class OtelTelemetry:
@@ -58,6 +59,9 @@ class OtelTelemetry:
 
     def count(self, name: str, value: int, topic: str) -> None:
         _COUNTERS[name].add(value, topic)
+        # `increase()` does not see a series that begins at 1.
+        for errors in _ERRORS:
+            errors.add(0, topic)
 
     def end_series(self, topic: str) -> None:
         end_topic_series(topic)

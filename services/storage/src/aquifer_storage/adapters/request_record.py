@@ -1,5 +1,6 @@
 """Records requests to an object store: span, counters, log."""
 
+import math
 import time
 from collections import Counter
 from types import TracebackType
@@ -19,6 +20,7 @@ logger = structlog.get_logger(__name__)
 
 _TRACER: Final = trace.get_tracer("aquifer_storage")
 _METER: Final = metrics.get_meter("aquifer_storage")
+_ERROR_OUTCOMES: Final = ("unavailable", "failed")
 
 
 _REQUESTS: Final = _METER.create_counter(**semconv.OBJECT_STORE_REQUESTS.arguments)
@@ -32,6 +34,7 @@ class RequestTotals:
     Attributes:
         requests: number of requests by operation, retries included.
         sent_bytes, received_bytes: bytes of objects.
+        last_answer_s: when the store last served a request, by `time.monotonic`.
     """
 
     def __init__(self, store: str) -> None:
@@ -39,6 +42,7 @@ class RequestTotals:
         self.requests: Counter[str] = Counter()
         self.sent_bytes = 0
         self.received_bytes = 0
+        self.last_answer_s = -math.inf
 
     def record(self, operation: str, key: str, *, attempt: int = 1) -> "RequestRecord":
         """Return the context of one request."""
@@ -79,6 +83,10 @@ class RequestRecord:
 
     def __enter__(self) -> Self:
         self._start_s = time.perf_counter()
+        if not self._totals.requests[self._operation]:
+            operation = self._attributes(semconv.OPERATION, self._operation)
+            for outcome in _ERROR_OUTCOMES:
+                _REQUESTS.add(0, {**operation, semconv.OUTCOME.key: outcome})
         self._totals.requests[self._operation] += 1
         return self
 
@@ -89,11 +97,13 @@ class RequestRecord:
         traceback: TracebackType | None,
     ) -> None:
         outcome = _outcome(error)
+        if outcome in ("ok", "not_found"):
+            self._totals.last_answer_s = time.monotonic()
         operation = self._attributes(semconv.OPERATION, self._operation)
         _REQUESTS.add(1, {**operation, semconv.OUTCOME.key: outcome})
         _DURATION.record(time.perf_counter() - self._start_s, operation)
         self._span.set_attributes({semconv.BYTES.key: self._bytes, semconv.OUTCOME.key: outcome})
-        if outcome in ("unavailable", "failed"):
+        if outcome in _ERROR_OUTCOMES:
             self._span.set_status(trace.StatusCode.ERROR, repr(error))
             logger.warning(
                 "object_store_request_failed",

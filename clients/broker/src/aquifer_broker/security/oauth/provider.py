@@ -16,6 +16,7 @@ from aquifer_core.errors import InvalidRequestError, UnavailableError
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.zeroes import error_counter
 from opentelemetry import metrics, trace
 
 from aquifer_broker.config.oauth import KeySource
@@ -26,7 +27,7 @@ from aquifer_broker.security.oauth.key_set import KeySet, Thumbprints
 logger = structlog.get_logger(__name__)
 
 _TRACER: Final = trace.get_tracer("aquifer_broker")
-_READS: Final = metrics.get_meter("aquifer_broker").create_counter(**semconv.JWKS_READS.arguments)
+_READS: Final = error_counter(metrics.get_meter("aquifer_broker"), semconv.JWKS_READS, "failed")
 
 _FILE_REFRESH_MS: Final = 5_000
 _NO_KEY: Final = "it has no RSA key of at least 2,048 bits, EC key or EdDSA key for signatures"

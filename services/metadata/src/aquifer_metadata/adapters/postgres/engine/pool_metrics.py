@@ -73,6 +73,8 @@ class PoolRecord:
         self._pending = 0
         self._name: _Labels = ((names.POOL_NAME.key, pool_name(engine.url)),)
         self._labels = dict(self._name)
+        owner.timeouts.add(0, self._labels)
+        owner.invalidations.add(0, self._labels)
         event.listen(engine, "do_connect", self._connect)
         event.listen(engine, "checkout", self._checkout)
         event.listen(engine, "checkin", self._checkin)

@@ -38,6 +38,7 @@ final class OperationMetrics {
                 .setDescription("Bytes sent to or received from the service.").build();
         retriesMetric = meter.counterBuilder("aquifer.kafka.operation.retries")
                 .setDescription("Attempts that failed and were retried.").build();
+        retriesMetric.add(0, attributes);
     }
 
     void started() {

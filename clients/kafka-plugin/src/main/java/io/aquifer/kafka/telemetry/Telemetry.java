@@ -37,6 +37,9 @@ public final class Telemetry implements AutoCloseable {
     public Telemetry(Settings settings, String managerName, Object shared) {
         openTelemetry = SdkFactory.create(settings, SCOPE);
         tracer = openTelemetry.getTracer(SCOPE);
+        openTelemetry.getMeter(SCOPE).gaugeBuilder("aquifer.process.up").setUnit("1")
+                .setDescription("Always 1: the sign of life of every process, and of the Kafka plugin.")
+                .ofLongs().buildWithCallback(measurement -> measurement.record(1));
         brokerId = settings.brokerId();
         jmx = JmxBean.register(managerName, settings.brokerId(), this::snapshot, shared);
     }

@@ -1,0 +1,95 @@
+"""Follows the services while the checks run, so that no check waits for a store or database that hangs."""
+
+import asyncio
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final, Self, TypeVar
+
+from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_rpc.dependency_health import Trouble
+
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.health.processes import (
+    ServiceState,
+    describe_service,
+    probe_service,
+    with_store_sample,
+)
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.peer import Peer, Role
+
+T = TypeVar("T")
+
+_RECHECK_S: Final = 1.0
+
+
+class ServiceWatch:
+    """The states of all replicas during one run of the checks.
+
+    Attributes:
+        session: Avoids the replicas that were cut off from their store or database at the start, if others were not.
+    """
+
+    def __init__(self, session: Session, states: dict[Peer, ServiceState]) -> None:
+        self._states = states
+        self.session = session.without({state.address for state in states.values() if state.outage})
+
+    @classmethod
+    async def begin(cls, session: Session) -> Self:
+        """Probes every replica."""
+        peers = [peer for role in Role for peer in session.replicas(role)]
+        states = await in_parallel(map(describe_service, peers))
+        return cls(session, dict(zip(peers, states, strict=True)))
+
+    @property
+    def states(self) -> Sequence[ServiceState]:
+        """The replicas as they were at the start, with what has been found wrong since."""
+        return list(self._states.values())
+
+    async def sample_stores(self) -> None:
+        """Compares the store of each storage service that does not do so itself with metadata."""
+        for peer, state in list(self._states.items()):
+            if state.capabilities is not None and not state.capabilities.verifies_store:
+                with suppress(AquiferError):  # the outage has its own finding
+                    sample = with_store_sample(self.session, peer, state)
+                    self._states[peer] = await self.unless_silent(Role.STORAGE, sample)
+
+    async def unless_silent(
+        self, role: Role, check: Coroutine[Any, Any, T], grace_s: float = 0.0
+    ) -> T:
+        """Runs a check that needs a service's store or database. While it takes long, the service is probed again.
+
+        Args:
+            grace_s: How long the check may still run once they are known not to answer.
+
+        Raises:
+            AquiferError: The check failed, or was given up.
+        """
+        task = asyncio.create_task(check)
+        try:
+            while True:
+                silence = self._silence(role)
+                await asyncio.wait([task], timeout=grace_s if silence else _RECHECK_S)
+                if task.done():
+                    return task.result()
+                if silence:
+                    raise UnavailableError(f"not checked, because {silence}")
+                await in_parallel(self._recheck(peer) for peer in self._states if peer.role is role)
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    def _silence(self, role: Role) -> str | None:
+        """Says what does not answer, if no replica of a service serves for that reason."""
+        own = [state for state in self._states.values() if state.role is role]
+        if any(state.is_serving for state in own):
+            return None
+        outages = (state.outage for state in own if state.outage)
+        return next((outage.text for outage in outages if outage.trouble is Trouble.SILENT), None)
+
+    async def _recheck(self, peer: Peer) -> None:
+        # Only a reported outage counts. A busy service may miss so short a deadline.
+        found = await probe_service(peer, _RECHECK_S)
+        if found.outage:
+            self._states[peer] = replace(found, capabilities=self._states[peer].capabilities)

@@ -1,0 +1,35 @@
+"""Asks the source's storage services whether their store works. A read would learn that only at its deadline."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
+from aquifer_core.errors import AquiferError, DeadlineExceededError
+from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.readiness import dependency_trouble
+from aquifer_rpc.dependency_health import OBJECT_STORE
+
+_DEADLINE_S: Final = 3.0
+
+
+async def store_outage(broker: str, channels: Sequence[Channel]) -> Finding | None:
+    """Returns a finding if every storage service hangs, or reports that its object store is unavailable."""
+    causes = await asyncio.gather(*map(_cause, channels))
+    if not causes or not all(causes):
+        return None
+    return FindingCode.SOURCE_UNAVAILABLE.found(
+        broker,
+        f"{broker} cannot read the source's records: {causes[0]}",
+        "run `aquifer status` at the source",
+    )
+
+
+async def _cause(channel: Channel) -> str | None:
+    try:
+        trouble = await dependency_trouble(channel, OBJECT_STORE, _DEADLINE_S)
+    except DeadlineExceededError:
+        return "the source's storage service does not answer"
+    except AquiferError:
+        return None  # It may be restarting, or older than 0.5.0. The probe decides.
+    return None if trouble is None else f"the source's object store is unavailable: it {trouble}"

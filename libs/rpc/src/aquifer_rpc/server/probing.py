@@ -1,0 +1,115 @@
+"""Finds out whether one dependency works, without waiting for a probe that hangs."""
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from aquifer_core._concurrency.task_owner import TaskOwner
+
+from aquifer_rpc.dependency_health import Trouble
+
+Probe = Callable[[], Awaitable[None]]
+
+_MAX_OVERLAPPING: Final = 5
+_SPACING_SHARE: Final = 0.4
+"""The part of the deadline after which an unanswered probe gets company."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OverlappingProbe:
+    """The probe of a dependency that can be slow or busy, and still work.
+
+    Several of its calls may run at once, and a late answer counts. So neither one stalled connection nor a long latency is an outage.
+
+    Attributes:
+        last_answer_s: When the dependency last answered any request, by `time.monotonic`. The probe may be queued behind those.
+    """
+
+    probe: Probe
+    last_answer_s: Callable[[], float]
+
+    async def __call__(self) -> None:
+        """Runs the probe once."""
+        await self.probe()
+
+
+class Verdict(NamedTuple):
+    """The state of a dependency. `trouble` is None if it works."""
+
+    trouble: Trouble | None = None
+    error: str = ""
+
+
+class Prober:
+    """Probes a dependency in tasks of its own, because a probe that blocks in a thread outlasts its cancellation."""
+
+    def __init__(self, probe: Probe, deadline_s: float) -> None:
+        self._probe = probe
+        self._deadline_s = deadline_s
+        self._spacing_s = deadline_s * _SPACING_SHARE
+        self._max_calls = _MAX_OVERLAPPING if isinstance(probe, OverlappingProbe) else 1
+        self._tasks = TaskOwner()
+        self._started_s: dict[asyncio.Task[Verdict | None], float] = {}
+        self._working_s = -math.inf
+        self._verdict = Verdict()
+
+    async def check(self) -> Verdict:
+        """Returns the next answer, or that there was none within the deadline."""
+        begun_s = time.monotonic()
+        verdict = None
+        while verdict is None:
+            if (left_s := begun_s + self._deadline_s - time.monotonic()) <= 0:
+                verdict = Verdict(Trouble.SILENT, f"no answer for {self._deadline_s:g} s")
+                break
+            self._call_if_due()
+            await asyncio.wait(
+                self._started_s,
+                timeout=min(left_s, self._spacing_s),
+                return_when=asyncio.FIRST_COMPLETED,
+            )
+            verdict = self._answer() or self._sign_of_work(begun_s)
+        self._verdict = verdict
+        return verdict
+
+    async def close(self) -> None:
+        """Cancels the calls that run, and waits for them."""
+        await self._tasks.close()
+
+    def _call_if_due(self) -> None:
+        now_s = time.monotonic()
+        running = [started_s for task, started_s in self._started_s.items() if not task.done()]
+        is_due = all(now_s - started_s >= self._spacing_s for started_s in running)
+        if is_due and len(running) < self._max_calls:
+            self._started_s[self._tasks.start(self._call())] = now_s
+
+    async def _call(self) -> Verdict | None:
+        """Runs the probe; None if it was given up."""
+        patience = asyncio.timeout(max(self._deadline_s, self._max_calls * self._spacing_s))
+        try:
+            async with patience:
+                await self._probe()
+        except Exception as error:
+            return None if patience.expired() else Verdict(Trouble.FAILING, repr(error))
+        return Verdict()
+
+    def _answer(self) -> Verdict | None:
+        """Takes the calls that have ended, and returns the newest answer. A failure that began before the last success is stale."""
+        newest = None
+        for task in [task for task in self._started_s if task.done()]:
+            started_s = self._started_s.pop(task)
+            if task.cancelled() or (verdict := task.result()) is None:
+                continue
+            if verdict.trouble is None:
+                self._working_s, newest = max(self._working_s, started_s), verdict
+            elif started_s >= self._working_s:
+                newest = verdict
+        return newest
+
+    def _sign_of_work(self, since_s: float) -> Verdict | None:
+        """Lets other answered requests stand in for the probe. They do not overrule its error."""
+        probe = self._probe
+        is_busy = isinstance(probe, OverlappingProbe) and probe.last_answer_s() > since_s
+        return Verdict() if is_busy and self._verdict.trouble is not Trouble.FAILING else None
