@@ -2,9 +2,11 @@
 
 import asyncio
 import time
+from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
 
+from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.config.topic import is_coordinated
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.stack import BUCKET, STATELESS
@@ -207,6 +209,10 @@ async def lose_segment_object(site, topic, rng):
     await eventually(lambda: asyncio.to_thread(lose), timeout_s=RECOVERY_S, interval_s=1)
 
 
+def _first_name(wal_key):
+    return WalFileId.parse("/".join(wal_key.split("/")[-2:])).original
+
+
 async def lose_wal_file(site, topic, rng):
     """Tiering stays paused until the operator looks, so that the file is still needed. Brokers that restart afterwards lack its records."""
     if topic == "tiered":
@@ -216,7 +222,10 @@ async def lose_wal_file(site, topic, rng):
     ledger, first = site.ledger, len(site.ledger.sent)
 
     def lose():
-        for each in sorted(site.objects("wal/"), key=lambda each: each.last_modified, reverse=True):
+        files = sorted(site.objects("wal/"), key=lambda each: each.last_modified, reverse=True)
+        uploads = Counter(_first_name(file.object_name) for file in files)
+        # Of a file that has both of its names, the bucket does not tell which one is needed.
+        for each in (file for file in files if uploads[_first_name(file.object_name)] == 1):
             with suppress(S3Error):
                 sent = [
                     ledger.sent[token]

@@ -141,7 +141,7 @@ async def test_files_close_when_idle_by_rate_and_by_size(cluster):
 @simulated
 async def test_file_keeps_filling_while_uploads_are_backlogged(cluster):
     await cluster.open(diskless_wal_buffer_bytes="100000")
-    cluster.store.put_delays_s = [5]
+    cluster.store.put_delays_s = [5, 1000]
     sent = []
     for size in (60_000, 10, 10, 10):
         sent.append(await cluster.send(1, client_batch(value=bytes(size))))
@@ -171,7 +171,7 @@ async def test_commit_waits_for_the_log_of_a_new_partition(cluster):
 async def test_overtaking_upload_waits_for_its_predecessor_only(cluster):
     """DL-4, DL-14."""
     await cluster.open(diskless_wal_file_bytes="1")
-    cluster.store.put_delays_s = [5]
+    cluster.store.put_delays_s = [5, 0, 0, 1000]
     sent = [await cluster.send(2, client_batch(), connection=each) for each in "aab"]
     await asyncio.sleep(4)
     assert [each.done() for each in sent] == [False, False, True]
@@ -179,10 +179,26 @@ async def test_overtaking_upload_waits_for_its_predecessor_only(cluster):
 
 
 @simulated
+async def test_repeat_of_a_stalled_upload_keeps_the_order_and_leaves_no_file(cluster):
+    await cluster.open(diskless_wal_file_bytes="1", diskless_segment_ms="3000")
+    buffer = cluster.brokers[2].diskless.writers[Sequencer.LEADER].buffer
+    cluster.store.put_delays_s = [8]
+    sent = [await cluster.send(2, client_batch(value=value)) for value in (b"a", b"b")]
+    assert await offsets(sent) == [0, 1]
+    assert (len(cluster.store.files), buffer.used > 0) == (2, True)
+    await asyncio.sleep(8)
+    assert (len(cluster.store.files), buffer.used) == (3, 0)
+    await cluster.collect()
+    cluster.check_files()
+    await cluster.drain()
+    assert await cluster.values(1) == [b"a", b"b"]
+
+
+@simulated
 async def test_failed_upload_fails_its_batches_and_their_successors(cluster):
     """DL-9, DL-54."""
     await cluster.open(diskless_wal_file_bytes="1")
-    cluster.store.put_delays_s = [1000]
+    cluster.store.put_delays_s = [1000, 0, 0, 1000]
     sent = [
         await cluster.send(2, client_batch(value=each), connection=each)
         for each in (b"a", b"a", b"b")
@@ -487,7 +503,7 @@ async def test_corrupt_range_does_not_fail_its_neighbour_in_a_merged_read(cluste
 async def test_second_batch_never_overtakes_a_first_that_keeps_failing(cluster):
     await cluster.open()
     for _ in range(3):
-        cluster.store.put_delays_s = [1000]
+        cluster.store.put_delays_s = [1000, 1000]
         for number in (0, 1):
             assert (await cluster.write(2, numbered(number))).error.retriable
     assert await offsets([await cluster.send(2, numbered(n)) for n in (0, 1)]) == [0, 1]

@@ -43,7 +43,10 @@ def with_brokers(count):
 @pytest.fixture
 def store_responds(cluster, monkeypatch):
     """Uploads of broker 1 wait for this event."""
-    store, event = cluster.nodes[1].services.wal_writers[Sequencer.LEADER]._store, asyncio.Event()
+    store, event = (
+        cluster.nodes[1].services.wal_writers[Sequencer.LEADER]._uploads._store,
+        asyncio.Event(),
+    )
 
     async def held_put(*args, put=store.put):
         await event.wait()

@@ -3,6 +3,7 @@
 import asyncio
 import uuid
 from contextlib import suppress
+from datetime import timedelta
 
 from aquifer_broker.diskless import windows
 from aquifer_broker.protocol.versions import ApiKey
@@ -11,6 +12,7 @@ from fixtures.broker.coordinated_cluster import running_coordinated_cluster
 from fixtures.broker.logs import client_batch
 from fixtures.broker.replicated_brokers import receive_produce, send_produce
 from fixtures.clients.wire_topic import WireTopic
+from fixtures.clients.wire_transactions import WireProducer
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
@@ -77,3 +79,68 @@ async def test_status_names_the_producer_and_the_limit_of_both_kinds(
         assert "is falling behind on broker 1" in line
         assert "Raise the producer's batch.size." in line
         assert f"{USUAL} limits the broker to 3 uploads a second; a higher {CAP}" in line
+
+
+async def snapshot_until_refused(producer, name, topic):
+    """Sends old batches one at a time, as a source connector does. Returns the error that ends it."""
+    assert await producer.init() is ErrorCode.none
+    await producer.send(topic, b"first")
+    async with KafkaWire(producer.port) as wire:
+        wire.client_id = f"connector-producer-{name}-0"
+        sequence = 0
+        while True:
+            sequence += 1
+            batch = client_batch(
+                value=bytes(12_000),
+                producer_id=producer.producer_id,
+                epoch=producer.epoch,
+                sequence=sequence,
+                transactional=True,
+            )
+            request = {
+                "transactional_id": producer.transactional_id,
+                "acks": -1,
+                "timeout": timedelta(seconds=60),
+                "topic_data": [{"name": topic, "partition_data": [{"index": 0, "records": batch}]}],
+            }
+            while True:
+                response = await wire.ask(ApiKey.PRODUCE, {1: 9, 2: 12}[producer.protocol], request)
+                code = response.responses[0].partition_responses[0].error_code
+                if not code.retriable:
+                    break
+            if code is not ErrorCode.none:
+                return code
+
+
+async def test_status_names_the_connectors_setting_after_its_transaction_was_aborted(
+    tmp_path, metadata_dsn, monkeypatch
+):
+    advance = Sequencer.advance
+    monkeypatch.setattr(Sequencer, "advance", lambda self, epoch, _: advance(self, epoch, -1))
+    monkeypatch.setattr(windows, "_REPORT_AFTER_S", 0.1)
+    monkeypatch.setattr(windows, "_REPORT_FOR_S", 600)
+    connectors = {f"{kind}-v{protocol}": (kind, protocol) for kind in KINDS for protocol in (1, 2)}
+    async with (
+        running_coordinated_cluster(tmp_path, metadata_dsn, monkeypatch, brokers=(1,)) as cluster,
+        KafkaWire(port := cluster.any.port("PLAINTEXT")) as wire,
+        asyncio.TaskGroup() as snapshots,
+    ):
+        followed = cluster.any.services.windows
+        for name, configs in KINDS.items():
+            await WireTopic.create(wire, name, **{"diskless.enable": "true"}, **configs)
+        running = [
+            snapshots.create_task(
+                snapshot_until_refused(WireProducer(port, name, protocol), name, kind)
+            )
+            for name, (kind, protocol) in connectors.items()
+        ]
+        await eventually(lambda: len(followed.behind()) == len(connectors))
+        for name in connectors:
+            assert await WireProducer(port, name).init() is ErrorCode.none
+        codes = await asyncio.gather(*running)
+        status = await AdminCommand(**cluster._endpoints).json("status")
+
+    for name in connectors:
+        (line,) = [line for line in status["warnings"] if f'connector "{name}"' in line]
+        assert "lost a transaction" in line, codes
+        assert "Set producer.override.batch.size=1000000" in line

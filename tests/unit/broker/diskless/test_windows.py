@@ -106,7 +106,129 @@ def test_early_uploads_for_event_times_end_with_the_backlog():
 def test_a_lasting_backlog_with_event_times_is_reported():
     producer = Producer(rates=[1e5], window=1, timestamp_ms=TIMESTAMPS["constant"])
     puts_per_s, (found,) = steady(producer, put_s=0.003)
-    assert (puts_per_s, found.broker_setting) == (pytest.approx(25, abs=0.25), CAP)
+    assert (puts_per_s, found.broker_setting) == (pytest.approx(50, abs=0.25), CAP)
+    assert found.puts_per_s == 50
+
+
+def snapshot(**changes):
+    """Kafka Connect's producer with a backlog of rows that each fill a batch."""
+    return Producer(**{"rates": [18_000], "batch_bytes": 9000, "window": 1} | changes)
+
+
+async def rows_in(seconds, producer, uploader):
+    uploader.start(producer)
+    await asyncio.sleep(seconds)
+    return producer.acknowledged_bytes / 9000
+
+
+@pytest.mark.parametrize("put_s", [0.002, 0.015])
+def test_debeziums_default_transaction_ends_within_its_timeout(put_s):
+    async def scenario(uploader):
+        return await rows_in(60, snapshot(), uploader), uploader.puts
+
+    rows, puts = with_uploader(scenario, put_s=put_s)
+    assert rows > 2048
+    assert len(puts) <= rows + 1
+    assert min(after[0] - before[0] for before, after in pairwise(puts)) > 1 / 50 - 1e-3
+
+
+@pytest.mark.parametrize("timestamps", TIMESTAMPS)
+def test_one_request_in_flight_gets_the_higher_cap_with_any_timestamps(timestamps):
+    producer = snapshot(timestamp_ms=TIMESTAMPS[timestamps])
+    assert steady(producer, put_s=0.002)[0] == pytest.approx(50, abs=0.25)
+
+
+@pytest.mark.parametrize("properties", [{CAP: "25"}, {USUAL: "25"}])
+def test_an_explicit_cap_holds_for_one_request_in_flight(properties):
+    puts_per_s, (found,) = steady(snapshot(), properties=properties, put_s=0.002)
+    assert (puts_per_s, found.puts_per_s) == (pytest.approx(25, abs=0.25), 25)
+
+
+@pytest.mark.parametrize("lag_ms", [0, 300, 60_000])
+@pytest.mark.parametrize(
+    "shape",
+    [
+        {"rates": [2]},
+        {"rates": [50]},
+        {"rates": [150]},
+        {"rates": [300]},
+        {"rates": [20] * 10},
+        {"rates": [2000], "batch_bytes": 1_000_000},
+    ],
+    ids=str,
+)
+def test_the_higher_cap_costs_nothing_while_the_usual_one_suffices(shape, lag_ms):
+    def stamp(created_s):
+        return NOW_MS + int(created_s * 1000) - lag_ms
+
+    default, capped = (
+        steady(Producer(**shape, window=1, timestamp_ms=stamp), properties=limit, put_s=0.002)[0]
+        for limit in ({}, {CAP: "25"})
+    )
+    assert default <= capped + 0.25
+
+
+def test_the_higher_cap_ends_with_the_backlog():
+    async def scenario(uploader):
+        producer = uploader.start(snapshot(rates=[360]))
+        await asyncio.sleep(4)
+        assert await uploader.puts_per_s(4) == pytest.approx(40, abs=1)
+        producer.rates[0] = 10
+        await asyncio.sleep(2)
+        assert await uploader.puts_per_s(4) == 4
+
+    with_uploader(scenario, put_s=0.002)
+
+
+def test_a_window_of_one_is_found_while_files_close_early_for_another():
+    async def scenario(uploader):
+        uploader.start(Producer(rates=[1e5], client_id="first"))
+        await asyncio.sleep(3)
+        rows = await rows_in(10, snapshot(client_id="second"), uploader)
+        return rows, sorted(found.client_id for found in uploader.windows.behind())
+
+    rows, names = with_uploader(scenario, put_s=0.002)
+    assert rows > 2048 / 6
+    assert names == ["first", "second"]
+
+
+def test_a_burst_of_small_batches_is_a_backlog_after_one_fresh_request():
+    """Compression makes Connect's first batches small, and the first has to wait for the open file."""
+
+    async def scenario(uploader):
+        uploader.start(Producer(rates=[50], window=1000, batch_bytes=1_000_000))
+        await asyncio.sleep(1.02)
+        uploader.start(snapshot(rates=[2000], batch_bytes=2000))
+        await asyncio.sleep(2)
+        return await uploader.puts_per_s(2)
+
+    assert with_uploader(scenario) > 15
+
+
+def test_a_distant_store_leaves_a_connector_only_its_batch_size():
+    (found,) = steady(snapshot(), put_s=0.04)[1]
+    assert (found.client_setting, found.broker_setting) == ("batch.size", "")
+    assert found.requests_per_s == pytest.approx(1 / 0.051, abs=1)
+
+
+def test_a_lost_transaction_is_reported_until_the_producer_returns():
+    async def scenario(uploader):
+        windows, producer = uploader.windows, uploader.start(snapshot())
+        in_time = uploader.start(Producer(rates=[10], client_id="in time"))
+        await asyncio.sleep(4)
+        windows.check()
+        for client in (producer.client, in_time.client):
+            windows.transaction_failed(client)
+        await uploader.tasks.cancel()
+        producer.client.leave()
+        await asyncio.sleep(3000)
+        (found,) = windows.behind()
+        assert (found.client_id, found.has_lost_transaction) == ("app", True)
+        uploader.start(snapshot(rates=[10]))
+        await asyncio.sleep(1)
+        assert windows.behind() == []
+
+    with_uploader(scenario)
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Asks the serving brokers about their clients: producers that fall behind, and what keeps clients from signing in or reading."""
 
+import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
@@ -17,6 +18,9 @@ from aquifer_admin.services.peer import if_supported
 
 _MAX_LINES: Final = 20
 _CAP: Final = "diskless.wal.max.puts.per.second"
+_SOURCE_TASK: Final = re.compile(r"connector-producer-(?P<connector>.+)-\d+")
+# The largest round batch that the default `max.request.size` and `max.message.bytes` admit.
+_CONNECTOR_BATCH_BYTES: Final = 1_000_000
 
 
 async def producer_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
@@ -54,11 +58,7 @@ async def read_findings(session: Session, brokers: Sequence[BrokerState]) -> lis
 
 def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
     """Says what holds a producer back, and which settings help."""
-    remedy = (
-        f"Raise the producer's {producer.client_setting}."
-        if producer.client_setting
-        else "It needs a request for each partition; give it fewer partitions, or use more producers."
-    )
+    remedy = _client_remedy(producer)
     if producer.broker_setting:
         remedy += (
             f" {producer.broker_setting} limits the broker to {producer.puts_per_second:g} uploads"
@@ -67,13 +67,34 @@ def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
     requests = (
         "1 request" if producer.window_requests == 1 else f"{producer.window_requests} requests"
     )
+    state = "is falling behind"
+    if producer.has_lost_transaction:
+        state = "lost a transaction, probably to its timeout, while falling behind"
+    rate = ""
+    if producer.requests_per_second:
+        rate = f" That allows {producer.requests_per_second:.0f} requests a second."
     return FindingCode.PRODUCER_BEHIND.found(
         f"producer {producer.client_id}",
-        f'producer "{producer.client_id}" ({producer.principal} at {producer.host}) is falling behind'
+        f'producer "{producer.client_id}" ({producer.principal} at {producer.host}) {state}'
         f" on broker {broker_id}: it sends {as_bytes(producer.window_bytes)} in {requests}, then waits"
-        " for a WAL upload.",
+        f" for a WAL upload.{rate}",
         remedy,
     )
+
+
+def _client_remedy(producer: pb.ProducerBehind) -> str:
+    """Names the client's setting that helps. A source task of Kafka Connect takes it from its connector."""
+    if task := _SOURCE_TASK.fullmatch(producer.client_id):
+        # More requests in flight could reorder its records, because it is not idempotent by default.
+        where = f'in the configuration of connector "{task["connector"]}".'
+        if producer.client_setting == "max.request.size":
+            return f"Raise producer.override.max.request.size {where}"
+        if 2 * producer.window_bytes > _CONNECTOR_BATCH_BYTES * producer.window_requests:
+            return f"Raise producer.override.batch.size {where}"
+        return f"Set producer.override.batch.size={_CONNECTOR_BATCH_BYTES} {where}"
+    if producer.client_setting:
+        return f"Raise the producer's {producer.client_setting}."
+    return "It needs a request for each partition; give it fewer partitions, or use more producers."
 
 
 async def _ask_all(

@@ -8,7 +8,9 @@ from aquifer_core.config.definitions import ConfigType, at_least, between, defin
 
 PUTS_PER_SECOND: Final = "diskless.wal.puts.per.second"
 MAX_PUTS_PER_SECOND: Final = "diskless.wal.max.puts.per.second"
-_DEFAULT_MAX_PUTS_PER_S: Final = 25.0
+DEFAULT_CAP_PER_S: Final = 25.0
+DEFAULT_SINGLE_REQUEST_CAP_PER_S: Final = 50.0
+"""Kafka Connect may need 2,048 requests, one at a time, within a transaction timeout of 60 s."""
 
 DISKLESS_DEFINITIONS: Final = (
     define(
@@ -31,7 +33,8 @@ DISKLESS_DEFINITIONS: Final = (
         ConfigType.DOUBLE,
         None,
         "Maximum uploads per second of WAL files that are not full, when producers fall behind."
-        f" Defaults to `{PUTS_PER_SECOND}` if that is set, and otherwise to {_DEFAULT_MAX_PUTS_PER_S:g}.",
+        f" Defaults to `{PUTS_PER_SECOND}` if that is set, and otherwise to {DEFAULT_CAP_PER_S:g},"
+        f" or {DEFAULT_SINGLE_REQUEST_CAP_PER_S:g} for a producer with one request in flight.",
         validator=between(1, 1000),
         dynamic=True,
     ),
@@ -82,7 +85,7 @@ DISKLESS_DEFINITIONS: Final = (
 
 
 def derived_diskless_values(given: Container[str]) -> dict[str, Any]:
-    """The defaults that depend on which keys are set."""
+    """The defaults that depend on which keys are set. A maximum of 0, which nobody can set, selects the default caps."""
     if PUTS_PER_SECOND in given or MAX_PUTS_PER_SECOND in given:
         return {}
-    return {MAX_PUTS_PER_SECOND: _DEFAULT_MAX_PUTS_PER_S}
+    return {MAX_PUTS_PER_SECOND: 0.0}

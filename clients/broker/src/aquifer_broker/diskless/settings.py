@@ -5,12 +5,17 @@ from typing import Annotated
 
 from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
 
-from aquifer_broker.config.diskless_keys import MAX_PUTS_PER_SECOND, PUTS_PER_SECOND
+from aquifer_broker.config.diskless_keys import (
+    DEFAULT_CAP_PER_S,
+    DEFAULT_SINGLE_REQUEST_CAP_PER_S,
+    MAX_PUTS_PER_SECOND,
+    PUTS_PER_SECOND,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DisklessSettings:
-    """The keys that diskless topics use. `max_puts_per_s` is None if an explicit `puts_per_s` is the cap."""
+    """The keys that diskless topics use. `max_puts_per_s` is None if an explicit `puts_per_s` is the cap, and 0 if neither is set."""
 
     file_bytes: Annotated[int, "diskless.wal.file.bytes"]
     puts_per_s: Annotated[float, PUTS_PER_SECOND]
@@ -26,14 +31,23 @@ class DisklessSettings:
     @property
     def cap_per_s(self) -> float:
         """The most uploads of files that are not full, early ones included."""
-        return self.max_puts_per_s or self.puts_per_s
+        return self._explicit_cap_per_s or DEFAULT_CAP_PER_S
+
+    @property
+    def single_request_cap_per_s(self) -> float:
+        """Like `cap_per_s`, while a producer with one request in flight stays behind."""
+        return self._explicit_cap_per_s or DEFAULT_SINGLE_REQUEST_CAP_PER_S
 
     @property
     def cap_key(self) -> str:
         """The key that sets `cap_per_s`."""
-        return MAX_PUTS_PER_SECOND if self.max_puts_per_s else PUTS_PER_SECOND
+        return PUTS_PER_SECOND if self.max_puts_per_s is None else MAX_PUTS_PER_SECOND
 
     @property
     def interval_s(self) -> float:
         """The time between uploads while producers keep up."""
         return 1 / min(self.puts_per_s, self.cap_per_s)
+
+    @property
+    def _explicit_cap_per_s(self) -> float:
+        return self.puts_per_s if self.max_puts_per_s is None else self.max_puts_per_s

@@ -22,7 +22,7 @@ async def probe_storage(
     diskless = (topic for topic in view.topics.values() if kind_of(topic.configs).is_diskless)
     if (topic := next(diskless, None)) is not None:
         store = stores[kind_of(topic.configs).sequencer]
-        file = WalFileId(view.wal_epoch, node_id, max(view.broker_epoch, 0), secrets.randbits(62))
+        file = WalFileId(view.wal_epoch, node_id, max(view.broker_epoch, 0), secrets.randbits(61))
         await store.direct.put(file, [WalSection(topic.id_of(0), [filler(range(1), 0).data])])
     for store in stores.values():
         store.note_success()

@@ -63,6 +63,13 @@ def put_span(
         yield span
 
 
+def rename_file(file: WalFileId, spans: Iterable[trace.Span]) -> None:
+    """Gives the spans of an upload and of its requests the name under which their file was stored."""
+    for span in spans:
+        if span.is_recording():
+            span.set_attribute(semconv.WAL_FILE.key, str(file))
+
+
 def commit_span(puts: Iterable[trace.Span]) -> AbstractContextManager[trace.Span]:
     """The span of a request to the batch coordinator."""
     return _shared_span(semconv.DISKLESS_COMMIT_SPAN, _sampled(puts), {})

@@ -8,7 +8,7 @@ only when a WAL file is uploaded, or when the producer sends its records to that
 import asyncio
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
 from typing import Final, NamedTuple
@@ -38,8 +38,14 @@ _FULL_SHARE: Final = 0.75
 _EVIDENCE_S: Final = 5.0
 _FLUSH_EARLY_FOR_S: Final = 1.0
 _SPLIT_AFTER_S: Final = 1.0
+_HURRY_AFTER_S: Final = 1.0
+_OVERDUE_MS: Final = 1000
+_LOCKSTEP_REQUESTS: Final = 10
+_LOCKSTEP_GAP_SHARE: Final = 0.25
 _REPORT_AFTER_S: Final = 2.0
 _REPORT_FOR_S: Final = 10.0
+# A connector whose transaction fails stops sending, and its operator looks much later.
+_REPORT_LOST_TRANSACTION_FOR_S: Final = 3600.0
 _LIMITED_SHARE: Final = 0.1
 # A file waits half an interval at most, and the response still has to reach the producer.
 _AWAITED_ROUND_TRIP_INTERVALS: Final = 1.25
@@ -49,6 +55,8 @@ _CLIENT_ID_LENGTH: Final = 200
 SentBatch = tuple[TopicIdPartition, BatchHeader]
 """A batch without its records, which may stay in memory only while the WAL buffer counts them."""
 Batches = Sequence[SentBatch]
+_ProducerKey = tuple[str, str, str]
+"""Client id, principal and host."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +67,8 @@ class ProducerBehind:
         window_requests: Its requests in flight, which hold `window_bytes`.
         client_setting: The producer's setting that widens the window; empty if none does.
         broker_setting: The limit that delays its files, to `puts_per_s`; empty if it only waits for uploads and commits.
+        requests_per_s: The mean rate of its requests while it was behind.
+        has_lost_transaction: Its transaction was aborted while it was behind, and it has not connected again since.
     """
 
     client_id: str
@@ -69,28 +79,38 @@ class ProducerBehind:
     client_setting: str
     broker_setting: str
     puts_per_s: float
+    requests_per_s: float
+    has_lost_transaction: bool = False
 
 
 class _Sent(NamedTuple):
     """A request without a response. It is fresh if a batch has not waited long and ends with a new record.
 
-    It is full if it may have left records behind.
+    It is full if it may have left records behind, and overdue if a large batch is far from recent.
     """
 
     arrived_s: float
     size_bytes: int
     is_fresh: bool
     is_full: bool
+    is_overdue: bool
 
 
 @dataclass(slots=True, kw_only=True)
 class _Backlog:
-    """An unbroken run of full windows that each left records behind. `held_s` is their wait for the upload limit."""
+    """An unbroken run of full windows that each left records behind.
+
+    Attributes:
+        held_s: Their wait for the upload limit.
+        is_hurried: It has been given the higher cap of a producer with one request in flight.
+    """
 
     since_s: float
     counted_s: float
     seen_s: float = 0.0
     held_s: float = 0.0
+    requests: int = 0
+    is_hurried: bool = False
     window_requests: int = 0
     window_bytes: int = 0
     client_setting: str = ""
@@ -101,7 +121,7 @@ class _Window:
 
     Attributes:
         size: The requests in flight with which it last stalled; 0 if it has had more since.
-        has_true_times: Fresh batches have had different timestamps, so those are times of sending.
+        has_true_times: A fresh batch and another have had timestamps close to each other, so those are times of sending.
         refuted_s: When an early upload last disproved a backlog that was inferred from request sizes.
         resumes_s: When it may send again after a stall; -inf once it has.
     """
@@ -116,7 +136,7 @@ class _Window:
         self.backlog: _Backlog | None = None
         self.pacing = ProducerPacing()
         self._arrived_s = self._released_s = -inf
-        self._max_in_flight = 0
+        self._max_in_flight = self._lockstep_requests = 0
         self._lagging: TopicIdPartition | None = None
         self._lagging_s = -inf
         self._ended_full = False
@@ -133,9 +153,14 @@ class _Window:
         sent = self._summarize(batches, now_s, now_ms, fresh_s * 1000)
         self.pacing.note_request(now_s, interval_s, is_full=sent.is_full)
         # A stall is a long silence that ends as soon as a response is sent.
-        silence_s = self._released_s - self._arrived_s
-        if silence_s >= interval_s / 2 and now_s - self._released_s < fresh_s / 2:
+        silence_s, gap_s = self._released_s - self._arrived_s, now_s - self._released_s
+        if silence_s >= interval_s / 2 and gap_s < fresh_s / 2:
             self.size = self._max_in_flight
+        # No silence is long while files close early for others. A window of one still shows: each request follows a response at once.
+        is_in_lockstep = not self.in_flight and gap_s < _LOCKSTEP_GAP_SHARE * silence_s
+        self._lockstep_requests = self._lockstep_requests + 1 if is_in_lockstep else 0
+        if self._lockstep_requests >= _LOCKSTEP_REQUESTS and not self.size:
+            self.size = 1
         self.in_flight.append(sent)
         self.in_flight_bytes += sent.size_bytes
         self._arrived_s, self._max_in_flight = now_s, len(self.in_flight)
@@ -168,13 +193,18 @@ class _Window:
 
     def _summarize(self, batches: Batches, now_s: float, now_ms: int, fresh_ms: float) -> _Sent:
         """Summarizes a request. It also notes a partition that lags while others do not, until a batch of it is recent again."""
-        total_bytes, is_fresh, has_large, lagging = 0, False, False, None
+        total_bytes, lagging = 0, None
+        is_fresh = has_large = is_overdue = False
         for partition, header in batches:
             size_bytes = LOG_OVERHEAD_BYTES + header[Field.LENGTH]
             age_ms = now_ms - (max_ms := header[Field.MAX_TIMESTAMP])
             total_bytes += size_bytes
+            if not self.has_true_times and self._fresh_at_ms is not None:
+                # A burst's second batch was created right after the first, but may have waited for a whole upload.
+                self.has_true_times = 0 < max_ms - self._fresh_at_ms < fresh_ms
             if size_bytes >= _LARGE_BATCH_BYTES:
                 has_large = True
+                is_overdue |= abs(age_ms) > _OVERDUE_MS
                 if age_ms > 2 * fresh_ms:
                     lagging = partition
                     continue
@@ -186,7 +216,8 @@ class _Window:
                 self._lagging = None
         if lagging is not None:
             self._lagging, self._lagging_s = lagging, now_s
-        return _Sent(now_s, total_bytes, is_fresh, has_large or total_bytes >= _FULL_REQUEST_BYTES)
+        is_full = has_large or total_bytes >= _FULL_REQUEST_BYTES
+        return _Sent(now_s, total_bytes, is_fresh, is_full, is_overdue)
 
 
 class ProducerWindows:
@@ -200,8 +231,11 @@ class ProducerWindows:
         self._clock = clock
         self._now_s = asyncio.get_running_loop().time
         self._windows: dict[Client, _Window] = {}
-        self._behind: TTLCache[tuple[str, str, str], ProducerBehind] = TTLCache(
+        self._behind: TTLCache[_ProducerKey, ProducerBehind] = TTLCache(
             CLIENTS_BEHIND.most, _REPORT_FOR_S, self._now_s
+        )
+        self._lost_transactions: TTLCache[_ProducerKey, ProducerBehind] = TTLCache(
+            CLIENTS_BEHIND.most, _REPORT_LOST_TRANSACTION_FOR_S, self._now_s
         )
         for writer in writers:
             writer.is_expected = partial(self._is_expected, writer)
@@ -222,14 +256,18 @@ class ProducerWindows:
             if not batches:
                 return False
             window = self._windows[client] = _Window(shortened(client_id or "", _CLIENT_ID_LENGTH))
+            self._lost_transactions.pop(_key(client, window.client_id), None)
         now_s, interval_s = self._now_s(), self._settings.interval_s
         window.add(batches, now_s, self._clock.now_ms(), interval_s)
         is_full = len(window.in_flight) == window.size
         if is_full:
             self._judge(window, batches, now_s)
         if (backlog := window.backlog) is not None and now_s - backlog.seen_s < _FLUSH_EARLY_FOR_S:
+            backlog.requests += 1
+            cap_per_s = self._choose_cap_per_s(window, backlog)
             held_s = max(
-                self._flush_early(writer, client, window, backlog) for writer in self._writers
+                self._flush_early(writer, client, window, backlog, cap_per_s)
+                for writer in self._writers
             )
             if is_full:
                 backlog.held_s += held_s
@@ -249,6 +287,14 @@ class ProducerWindows:
             window.resumes_s = now_s + pause_s
         return int(1000 * pause_s)
 
+    def transaction_failed(self, client: Client) -> None:
+        """Notes that a request was refused because its transaction has ended. A producer that was behind with a window of one stays reported."""
+        if (window := self._windows.get(client)) is None:
+            return
+        found = self._behind.get(key := _key(client, window.client_id))
+        if found is not None and found.window_requests == 1:
+            self._lost_transactions[key] = replace(found, has_lost_transaction=True)
+
     def check(self) -> None:
         """Records the metric and forgets closed connections. Call it every second."""
         for client, window in tuple(self._windows.items()):
@@ -258,9 +304,12 @@ class ProducerWindows:
                 del self._windows[client]
 
     def behind(self) -> list[ProducerBehind]:
-        """The producers that had been behind for 2 s at some time in the last 10 s."""
+        """The producers that had been behind for 2 s at some time in the last 10 s, or have lost a transaction to that in the last hour."""
         self.check()
-        return list(self._behind.values())
+        found = dict(self._lost_transactions.items())
+        for key, producer in self._behind.items():
+            found.setdefault(key, producer)
+        return list(found.values())[: CLIENTS_BEHIND.most]
 
     def _is_expected(self, writer: WalWriter, client: Client, closed_s: float) -> bool:
         """Whether a paced producer holds records back, because it is paused or waits for the file that closed at that time."""
@@ -302,8 +351,29 @@ class ProducerWindows:
             size_bytes = window.in_flight[-1].size_bytes
             backlog.client_setting = _helpful_setting(batches, size_bytes, self._clock.now_ms())
 
+    def _choose_cap_per_s(self, window: _Window, backlog: _Backlog) -> float:
+        """Returns the cap for the request that has just arrived.
+
+        A window of one moves one request with each upload. It gets the higher cap only while the usual one has failed
+        to end its backlog, and its batches are both large and old.
+        """
+        if not (
+            window.size == 1
+            and window.in_flight[-1].is_overdue
+            and backlog.seen_s - backlog.since_s >= _HURRY_AFTER_S
+        ):
+            return self._settings.cap_per_s
+        if not backlog.is_hurried:
+            backlog.is_hurried, backlog.held_s = True, 0.0
+        return self._settings.single_request_cap_per_s
+
     def _flush_early(
-        self, writer: WalWriter, client: Client, window: _Window, backlog: _Backlog
+        self,
+        writer: WalWriter,
+        client: Client,
+        window: _Window,
+        backlog: _Backlog,
+        cap_per_s: float,
     ) -> float:
         """Asks for an early upload once the open file has a whole window, which is cheapest. Returns the cap's delay.
 
@@ -313,19 +383,20 @@ class ProducerWindows:
         requests, in_flight = window.size, len(window.in_flight)
         if (
             backlog.seen_s - backlog.since_s >= _SPLIT_AFTER_S
-            and writer.round_trip_s * self._settings.cap_per_s >= 2
+            and writer.round_trip_s * cap_per_s >= 2
         ):
             # Of an odd number, the smaller half is the one that fills the window.
             requests = max(1, (requests + (in_flight < requests)) // 2)
         if not (window.size and requests <= in_flight):
             return 0.0
-        return writer.flush_early(client, window.in_flight[-requests].arrived_s)
+        return writer.flush_early(client, window.in_flight[-requests].arrived_s, cap_per_s)
 
     def _report(self, client: Client, client_id: str, backlog: _Backlog) -> None:
         duration_s = backlog.seen_s - backlog.since_s
         if duration_s < _REPORT_AFTER_S or backlog.seen_s == backlog.counted_s:
             return
-        is_limited = backlog.held_s >= _LIMITED_SHARE * duration_s
+        settings, is_limited = self._settings, backlog.held_s >= _LIMITED_SHARE * duration_s
+        cap_per_s = settings.single_request_cap_per_s if backlog.is_hurried else settings.cap_per_s
         found = ProducerBehind(
             client_id=client_id,
             principal=client.principal or "",
@@ -333,10 +404,11 @@ class ProducerWindows:
             window_requests=backlog.window_requests,
             window_bytes=backlog.window_bytes,
             client_setting=backlog.client_setting,
-            broker_setting=self._settings.cap_key if is_limited else "",
-            puts_per_s=self._settings.cap_per_s,
+            broker_setting=settings.cap_key if is_limited else "",
+            puts_per_s=cap_per_s,
+            requests_per_s=backlog.requests / duration_s,
         )
-        self._behind[client_id, found.principal, found.host] = found
+        self._behind[_key(client, client_id)] = found
         telemetry.BEHIND_TIME.add(
             backlog.seen_s - backlog.counted_s,
             client_id,
@@ -344,6 +416,10 @@ class ProducerWindows:
             found.broker_setting or "none",
         )
         backlog.counted_s = backlog.seen_s
+
+
+def _key(client: Client, client_id: str) -> _ProducerKey:
+    return client_id, client.principal or "", client.host
 
 
 def _helpful_setting(batches: Batches, size_bytes: int, now_ms: int) -> str:

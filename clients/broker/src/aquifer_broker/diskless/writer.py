@@ -36,6 +36,7 @@ from aquifer_broker.diskless.committer import (
     StoredBatch,
 )
 from aquifer_broker.diskless.settings import DisklessSettings
+from aquifer_broker.diskless.uploads import Attempts, WalUploads
 
 logger = structlog.get_logger(__name__)
 
@@ -178,13 +179,12 @@ class WalWriter:
         self._backlog_bytes = settings.buffer_bytes // 2
         self._node_id = node_id
         self._view = view
-        self._store = store
+        self._uploads = WalUploads(store, tasks, on_stored)
         self._committer = committer
         self._tasks = tasks
-        self._on_stored = on_stored
         self._loop = asyncio.get_running_loop()
-        # A restored database can repeat both epochs of a file id.
-        self._sequences = itertools.count(secrets.randbits(62))
+        # A restored database can repeat both epochs of a file id. Bit 62 is left for `WalFileId.repeat`.
+        self._sequences = itertools.count(secrets.randbits(61))
         self._streams: dict[_StreamKey, dict[Write, None]] = {}
         # The lowest sequence that an idempotent producer has to retry. The cache is slow, so `_has_failed` skips it while it is empty.
         self._failed: TTLCache[_StreamKey, int] = TTLCache(
@@ -251,8 +251,8 @@ class WalWriter:
             return -inf
         return self._closed_s + interval_s if self._open is None else self._due_s
 
-    def flush_early(self, connection: Hashable, since_s: float) -> float:
-        """Uploads the open file as early as the cap allows, if it has all that a connection wrote since then.
+    def flush_early(self, connection: Hashable, since_s: float, cap_per_s: float) -> float:
+        """Uploads the open file as early as a cap allows, if it has all that a connection wrote since then.
 
         Returns:
             The seconds for which the cap delays it.
@@ -266,7 +266,7 @@ class WalWriter:
         ):
             return 0.0
         now_s = self._loop.time()
-        due_s = max(now_s, self._closed_s + 1 / self._settings.cap_per_s)
+        due_s = max(now_s, self._closed_s + 1 / cap_per_s)
         if due_s < self._due_s:
             self._close_at(due_s)
         return due_s - now_s
@@ -375,6 +375,21 @@ class WalWriter:
         self._tasks.start(self._upload(file))
 
     async def _upload(self, file: _File) -> None:
+        """Stores and commits a file. The buffer counts it until no attempt holds its batches."""
+        running: Attempts = []
+        try:
+            await self._store_and_commit(file, running)
+            if running:
+                await asyncio.wait(running)
+        finally:
+            file.batches.clear()
+            file.requests.clear()
+            self.buffer.release(file.size_bytes)
+            self._uploading_bytes -= file.size_bytes
+            if self._timer is None:
+                self._close_due_file()
+
+    async def _store_and_commit(self, file: _File, running: Attempts) -> None:
         view = self._view
         file_id = WalFileId(
             view.wal_epoch, self._node_id, max(view.broker_epoch, 0), next(self._sequences)
@@ -382,7 +397,7 @@ class WalWriter:
         requests = (request.span for request in file.requests)
         with telemetry.put_span(file_id, file.size_bytes, requests) as span:
             try:
-                await self._put(file_id, file)
+                stored_id = await self._put(file_id, file, running)
             except (AquiferError, TimeoutError) as error:
                 message = f"the upload of WAL file {file_id} failed: {str(error) or 'timed out'}"
                 logger.warning("wal_put_failed", error=message)
@@ -391,21 +406,15 @@ class WalWriter:
                 for write, _ in file.batches:
                     self._complete(write, CommitResult(ErrorCode.kafka_storage_error, message))
             else:
+                if stored_id != file_id:
+                    telemetry.rename_file(stored_id, [span, *(sent.span for sent in file.requests)])
                 self._commit_stored(file)
-            finally:
-                file.batches.clear()
-                file.requests.clear()
-                self.buffer.release(file.size_bytes)
-                self._uploading_bytes -= file.size_bytes
-                if self._timer is None:
-                    self._close_due_file()
 
-    async def _put(self, file_id: WalFileId, file: _File) -> None:
+    async def _put(self, file_id: WalFileId, file: _File, running: Attempts) -> WalFileId:
         groups = self._by_partition(file)
         sections = [section for section, _ in groups]
         started_s = self._loop.time()
-        async with asyncio.timeout(_PUT_TIMEOUT_S):
-            await self._store.put(file_id, sections)
+        file_id = await self._uploads.put(file_id, sections, _PUT_TIMEOUT_S, running)
         position, file.stored_s = 0, self._loop.time()
         for _, writes in groups:
             for write in writes:
@@ -415,9 +424,8 @@ class WalWriter:
                 )
                 position += size_bytes
         telemetry.record_stage("put", file.stored_s - started_s)
-        telemetry.PUTS.add(1, {semconv.OUTCOME.key: "ok"})
         telemetry.PUT_BYTES.add(position)
-        self._on_stored(file_id, sections)
+        return file_id
 
     def _by_partition(self, file: _File) -> list[tuple[WalSection, list[Write]]]:
         """Groups a file's batches by partition. Partitions of one leader are adjacent, so that it reads them with one request."""

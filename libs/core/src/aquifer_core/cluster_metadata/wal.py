@@ -14,6 +14,7 @@ MAX_WAL_FILE_BYTES: Final = 256 * 1024 * 1024
 MAX_ROLL_DELAY_MS: Final = 3 * 3_600_000
 """The longest that a due diskless segment waits for its roll, and so keeps its WAL files."""
 
+_REPEAT_BIT: Final = 1 << 62
 _FILE_NAME: Final = re.compile(r"(\d{1,19})/(\d{1,10})-(-1|\d{1,19})-(\d{1,19})", re.ASCII)
 
 
@@ -27,6 +28,16 @@ class WalFileId(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.epoch}/{self.broker_id}-{self.broker_epoch}-{self.sequence}"
+
+    @property
+    def repeat(self) -> "WalFileId":
+        """The second name of a file, under which a broker repeats a stalled upload. Both have the same batches at the same positions."""
+        return self._replace(sequence=self.sequence | _REPEAT_BIT)
+
+    @property
+    def original(self) -> "WalFileId":
+        """The first name of a file, from either name. Its sequence tells the order in which a broker filled its files."""
+        return self._replace(sequence=self.sequence & ~_REPEAT_BIT)
 
     @classmethod
     def parse(cls, name: str) -> "WalFileId":

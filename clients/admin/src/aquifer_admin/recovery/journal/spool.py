@@ -8,7 +8,12 @@ from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.entries import Kind, Outcome, batch_of
 from aquifer_core.journal.logs import LogKey
-from aquifer_core.journal.placeholder import coordinates_of, encoded_coordinates
+from aquifer_core.journal.placeholder import (
+    Coordinates,
+    coordinates_of,
+    encoded_coordinates,
+    file_id,
+)
 
 _FILE_BYTES: Final = 28
 """Encoded coordinates begin with their file."""
@@ -73,10 +78,12 @@ class Spool:
         placed, outcomes = [], []
         for key, entry in entries:
             if entry[0] == Kind.OUTCOME:
-                outcomes.append(Outcome.decode(entry)[:2])
+                coordinates, error_code = Outcome.decode(entry)[:2]
+                outcomes.append((_identity(coordinates), error_code))
             else:
                 batch = batch_of(entry)
-                stored = encoded_coordinates(entry[1:]) if entry[0] == Kind.BATCH else None
+                is_batch = entry[0] == Kind.BATCH
+                stored = _identity(encoded_coordinates(entry[1:])) if is_batch else None
                 placed.append((key, batch.base_offset, term, batch.last_offset, stored, entry))
         self._database.executemany("INSERT OR IGNORE INTO entry VALUES (?, ?, ?, ?, ?, ?)", placed)
         self._database.executemany("INSERT OR IGNORE INTO outcome VALUES (?, ?)", outcomes)
@@ -89,7 +96,7 @@ class Spool:
         producer = batch.producer_id, batch.producer_epoch, batch.base_sequence
         self._database.execute(
             "INSERT OR IGNORE INTO batch VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)",
-            (key, encoded_coordinates(data), *producer, time_ms, was_accepted, data),
+            (key, _identity(encoded_coordinates(data)), *producer, time_ms, was_accepted, data),
         )
 
     def take_displaced(self, key: LogKey) -> Iterator[bytes]:
@@ -136,3 +143,11 @@ class Spool:
 
     def _column(self, query: str, *values: object) -> Iterator[bytes]:
         return (row[0] for row in self._database.execute(query, values))
+
+
+def _identity(coordinates: bytes) -> bytes:
+    """The encoded coordinates that identify a batch. They are the same under both names of a file whose upload was repeated."""
+    file = file_id(coordinates[:_FILE_BYTES])
+    if file == (original := file.original):
+        return coordinates
+    return Coordinates.decode(coordinates)._replace(file=original).encode()

@@ -113,7 +113,7 @@ class StaleBatches:
                 for other in placed
                 if other.file in self._files
                 and (
-                    other.file.sequence > file.sequence
+                    other.file.original.sequence > file.original.sequence
                     if writer_of(other.file) == writer_of(file)
                     else self._files[other.file].created_ms > time_ms
                 )

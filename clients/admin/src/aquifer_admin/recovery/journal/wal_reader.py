@@ -18,14 +18,18 @@ def writer_of(file: WalFileId) -> tuple[int, int]:
 
 
 def in_order_of_arrival(files: Iterable[WalFile]) -> list[WalFile]:
-    """Sorts files by the store's clock. One broker's uploads overlap, so its files keep the order in which it filled them."""
+    """Sorts files by the store's clock. One broker's uploads overlap, so its files keep the order in which it filled them.
+
+    A file that was stored under both of its names has arrived with the earlier one.
+    """
     placed = []
-    writer, time_ms = None, 0
+    writer, original, time_ms = None, None, 0
     for file in sorted(
-        files, key=lambda file: (writer_of(file.id), file.id.epoch, file.id.sequence)
+        files, key=lambda file: (writer_of(file.id), file.id.original, file.created_ms)
     ):
-        time_ms = max(time_ms if writer_of(file.id) == writer else 0, file.created_ms)
-        writer = writer_of(file.id)
+        if file.id.original != original:
+            time_ms = max(time_ms if writer_of(file.id) == writer else 0, file.created_ms)
+        writer, original = writer_of(file.id), file.id.original
         placed.append((time_ms, file))
     return [file for _, file in sorted(placed, key=lambda pair: pair[0])]
 

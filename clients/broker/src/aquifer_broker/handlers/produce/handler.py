@@ -56,6 +56,15 @@ _ACKS: Final = (0, 1, _ALL)
 # The batches of a run are validated and buffered in one step of the event loop.
 _RUN_BATCHES: Final = 256
 _ERROR_CODE: Final = itemgetter("error_code")
+# What a producer may be told after its transaction has timed out, by its version and the moment.
+_TRANSACTION_ENDED: Final = frozenset(
+    {
+        ErrorCode.invalid_producer_epoch,
+        ErrorCode.producer_fenced,
+        ErrorCode.invalid_txn_state,
+        ErrorCode.transaction_abortable,
+    }
+)
 
 _Outcome = PartitionResponse | Callable[[], PartitionResponse]
 """A partition's response, or a function that returns it. Either is final once the request's commits have ended."""
@@ -121,6 +130,8 @@ class ProduceHandler:
                 client, call.request.client_id, diskless.batches
             ):
                 respond = partial(_in_window, windows, client, respond)
+                if body.transactional_id is not None:
+                    respond = partial(_in_transaction, windows, client, respond)
             return Deferred(partial(_when_committed, commits, stored, respond), weight)
         return respond()
 
@@ -308,6 +319,16 @@ def _in_window(
         any(map(_ERROR_CODE, topic["partition_responses"])) for topic in response["responses"]
     ):
         response["throttle_time"] = pause_ms
+    return response
+
+
+def _in_transaction(
+    windows: ProducerWindows, client: Client, respond: Callable[[], ProduceResponse]
+) -> ProduceResponse:
+    response = respond()
+    for topic in response["responses"]:
+        if not _TRANSACTION_ENDED.isdisjoint(map(_ERROR_CODE, topic["partition_responses"])):
+            windows.transaction_failed(client)
     return response
 
 

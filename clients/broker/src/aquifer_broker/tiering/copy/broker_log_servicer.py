@@ -175,6 +175,8 @@ class BrokerLogServicer(BrokerLogServiceServicer):
                     client_setting=producer.client_setting,
                     broker_setting=producer.broker_setting,
                     puts_per_second=producer.puts_per_s,
+                    requests_per_second=producer.requests_per_s,
+                    has_lost_transaction=producer.has_lost_transaction,
                 )
                 for producer in self._logs.producers_behind()
             ]

@@ -1035,6 +1035,8 @@ class ProducerBehind(_message.Message):
     CLIENT_SETTING_FIELD_NUMBER: _builtins.int
     BROKER_SETTING_FIELD_NUMBER: _builtins.int
     PUTS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    REQUESTS_PER_SECOND_FIELD_NUMBER: _builtins.int
+    HAS_LOST_TRANSACTION_FIELD_NUMBER: _builtins.int
     client_id: _builtins.str
     """Its `client.id`, cut after 200 characters."""
     principal: _builtins.str
@@ -1051,6 +1053,10 @@ class ProducerBehind(_message.Message):
     """The broker's setting that delays its WAL files; empty if it only waits for uploads and commits."""
     puts_per_second: _builtins.float
     """The broker's limit on uploads of WAL files that are not full."""
+    requests_per_second: _builtins.float
+    """The mean rate of its requests while it was behind; 0 from a broker before 0.5.0."""
+    has_lost_transaction: _builtins.bool
+    """Whether its transaction was aborted while it was behind."""
     def __init__(
         self,
         *,
@@ -1062,10 +1068,12 @@ class ProducerBehind(_message.Message):
         client_setting: _builtins.str = ...,
         broker_setting: _builtins.str = ...,
         puts_per_second: _builtins.float = ...,
+        requests_per_second: _builtins.float = ...,
+        has_lost_transaction: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_setting", b"broker_setting", "client_id", b"client_id", "client_setting", b"client_setting", "host", b"host", "principal", b"principal", "puts_per_second", b"puts_per_second", "window_bytes", b"window_bytes", "window_requests", b"window_requests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_setting", b"broker_setting", "client_id", b"client_id", "client_setting", b"client_setting", "has_lost_transaction", b"has_lost_transaction", "host", b"host", "principal", b"principal", "puts_per_second", b"puts_per_second", "requests_per_second", b"requests_per_second", "window_bytes", b"window_bytes", "window_requests", b"window_requests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -192,6 +192,7 @@ class BrokerLogServiceServicer:
 
     def ListProducersBehind(self, request, context):
         """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+        If one with a single request in flight lost a transaction meanwhile, it is listed for an hour, or until it connects again.
 
         Errors: only the common ones.
         """

@@ -84,6 +84,7 @@ class BrokerLogServiceStub:
     """
     ListProducersBehind: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListProducersBehindRequest, _broker_log_service_pb2.ListProducersBehindResponse]
     """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+    If one with a single request in flight lost a transaction meanwhile, it is listed for an hour, or until it connects again.
 
     Errors: only the common ones.
     """
@@ -173,6 +174,7 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     """
     ListProducersBehind: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListProducersBehindRequest, _broker_log_service_pb2.ListProducersBehindResponse]  # type: ignore[assignment]
     """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+    If one with a single request in flight lost a transaction meanwhile, it is listed for an hour, or until it connects again.
 
     Errors: only the common ones.
     """
@@ -307,6 +309,7 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.ListProducersBehindResponse, _abc.Awaitable[_broker_log_service_pb2.ListProducersBehindResponse]]:
         """Lists the producers of diskless topics that were falling behind in the last 10 seconds, with all their requests in flight.
+        If one with a single request in flight lost a transaction meanwhile, it is listed for an hour, or until it connects again.
 
         Errors: only the common ones.
         """
