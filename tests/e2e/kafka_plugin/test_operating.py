@@ -3,9 +3,11 @@
 import asyncio
 
 import pytest
+from aquifer_admin.traces.values import Activity
 from aquifer_standalone.trace_collector import Trace
 from fixtures.apache_kafka.cluster import KAFKA_GROUP, KafkaSuite, MakeKafkaTopic
 from fixtures.clients.kafka_traffic import consume, records_of
+from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
@@ -62,3 +64,26 @@ async def test_copies_and_reads_are_traced_from_the_plugin_to_the_store(
             lambda trace, method=method: reaches_the_store(trace, method), timeout_s=60
         )
         assert {"aquifer-kafka-plugin", "aquifer-storage"} <= trace.services()
+    oldest = min(await topic.segments(0), key=lambda segment: segment.start_offset)
+    wanted = {"aquifer.topic": topic.name, "aquifer.segment_id": str(oldest.segment_id.id)}
+
+    def is_whole_read(trace: Trace) -> bool:
+        names = {
+            span.name
+            for span in list(trace.spans.values())
+            if wanted.items() <= span.attributes.items()
+        }
+        return names >= {f"kafka-plugin/{name}" for name in ("read", "fetchIndex", "fetch")}
+
+    read = await kafka_suite.wait_for_trace(is_whole_read, timeout_s=60)
+
+    async def leads_to_its_copy() -> bool:
+        async with kafka_suite.trace_queries() as queries:
+            for found in await queries.recent(topic.name, activity=Activity.COLD_FETCH):
+                related = await queries.related(found.trace_id)
+                if Activity.COPY in {other.summary.activity for other in related}:
+                    return True
+        return False
+
+    assert "kafka-plugin/read" in [span.name for span in read.roots()]
+    await eventually(leads_to_its_copy, timeout_s=60, interval_s=0.2)

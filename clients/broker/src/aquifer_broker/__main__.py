@@ -32,6 +32,7 @@ with loading():
 __all__ = ["main"]
 
 _NAME: Final = "aquifer-broker"
+_READ_REPLICA_NAME: Final = "aquifer-read-replica"
 _EXIT_CONFIGURATION: Final = 2
 
 
@@ -61,8 +62,9 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
             instance_id=None if config.is_stateless else f"broker-{config.node_id}",
         )
         source = config.read_replica_of
+        service_name = _READ_REPLICA_NAME if source else _NAME
         with (
-            telemetry(settings, _NAME, {READ_REPLICA_OF: source} if source else None),
+            telemetry(settings, service_name, {READ_REPLICA_OF: source} if source else None),
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
             runner.run(_serve(config))

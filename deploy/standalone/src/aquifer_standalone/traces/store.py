@@ -18,6 +18,8 @@ _ACTIVITIES: Final = {
     semconv.COPY_SEGMENT_SPAN.name: Activity.COPY,
     semconv.REMOTE_READ_SPAN.name: Activity.COLD_FETCH,
     semconv.DISKLESS_READ_SPAN.name: Activity.WAL_READ,
+    semconv.PLUGIN_SPAN.name.format(operation="copy"): Activity.COPY,
+    semconv.PLUGIN_SPAN.name.format(operation="fetch"): Activity.COLD_FETCH,
 }
 _RANKS: Final = {activity: rank for rank, activity in enumerate(Activity)}
 _OBJECTS: Final = {semconv.SEGMENT_ID.key: "segment", semconv.WAL_FILE.key: "WAL file"}

@@ -282,6 +282,21 @@ DELETE_PARTITION_SPAN: Final = Span(
     doc="A run of the job that deletes all remote data of a partition.",
     attributes=(TOPIC, TOPIC_ID, PARTITION, ERROR_REASON),
 )
+REWRITE_CHECK_SPAN: Final = Span(
+    name="rewrite check",
+    doc="A manager looks for segments to merge or compact; routine.",
+    attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
+)
+MERGE_SEGMENTS_SPAN: Final = Span(
+    name="merge segments",
+    doc="A manager replaces small segments with one.",
+    attributes=(*_RECORDS, ERROR_REASON),
+)
+COMPACT_SPAN: Final = Span(
+    name="compact",
+    doc="A manager compacts a partition's segments.",
+    attributes=(*_RECORDS, ERROR_REASON),
+)
 SCRUB_SPAN: Final = Span(
     name="scrub",
     doc="A comparison of metadata, listing and content of a partition.",
@@ -470,6 +485,23 @@ METADATA_TOPIC_SPAN: Final = Span(
 )
 DISKLESS_STAGE: Final = Attribute(key="aquifer.stage", doc="`gather`, `put` or `commit`.")
 KAFKA_ERROR: Final = Attribute(key="aquifer.kafka.error", doc="Kafka error code, by name.")
+SQL_SPAN: Final = Span(
+    name="{statement} {database}",
+    doc="An SQL statement of the metadata service, with OpenTelemetry's `db.*` attributes.",
+)
+PLUGIN_SPAN: Final = Span(
+    name="kafka-plugin/{operation}",
+    doc="An operation of the plugin for Apache Kafka. Its offsets are those of the whole segment.",
+    attributes=(*_PARTITION, START_OFFSET, END_OFFSET, SEGMENT_ID, ENDPOINT),
+)
+PLUGIN_READ_SPAN: Final = Span(
+    name="kafka-plugin/read",
+    doc="Apache Kafka reads a segment's indexes and then its records; the parent of those operations.",
+    attributes=(*_PARTITION, START_OFFSET, END_OFFSET, SEGMENT_ID),
+)
+PEER_SPAN: Final = Span(
+    name="broker/{request}", doc="A request between broker nodes, at its sender and its receiver."
+)
 PRODUCE_SPAN: Final = Span(
     name="produce",
     doc="A Produce request, until it is answered. With several batches it names only the first topic.",
@@ -581,6 +613,10 @@ DISKLESS_CACHE_BYTES: Final = Metric(
     unit="By",
     kind=InstrumentKind.GAUGE,
     doc="Used part of `diskless.cache.bytes`.",
+)
+COORDINATOR_ROUND_SPAN: Final = Span(
+    name="coordinator/round",
+    doc="A coordinator commits a round to PostgreSQL; child of its first sampled request and linked to the others.",
 )
 COORDINATOR_TAKEOVER_SPAN: Final = Span(
     name="coordinator/takeover",
@@ -769,6 +805,9 @@ KAFKA_CONNECTIONS_REFUSED: Final = Metric(
 )
 JWKS_URL: Final = Attribute(
     key="aquifer.oauth.jwks_url", doc="URL of an identity provider's keys, without its query."
+)
+OAUTH_TOKEN_SPAN: Final = Span(
+    name="oauth token", doc="A Kafka client of Aquifer asks the identity provider for a token."
 )
 JWKS_READ_SPAN: Final = Span(
     name="oauth/read_keys",

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, nullcontext, suppress
+from contextlib import AsyncExitStack, suppress
 from typing import Final
 
 import structlog
@@ -13,6 +13,7 @@ from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.sampling import foreground
 from opentelemetry import trace
 
+from aquifer_coordinator.adapters.round_spans import RoundSpans
 from aquifer_coordinator.domain.shard import Shard, ShardOptions, ShardPorts, check_takeover
 from aquifer_coordinator.domain.tail import JournalTail
 
@@ -132,6 +133,7 @@ class Term:
                     self._ports,
                     self._options,
                     wal_epoch=self._wal_epoch,
+                    tracing=RoundSpans(),
                     write_soon=self._writer.wake,
                     checkpoint_soon=self._checkpoints.wake,
                 )
@@ -151,9 +153,7 @@ class Term:
 
     async def _write(self) -> None:
         if self.shard is not None:
-            # Without changes, a round only confirms the lease for a reader that polls.
-            with foreground() if self.shard.journal.has_changes else nullcontext():
-                await self.shard.journal.write()
+            await self.shard.journal.write()
 
     async def _checkpoint(self) -> None:
         if self.shard is not None and self.shard.journal.has_changes:

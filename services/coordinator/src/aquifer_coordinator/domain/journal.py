@@ -2,9 +2,10 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
 
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.journal.rounds import Round
@@ -19,6 +20,16 @@ _ROUND_BYTES: Final = 1 << 20
 _MIRROR_OBJECT_BYTES: Final = 3 << 20
 
 
+class RoundTracing(Protocol):
+    """Connects the write of a round with the traces of the requests that wait for it."""
+
+    def current_request(self) -> object | None:
+        """Identifies the calling request's place in its trace; None if it is not traced."""
+
+    def writing(self, requests: Sequence[object]) -> AbstractContextManager[object]:
+        """Surrounds one attempt to write the round that these requests wait for."""
+
+
 @dataclass(slots=True)
 class _RoundWrite:
     """A pending write of one round to the database, which every request in that round awaits."""
@@ -26,6 +37,7 @@ class _RoundWrite:
     closed: ClosedRound | None = None
     done: asyncio.Event = field(default_factory=asyncio.Event)
     is_written: bool = False
+    traced_requests: list[object] = field(default_factory=list)
 
 
 class ShardJournal:
@@ -47,6 +59,7 @@ class ShardJournal:
         mirror: JournalMirror,
         *,
         awaits_mirror: bool,
+        tracing: RoundTracing,
         on_work: Callable[[], None],
         on_published: Callable[[Collection[CoordinatedLog]], None],
         load_producers: Callable[[Collection[CoordinatedLog]], Awaitable[None]],
@@ -59,6 +72,7 @@ class ShardJournal:
         self._sequencer = sequencer
         self._store = store
         self._mirror = mirror
+        self._tracing = tracing
         self._on_work = on_work
         self._on_published = on_published
         self._writes: deque[_RoundWrite] = deque()
@@ -101,6 +115,8 @@ class ShardJournal:
         """
         if not self.is_closed:
             write = self._next_write()
+            if (request := self._tracing.current_request()) is not None:
+                write.traced_requests.append(request)
             await write.done.wait()
             if write.is_written:
                 return
@@ -117,13 +133,14 @@ class ShardJournal:
         while self._writes and not self.is_closed:
             write = self._writes[0]
             previous, added, published = write.closed or self._close(write)
-            await self._store.append(self._lease, previous, added)
-            if added is not None:
-                if self.written != added.head:
+            with self._tracing.writing(write.traced_requests):
+                await self._store.append(self._lease, previous, added)
+                if added is not None and self.written != added.head:
                     self.written = added.head
                     self._unmirrored.append((added, self._now_s()))
-                if self.awaits_mirror:
+                if added is not None and self.awaits_mirror:
                     await self.mirror()
+            if added is not None:
                 for log, state in published:
                     log.published = state
                 self._on_published([log for log, _ in published])

@@ -22,7 +22,7 @@ from aquifer_core.journal.store import JournalMirror, JournalStore, Lease, Shard
 from aquifer_core.ports import Clock
 
 from aquifer_coordinator.domain.feed import Feed
-from aquifer_coordinator.domain.journal import ShardJournal
+from aquifer_coordinator.domain.journal import RoundTracing, ShardJournal
 from aquifer_coordinator.domain.loading import LogLoader, damage_of, in_steps
 from aquifer_coordinator.domain.log import CoordinatedLog
 from aquifer_coordinator.domain.results import wal_epoch_of
@@ -72,6 +72,7 @@ class Shard:
         options: ShardOptions,
         *,
         wal_epoch: int,
+        tracing: RoundTracing,
         write_soon: Callable[[], None],
         checkpoint_soon: Callable[[], None],
     ) -> None:
@@ -93,6 +94,7 @@ class Shard:
             ports.store,
             ports.mirror,
             awaits_mirror=options.await_mirror,
+            tracing=tracing,
             on_work=write_soon,
             on_published=self.feed.on_published,
             load_producers=partial(self.loader.load_producers, is_urgent=False),

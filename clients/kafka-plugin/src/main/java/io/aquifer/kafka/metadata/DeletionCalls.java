@@ -12,6 +12,7 @@ import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
+import io.aquifer.kafka.telemetry.Subject;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status.Code;
@@ -52,7 +53,7 @@ final class DeletionCalls {
         List<RemoteLogSegmentMetadata> found = new ArrayList<>();
         var request = ListRemoteLogSegmentsRequest.newBuilder().setTopicIdPartition(Segments.toProto(partition)).build();
         turns.acquireUninterruptibly();
-        try (Operation operation = telemetry.begin("listSegments", partition.toString())) {
+        try (Operation operation = telemetry.begin("listSegments", Subject.of(partition))) {
             try {
                 claims.require(operation, partition);
                 caller.all(operation, RemoteLogMetadataServiceGrpc.getListRemoteLogSegmentsMethod(), request)
@@ -99,7 +100,7 @@ final class DeletionCalls {
         segments.forEach(segment -> bulk.addSegmentIds(segment.remoteLogSegmentId().id().toString()));
         boolean isSingle = segments.size() == 1;
         turns.acquireUninterruptibly();
-        try (Operation operation = telemetry.begin("updateMetadata", first.remoteLogSegmentId().toString())) {
+        try (Operation operation = telemetry.begin("updateMetadata", Subject.of(first.remoteLogSegmentId()))) {
             try {
                 // Only the bulk call is fenced.
                 if ((!isSingle || leaderEpoch.isPresent()) && sendBulk(operation, bulk.build(), maySend)) {

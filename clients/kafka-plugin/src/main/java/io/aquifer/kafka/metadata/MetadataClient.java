@@ -21,6 +21,7 @@ import io.aquifer.kafka.rpc.InterruptGrace;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.storage.StorageLink;
 import io.aquifer.kafka.telemetry.Operation;
+import io.aquifer.kafka.telemetry.Subject;
 import io.aquifer.kafka.telemetry.Telemetry;
 import java.time.Duration;
 import java.util.Iterator;
@@ -195,7 +196,7 @@ public final class MetadataClient implements AutoCloseable {
     private GetHighestOffsetForEpochResponse askHighest(TopicIdPartition partition, int epoch) throws RemoteStorageException {
         GetHighestOffsetForEpochRequest request = GetHighestOffsetForEpochRequest.newBuilder()
                 .setTopicIdPartition(Segments.toProto(partition)).setLeaderEpoch(epoch).setWithDeletedOffset(true).build();
-        try (Operation operation = telemetry.begin("highestOffset", partition.toString())) {
+        try (Operation operation = telemetry.begin("highestOffset", Subject.of(partition))) {
             try {
                 return caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getGetHighestOffsetForEpochMethod(), request);
             } catch (RpcException error) {

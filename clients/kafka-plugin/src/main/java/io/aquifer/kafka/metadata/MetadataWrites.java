@@ -20,6 +20,7 @@ import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.storage.StorageLink;
 import io.aquifer.kafka.telemetry.Failures;
 import io.aquifer.kafka.telemetry.Operation;
+import io.aquifer.kafka.telemetry.Subject;
 import io.aquifer.kafka.telemetry.Telemetry;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -89,7 +90,7 @@ final class MetadataWrites implements AutoCloseable {
     CompletableFuture<Void> add(RemoteLogSegmentMetadata metadata) {
         var request = AddRemoteLogSegmentMetadataRequest.newBuilder().setMetadata(Segments.toProto(metadata)).build();
         var wanted = VisibilityWaits.Wanted.segment(metadata.remoteLogSegmentId().id(), metadata.state());
-        return write("addMetadata", metadata.topicIdPartition(), metadata.remoteLogSegmentId().toString(), wanted, operation ->
+        return write("addMetadata", metadata.topicIdPartition(), Subject.of(metadata.remoteLogSegmentId()), wanted, operation ->
                 caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getAddRemoteLogSegmentMetadataMethod(), request));
     }
 
@@ -99,7 +100,7 @@ final class MetadataWrites implements AutoCloseable {
         var request = UpdateRemoteLogSegmentMetadataRequest.newBuilder()
                 .setUpdate(Segments.toProto(update).toBuilder().setReason(isForeign ? ANOTHER_PLUGIN : "")).build();
         var wanted = VisibilityWaits.Wanted.segment(update.remoteLogSegmentId().id(), update.state());
-        return write("updateMetadata", update.topicIdPartition(), update.remoteLogSegmentId().toString(), wanted, operation ->
+        return write("updateMetadata", update.topicIdPartition(), Subject.of(update.remoteLogSegmentId()), wanted, operation ->
                 caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getUpdateRemoteLogSegmentMetadataMethod(), request));
     }
 
@@ -111,7 +112,7 @@ final class MetadataWrites implements AutoCloseable {
                 .setBrokerId(deletion.brokerId())
                 .build();
         var wanted = VisibilityWaits.Wanted.deletion(deletion.state());
-        return write("deletePartition", deletion.topicIdPartition(), deletion.topicIdPartition().toString(), wanted, operation ->
+        return write("deletePartition", deletion.topicIdPartition(), Subject.of(deletion.topicIdPartition()), wanted, operation ->
                 caller.unary(operation, null, RemoteLogMetadataServiceGrpc.getPutRemotePartitionDeleteMetadataMethod(), request));
     }
 
@@ -126,7 +127,7 @@ final class MetadataWrites implements AutoCloseable {
     }
 
     private CompletableFuture<Void> write(
-            String name, TopicIdPartition partition, String subject, VisibilityWaits.Wanted wanted, Write call) {
+            String name, TopicIdPartition partition, Subject subject, VisibilityWaits.Wanted wanted, Write call) {
         PartitionView view = views.view(partition).orElse(null);
         if (view == null) {
             return CompletableFuture.failedFuture(new RemoteStorageException(partition + " is not assigned to this broker"));
@@ -154,7 +155,7 @@ final class MetadataWrites implements AutoCloseable {
                 .exceptionallyCompose(error -> CompletableFuture.failedFuture(readable(name, partition, subject, task, error)));
     }
 
-    private void run(String name, TopicIdPartition partition, String subject, KafkaTask task, Write call, CompletableFuture<Void> written) {
+    private void run(String name, TopicIdPartition partition, Subject subject, KafkaTask task, Write call, CompletableFuture<Void> written) {
         try (Operation operation = telemetry.begin(name, subject)) {
             try {
                 claims.require(operation, partition);
@@ -174,7 +175,7 @@ final class MetadataWrites implements AutoCloseable {
         return wanted.future().orTimeout(visibleWaitMs, TimeUnit.MILLISECONDS);
     }
 
-    private RemoteStorageException readable(String name, TopicIdPartition partition, String subject, KafkaTask task, Throwable error) {
+    private RemoteStorageException readable(String name, TopicIdPartition partition, Subject subject, KafkaTask task, Throwable error) {
         Throwable cause = error instanceof CompletionException && error.getCause() != null ? error.getCause() : error;
         if (cause instanceof TimeoutException) {
             return failures.failed(partition, task, new RemoteStorageException(name + " of " + subject

@@ -18,6 +18,7 @@ import io.aquifer.kafka.rpc.InterruptGrace;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Failures;
 import io.aquifer.kafka.telemetry.Operation;
+import io.aquifer.kafka.telemetry.Subject;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.Status.Code;
 import java.io.ByteArrayInputStream;
@@ -81,7 +82,7 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
 
     /** Opens the segment; a null end means the end of the segment. */
     public InputStream fetch(RemoteLogSegmentMetadata segment, int start, Long endInclusive) throws RemoteStorageException {
-        Operation operation = begin("fetch", segment);
+        Operation operation = telemetry.beginFetch(Subject.of(segment));
         long startNanos = System.nanoTime();
         try {
             Optional<PreviousManager> owner = previousFor(operation, segment, true);
@@ -109,7 +110,7 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
 
     /** Reads a whole index. */
     public InputStream fetchIndex(RemoteLogSegmentMetadata segment, IndexType type) throws RemoteStorageException {
-        try (Operation operation = begin("fetchIndex", segment)) {
+        try (Operation operation = telemetry.beginIndexRead(Subject.of(segment))) {
             operation.reading(type.name());
             long startNanos = System.nanoTime();
             try {
@@ -213,6 +214,6 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
     }
 
     private Operation begin(String name, RemoteLogSegmentMetadata segment) {
-        return telemetry.begin(name, segment.remoteLogSegmentId().toString());
+        return telemetry.begin(name, Subject.of(segment));
     }
 }

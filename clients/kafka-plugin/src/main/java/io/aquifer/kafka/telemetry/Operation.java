@@ -21,13 +21,15 @@ public final class Operation implements AutoCloseable {
 
     private final OperationMetrics metrics;
     private final Span span;
+    private final Runnable onEnd;
     private final String requestId = UUID.randomUUID().toString().replace("-", "");
     private final long startedNanos = System.nanoTime();
     private final AtomicBoolean ended = new AtomicBoolean();
     private volatile Throwable failure;
 
-    Operation(OperationMetrics metrics, Span span) {
+    Operation(OperationMetrics metrics, Span span, Runnable onEnd) {
         this.metrics = metrics;
+        this.onEnd = onEnd;
         this.span = span;
         metrics.started();
     }
@@ -88,5 +90,6 @@ public final class Operation implements AutoCloseable {
             span.setStatus(StatusCode.ERROR, String.valueOf(error.getMessage()));
         }
         span.end();
+        onEnd.run();
     }
 }

@@ -2,14 +2,18 @@ package io.aquifer.kafka.telemetry;
 
 import io.aquifer.kafka.config.Settings;
 import io.opentelemetry.api.OpenTelemetry;
+import io.opentelemetry.api.common.Attributes;
 import io.opentelemetry.api.trace.Span;
+import io.opentelemetry.api.trace.SpanBuilder;
 import io.opentelemetry.api.trace.SpanContext;
 import io.opentelemetry.api.trace.SpanKind;
 import io.opentelemetry.api.trace.TraceFlags;
 import io.opentelemetry.api.trace.TraceState;
 import io.opentelemetry.api.trace.Tracer;
+import io.opentelemetry.context.Context;
 import io.opentelemetry.sdk.OpenTelemetrySdk;
 import io.opentelemetry.sdk.trace.IdGenerator;
+import java.time.Duration;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
@@ -20,11 +24,14 @@ import java.util.function.LongSupplier;
 public final class Telemetry implements AutoCloseable {
     private static final String SCOPE = "aquifer-kafka-plugin";
     private static final long FLUSH_S = 3;
+    private static final Duration FETCH_AFTER_INDEXES = Duration.ofSeconds(5);
+    private static final Runnable NOTHING = () -> { };
 
     private final OpenTelemetry openTelemetry;
     private final Tracer tracer;
     private final Map<String, OperationMetrics> operations = new ConcurrentHashMap<>();
     private final Map<String, LongSupplier> gauges = new ConcurrentHashMap<>();
+    private final SegmentReads reads = new SegmentReads(FETCH_AFTER_INDEXES);
     private final String brokerId;
     private final JmxBean jmx;
 
@@ -44,21 +51,32 @@ public final class Telemetry implements AutoCloseable {
         jmx = JmxBean.register(managerName, settings.brokerId(), this::snapshot, shared);
     }
 
-    /** Begins an operation; Kafka's segment or partition goes into the span. */
+    /** Begins an operation in a trace of its own. */
+    public Operation begin(String name, Subject subject) {
+        return new Operation(metrics(name), span(name, subject).startSpan(), NOTHING);
+    }
+
+    /** Begins an operation whose subject has no attributes to search by. */
     public Operation begin(String name, String subject) {
-        Span span = tracer.spanBuilder("kafka-plugin/" + name)
-                .setSpanKind(SpanKind.CLIENT)
-                .setAttribute("aquifer.broker", brokerId)
-                .setAttribute("aquifer.subject", subject)
-                .startSpan();
-        return new Operation(metrics(name), span);
+        return begin(name, new Subject(subject, Attributes.empty()));
+    }
+
+    /** Begins the read of an index, in one trace with the segment's other indexes and the fetch that follows them. */
+    public Operation beginIndexRead(Subject segment) {
+        SegmentReads.Read read = reads.joinWithIndex(segment, () -> span("read", segment).setSpanKind(SpanKind.INTERNAL).startSpan());
+        return within(read, "fetchIndex", segment);
+    }
+
+    /** Begins a fetch, in the trace of the segment's indexes if they were just read. */
+    public Operation beginFetch(Subject segment) {
+        return reads.joinWithFetch(segment).map(read -> within(read, "fetch", segment)).orElseGet(() -> begin("fetch", segment));
     }
 
     /** Begins an operation that an idle broker repeats. It is counted, but neither the plugin nor the service traces it. */
     public Operation routine(String name) {
         IdGenerator ids = IdGenerator.random();
         SpanContext unsampled = SpanContext.create(ids.generateTraceId(), ids.generateSpanId(), TraceFlags.getDefault(), TraceState.getDefault());
-        return new Operation(metrics(name), Span.wrap(unsampled));
+        return new Operation(metrics(name), Span.wrap(unsampled), NOTHING);
     }
 
     /** Registers a gauge in JMX and, when configured, over OTLP as {@code aquifer.kafka.<name>}. */
@@ -72,9 +90,22 @@ public final class Telemetry implements AutoCloseable {
     @Override
     public void close() {
         jmx.close();
+        reads.endAll();
         if (openTelemetry instanceof OpenTelemetrySdk sdk) {
             sdk.shutdown().join(FLUSH_S, TimeUnit.SECONDS);
         }
+    }
+
+    private Operation within(SegmentReads.Read read, String name, Subject segment) {
+        return new Operation(metrics(name), span(name, segment).setParent(Context.root().with(read.span)).startSpan(), read::leave);
+    }
+
+    private SpanBuilder span(String name, Subject subject) {
+        return tracer.spanBuilder("kafka-plugin/" + name)
+                .setSpanKind(SpanKind.CLIENT)
+                .setAttribute("aquifer.broker", brokerId)
+                .setAttribute("aquifer.subject", subject.text())
+                .setAllAttributes(subject.attributes());
     }
 
     private OperationMetrics metrics(String name) {
