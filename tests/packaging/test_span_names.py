@@ -5,7 +5,7 @@ import re
 from aquifer_rpc.telemetry import semconv
 from fixtures.deployment.members import ROOT
 
-_NAMED = re.compile(r"""(?:\b|_)span\(\s*f?"([^"]+)"|spanBuilder\("([^"]+)" \+""")
+_NAMED = re.compile(r"""(?:\._?|_)span\(\s*f?"([^"]+)"|spanBuilder\("([^"]+)" \+""")
 
 
 def _pattern(name):
@@ -17,7 +17,11 @@ def test_every_named_span_is_declared():
         _pattern(value.name) for value in vars(semconv).values() if isinstance(value, semconv.Span)
     }
     sources = [
-        *(path for top in ("clients", "libs", "services") for path in ROOT.glob(f"{top}/*/src/**/*.py")),
+        *(
+            path
+            for top in ("clients", "libs", "services")
+            for path in ROOT.glob(f"{top}/*/src/**/*.py")
+        ),
         *ROOT.glob("clients/kafka-plugin/src/main/**/*.java"),
     ]
     named = {

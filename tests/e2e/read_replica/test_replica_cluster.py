@@ -246,6 +246,7 @@ async def test_status_and_the_console_show_the_lag_and_an_outage_of_the_source(
     endpoints = {"metadata": replica.metadata, "manager": "127.0.0.1:1", "storage": "127.0.0.1:1"}
     async with running_console(endpoints) as visitor:
         await visitor.until("/", "Read replica", "Everything is up", topic.topic)
+        assert "Something is down" not in (await visitor.until("/groups/kept", "Lag 193")).text
         async with suite.stopped("metadata"):
             await visitor.until("/topics", "source_unavailable", topic.topic)
             outcome = await command.run("status", "--json")

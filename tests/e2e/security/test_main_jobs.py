@@ -8,6 +8,7 @@ import pytest
 import urllib3
 from aquifer_client import ClusterMetadataClient
 from aquifer_rpc.auth.identities import Role
+from aquifer_rpc.settings import TlsClientSettings
 from aquifer_standalone.instructions import client_instructions
 from aquifer_standalone.kafka.cluster import KafkaCluster
 from aquifer_standalone.kafka.tools import KafkaTools
@@ -19,6 +20,7 @@ from fixtures.apache_kafka.cluster import kafka_stack_settings
 from fixtures.clients.kafka_traffic import Puller, produce, records_of
 from fixtures.deployment.main_job import aquifer_command, run_main_job, succeed
 from fixtures.polling import eventually
+from fixtures.stack.console import running_console
 from fixtures.stack.read_replica import running_replica
 from fixtures.stack.traces import (
     assert_routine_work_left_only_failures,
@@ -119,7 +121,34 @@ async def test_a_transaction_is_traced_through_the_coordinator(secure_suite):
         ("aquifer-coordinator", "aquifer-storage"),
     ):
         await secure_suite.wait_for_trace(lambda trace, e=(caller, called): e in trace.edges())
+
+    def reaches_postgresql(trace):
+        """Whether a produce continues through a round of the coordinator into a statement."""
+        spans = list(trace.spans.values())
+        has_sql = any("db.system.name" in span.attributes for span in spans)
+        return has_sql and {"produce", "coordinator/round"} <= {span.name for span in spans}
+
+    await secure_suite.wait_for_trace(reaches_postgresql)
     await asyncio.wrap_future(admin.delete_topics(["txn"])["txn"])
+    await assert_logs_are_clean(secure_suite)
+
+
+async def test_a_console_without_a_kafka_login_shows_what_a_viewer_may_read(secure_suite):
+    stack, credentials = secure_suite.stack, secure_suite.stack.credentials
+    command = command_of(stack)
+    await succeed(command("topics", "create", "viewed", "--config=retention.ms=60000000"))
+    security = credentials.librdkafka()
+    await asyncio.to_thread(produce, stack.bootstrap, "viewed", records_of(5), **security)
+    create = ("--create=consumer", "--topic=viewed", "--apply")
+    await succeed(command("groups", "reset", "watched", "--to-offset=1", *create))
+    endpoints = {role: stack.address(role) for role in ("metadata", "manager", "storage")}
+    pem, token_file = credentials.pem_file("client"), credentials.token_file("viewer")
+    tls = TlsClientSettings(ca_file=credentials.ca_file, certificate_file=pem, key_file=pem)
+    async with running_console(endpoints, tls=tls, token_file=token_file) as visitor:
+        await visitor.open("/sign-in", "POST", data={"token": token_file.read_text()})
+        await visitor.until("/groups/watched", "Members and states are unknown", "Lag 4")
+        await visitor.until("/topics/viewed", "retention.ms 60000000 16h40m set on the topic")
+    await succeed(command("topics", "delete", "viewed", "--yes"))
     await assert_logs_are_clean(secure_suite)
 
 
@@ -136,6 +165,7 @@ async def test_a_read_replica_with_its_own_role_and_groups(secure_suite):
         await eventually(lambda: "replayed" in client.list_topics(timeout=60).topics)
         with Puller(replica.bootstrap, "replayed", **security) as puller:
             assert await asyncio.to_thread(puller.pull, 20) == written
+        await secure_suite.wait_for_trace(lambda trace: "aquifer-read-replica" in trace.services())
         await succeed(command_of(stack)("status", f"--metadata={replica.metadata}"))
         for name in ("replica-1", "replica-metadata"):
             assert "PERMISSION_DENIED" not in secure_suite.log_text(name)

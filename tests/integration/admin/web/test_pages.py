@@ -11,7 +11,9 @@ import pytest
 from aquifer_admin.web.settings import TraceViewer, parse_listen
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.trace_collector import TraceCollector
+from fixtures.clients.kafka_clients import in_thread, produce
 from fixtures.ipv6 import needs_ipv6
+from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.console import SHOWN_MARKUP, TRACE_ID, add_trace, fill, running_console
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
@@ -28,7 +30,7 @@ def closed():
         yield f"127.0.0.1:{port.number}"
 
 
-async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster):
+async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster, closed):
     await fill(coordinated_cluster)
     async with running_console(coordinated_cluster._endpoints) as visitor:
         kinds = ("plain untiered", "orders tiered", "clicks diskless", "events coordinated")
@@ -39,6 +41,10 @@ async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster
             "events": "in WAL files",
         }.items():
             pages.append(await visitor.until(f"/topics/{name}", f"Offsets 0 to 29 are {place}"))
+        events = await visitor.until(
+            "/topics/events", "not yet tiered", "diskless.mode coordinator set on the topic"
+        )
+        assert "still local" not in events.text
         orders = await visitor.until(
             "/topics/orders",
             "are in the bucket",
@@ -67,6 +73,9 @@ async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster
             page = await visitor.open(path)
             assert (page.status, text in page.text) == (status, True), (path, page.text)
 
+        await _assert_traffic_shows_at_once(visitor, coordinated_cluster)
+        await _assert_an_outage_is_on_every_page(visitor, coordinated_cluster, closed)
+
         await coordinated_cluster.stop(2)
         await visitor.until(
             "/",
@@ -74,6 +83,32 @@ async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster
             "aquifer brokers drain 2 --apply",
             "are under-replicated. Start broker 2",
         )
+
+
+async def _assert_traffic_shows_at_once(visitor, cluster):
+    await visitor.until("/topics/events", "Written 0 B/s")
+    await in_thread(produce, cluster.bootstrap, "events", [bytes(1000)] * 100)
+
+    async def leads_the_list():
+        page = await visitor.open("/topics?order=traffic")
+        assert page.links("/topics/")[0] == "/topics/events"
+        return "KiB/s" in page.text
+
+    await eventually(leads_the_list, 60, interval_s=0.3)
+
+
+async def _assert_an_outage_is_on_every_page(visitor, cluster, closed):
+    """The manager still reaches storage, so its answer is "readable", as it is from a cache."""
+    path = "/topics/orders?offset=0"
+    await visitor.until(path, " readable ")
+    async with running_console(cluster.endpoints | {"storage": closed}) as cut_off:
+        down = f"The storage service at {closed} is down"
+        assert "readable" not in (await cut_off.until(path, down, "reads may fail")).text
+        for other in ("/topics", "/groups"):
+            await cut_off.until(other, down)
+    await cluster.stop_coordinator()
+    await visitor.until("/topics/events", "coordinator_down")
+    await cluster.start_coordinator()
 
 
 @pytest.mark.parametrize("has_topic", [False, True])
@@ -108,6 +143,7 @@ async def test_apache_kafka_needs_no_manager_and_may_use_a_name_twice(
         async with running_console(endpoints) as visitor:
             overview = await visitor.until("/", "Everything is up", "orders Apache Kafka")
             assert "manager" not in overview.text
+            assert "In WAL files" not in overview.text
             for each in segments:
                 [link] = overview.links(str(each.topic_id_partition.topic_id))
                 texts = (
@@ -165,6 +201,17 @@ async def test_a_cold_fetch_lists_its_copy_before_the_many_produces(closed):
         async with running_console(endpoints, collector=collector.endpoint) as visitor:
             page = await visitor.until(f"/traces/{fetch.trace_id.hex()}", "21 more")
     listed = [f"/traces/{each.trace_id.hex()}" for each in (copy, *produces)]
+    assert page.links("/traces/") == listed
+
+
+async def test_work_with_records_is_listed_before_the_services_other_calls(closed):
+    produced, failed, other = span("produce"), span("Check", error="no"), span("PutMirrorObject")
+    async with TraceCollector() as collector:
+        await send(collector, produced, failed, other)
+        endpoints = dict.fromkeys(ROLES, closed)
+        async with running_console(endpoints, collector=collector.endpoint) as visitor:
+            page = await visitor.open("/traces")
+    listed = [f"/traces/{each.trace_id.hex()}" for each in (failed, produced, other)]
     assert page.links("/traces/") == listed
 
 

@@ -64,7 +64,7 @@ async def sign_in(visitor, name, target="/topics", **options):
 async def test_only_viewers_and_operators_see_pages(secured):
     async with secured() as site:
         visitor = site.visitor
-        for path in ("/", "/topics", "/topics/a", "/traces", "/missing"):
+        for path in ("/", "/topics", "/topics/a", "/groups", "/groups/a", "/traces", "/missing"):
             page = await visitor.open(path)
             assert (page.status, "127.0.0.1" in page.html) == (401, False)
         statuses = {name: await status_for(visitor, name) for name in TOKENS}
@@ -88,6 +88,7 @@ async def test_only_viewers_and_operators_see_pages(secured):
         assert ("HttpOnly" in cookie, TOKENS["viewer"] in cookie) == (True, False)
         overview = await visitor.until("/", "There are no topics yet", "No broker node")
         assert "Cannot read" not in overview.text
+        await visitor.until("/groups", "There are no groups yet")
 
         await visitor.open("/sign-out", "POST")
         assert (await visitor.open(headers={"Cookie": cookie.partition(";")[0]})).status == 401

@@ -1,6 +1,6 @@
 """The overview shows the findings of `aquifer status`, and an outage only once."""
 
-from aquifer_admin.health.processes import ServiceState, State
+from aquifer_admin.health.processes import ServiceState, State, without_nodes
 from aquifer_admin.health.reader import Health
 from aquifer_admin.services.peer import Role
 from aquifer_admin.web.attention import findings
@@ -27,3 +27,12 @@ def test_a_failed_check_stays_unless_its_service_is_unused():
         CLOCK,
     ]
     assert findings([], HEALTH) == [CLOCK]
+
+
+def test_an_outage_beside_apache_kafka_names_nothing_of_the_broker_nodes():
+    down = [ServiceState(role=role, address="a:1", state=State.UNREACHABLE) for role in Role]
+
+    assert "diskless" in " ".join(finding.text for finding in findings(down, None))
+    texts = " ".join(finding.text for finding in findings(without_nodes(down), None))
+    assert "Apache Kafka tiers" in texts
+    assert not [word for word in ("diskless", "coordinated", "manager") if word in texts]

@@ -72,3 +72,25 @@ async def test_a_failure_replaces_the_result_and_is_not_shown_after_it_ended(rea
     query.error = None
     await asyncio.sleep(2 * FRESH_S)
     assert (await readings.read("a", query)).value == 3
+
+
+@with_readings
+async def test_a_result_is_not_current_once_its_successor_is_overdue(readings):
+    query = Query(0)
+    await readings.read("a", query)
+    query.takes_s = 3600
+    await asyncio.sleep(2 * FRESH_S)
+    overdue = await readings.read("a", query)
+    assert (overdue.value, overdue.is_stale, overdue.current.is_missing) == (1, True, True)
+
+
+@with_readings
+async def test_a_slow_result_is_current_while_pages_keep_asking_but_not_after_a_pause(readings):
+    query = Query(20)
+    await readings.read("a", query)
+    await asyncio.sleep(20)
+    for _ in range(100):
+        await asyncio.sleep(2)
+        assert (await readings.read("a", query)).current.value
+    await asyncio.sleep(3600)
+    assert (await readings.read("a", query)).current.is_missing

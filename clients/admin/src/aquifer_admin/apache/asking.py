@@ -11,12 +11,13 @@ from aquifer.broker.v1.broker_log_service_pb2 import LogGrowth
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ReportedLog
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
-from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.errors import AquiferError, PreconditionError, UnavailableError
 from aquifer_core.ids import KafkaUuid
 from confluent_kafka import KafkaError
 
 from aquifer_admin.apache.model import Asked
 from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.cluster.topic_settings import Setting, Source
 from aquifer_admin.kafka.cluster import (
     EARLIEST,
     EARLIEST_LOCAL,
@@ -35,6 +36,13 @@ from aquifer_admin.services.metadata import Snapshot
 
 _LATEST_TIERED: Final = -5
 _SET_ON_TOPIC: Final = 1
+_SOURCES: Final = {
+    _SET_ON_TOPIC: Source.TOPIC,
+    2: Source.DYNAMIC_BROKER,
+    3: Source.DYNAMIC_CLUSTER,
+    4: Source.BROKER_FILE,
+}
+"""By the number of Kafka's `ConfigSource`."""
 _TOPICS_AT_ONCE: Final = 200
 _TIERING_KEYS: Final = (
     *(REMOTE_STORAGE_ENABLE, "remote.log.copy.disable", "cleanup.policy"),
@@ -129,6 +137,21 @@ async def ask_group_offsets(session: Session, topic: str) -> list[GroupOffset]:
     ]
 
 
+async def ask_topic_settings(session: Session, topic: str) -> list[Setting]:
+    """Lists the settings of a topic of the cluster at `--bootstrap`, by name."""
+    resource = {"resource_type": TOPIC_RESOURCE, "resource_name": topic, "configuration_keys": None}
+    async with connect_to_apache(session, await session.metadata.snapshot()) as cluster:
+        if cluster is None:
+            raise PreconditionError("the settings of Apache Kafka's topics need --bootstrap")
+        response = await cluster.ask_any(
+            "describe_configs", resources=[resource], include_synonyms=True
+        )
+    [result] = response.results
+    if result.error_code:
+        raise refusal(f"topic {topic!r}", result.error_code)
+    return sorted(map(_setting, result.configs), key=lambda setting: setting.name)
+
+
 async def is_unknown_to_all(cluster: KafkaCluster, topic_id: str) -> bool:
     """Whether every live broker says that no topic has the id. One alone may lag, and a listing omits what ACLs hide."""
     wanted = {"topic_id": UUID(bytes=KafkaUuid.parse(topic_id).raw), "name": None}
@@ -146,6 +169,17 @@ async def is_unknown_to_all(cluster: KafkaCluster, topic_id: str) -> bool:
         response.cluster_id == cluster.cluster_id
         and [topic.error_code for topic in response.topics] == [KafkaError.UNKNOWN_TOPIC_ID]
         for response in responses
+    )
+
+
+def _setting(config: Any) -> Setting:
+    source = _SOURCES.get(config.config_source, Source.DEFAULT)
+    is_of_broker = config.synonyms and source not in (Source.TOPIC, Source.DEFAULT)
+    return Setting(
+        name=config.name,
+        value=None if config.is_sensitive else config.value,
+        source=source,
+        broker_property=config.synonyms[0].name if is_of_broker else None,
     )
 
 

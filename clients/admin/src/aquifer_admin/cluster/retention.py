@@ -1,11 +1,12 @@
 """How much a topic keeps and where, and the settings that move its records off the disks."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
+from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
@@ -153,21 +154,40 @@ def retention_of(configs: Mapping[str, str], defaults: Mapping[str, Any]) -> Ret
 
 async def read_topic_defaults(metadata: Metadata, snapshot: Snapshot) -> dict[str, Any]:
     """The parsed defaults of topic configs: those that the cluster has agreed on, and otherwise one broker's."""
-    properties: dict[str, str] = {}
+    return parsed_defaults(await read_default_properties(metadata, snapshot), snapshot.defaults)
+
+
+async def read_default_properties(
+    metadata: Metadata, snapshot: Snapshot
+) -> dict[str, tuple[str, str | None]]:
+    """Returns one broker's valid properties, each with its value and scope.
+
+    The scope of a dynamic config is the broker's id, or empty for all brokers. That of a property in the broker's file is None.
+    """
+    properties: dict[str, tuple[str, str | None]] = {}
     scopes = [""]
     if broker := max(snapshot.brokers, key=lambda broker: broker.alive, default=None):
         scopes.append(str(broker.broker_id))
-        properties.update(await metadata.topic_defaults(str(broker.broker_id)) or {})
+        in_file = await metadata.topic_defaults(str(broker.broker_id)) or {}
+        properties |= {name: (text, None) for name, text in in_file.items()}
     for scope in scopes:
-        properties.update(snapshot.broker_configs.get(scope, {}))
+        dynamic = snapshot.broker_configs.get(scope, {})
+        properties |= {name: (text, scope) for name, text in dynamic.items()}
     valid = {}
-    for name, text in properties.items():
+    for name, (text, _) in properties.items():
         # Brokers ignore an invalid dynamic value too.
         with suppress(InvalidConfigurationError):
             parse_topic_defaults({name: text})
-            valid[name] = text
-    agreed = {default.key: default.value for default in snapshot.defaults if default.value}
-    return parse_topic_defaults(valid) | _parsed(agreed)
+            valid[name] = properties[name]
+    return valid
+
+
+def parsed_defaults(
+    properties: Mapping[str, tuple[str, str | None]], agreed: Iterable[ClusterDefault] = ()
+) -> dict[str, Any]:
+    """Parses the answer of `read_default_properties` into topic configs. The cluster's agreed defaults come first."""
+    stated = parse_topic_defaults({name: text for name, (text, _) in properties.items()})
+    return stated | _parsed({default.key: default.value for default in agreed if default.value})
 
 
 def _parsed(configs: Mapping[str, str]) -> dict[str, Any]:

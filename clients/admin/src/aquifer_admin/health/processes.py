@@ -26,6 +26,11 @@ _WITHOUT: Final[Mapping[str, str]] = {
     Role.STORAGE: "nothing is tiered or read from the bucket, and diskless topics take no records",
     Role.MANAGER: "broker nodes tier nothing and serve no records from the bucket",
 }
+_WITHOUT_BESIDE_APACHE_KAFKA: Final[Mapping[str, str]] = {
+    **_WITHOUT,
+    Role.METADATA: "Apache Kafka tiers and deletes no segments",
+    Role.STORAGE: "nothing is tiered or read from the bucket",
+}
 _DEPENDENCY: Final[Mapping[str, str]] = {
     Role.METADATA: " and PostgreSQL",
     Role.STORAGE: " and the object store",
@@ -251,9 +256,11 @@ def without_nodes(rows: Sequence[ServiceState]) -> list[ServiceState]:
 
 def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
     """Yields a finding for each store or database that is unavailable, and each replica that is down or refuses its store."""
+    has_no_nodes = any(row.state is State.NOT_NEEDED for row in rows)
+    without = _WITHOUT_BESIDE_APACHE_KAFKA if has_no_nodes else _WITHOUT
     serving = {row.role for row in rows if row.is_serving}
     effects = {
-        role: "another replica serves" if role in serving else f"meanwhile {_WITHOUT[role]}"
+        role: "another replica serves" if role in serving else f"meanwhile {without[role]}"
         for role in Role
     }
     reporters = defaultdict(list)

@@ -361,8 +361,13 @@ class KafkaCluster:
 
 
 @asynccontextmanager
-async def connect(session: Session, settings: ClientSettings) -> AsyncIterator[KafkaCluster]:
+async def connect(
+    session: Session, settings: ClientSettings, snapshot: Snapshot | None = None
+) -> AsyncIterator[KafkaCluster]:
     """Connects to the bootstrap brokers, or to the first listener of the broker nodes that can be reached.
+
+    Args:
+        snapshot: a recent one of the broker nodes, to save reading it again.
 
     Raises:
         AquiferError: no broker answers, or one of another cluster does.
@@ -373,7 +378,7 @@ async def connect(session: Session, settings: ClientSettings) -> AsyncIterator[K
     listeners, cluster_id = {"": list(settings.bootstrap)}, None
     hint = "check the name, or create the topic first"
     if not settings.bootstrap:
-        snapshot = await _snapshot(session)
+        snapshot = snapshot or await _snapshot(session)
         listeners, cluster_id = _listeners(snapshot), snapshot.cluster_id
         hint = "see `aquifer topics list` and `aquifer topics create TOPIC`, or pass --bootstrap for Apache Kafka"
     unreachable: list[AquiferError] = []

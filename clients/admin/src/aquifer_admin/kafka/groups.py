@@ -109,6 +109,14 @@ def new_group(group_id: str, *, is_share: bool = False) -> Group:
     return Group(group_id=group_id, kind=kind, state="Empty", members=())
 
 
+def no_such_group(group_id: str) -> RemoteResourceNotFoundError:
+    """The error for a group that does not exist."""
+    return RemoteResourceNotFoundError(
+        f"{group_subject(group_id)} does not exist; see `aquifer groups list`",
+        reason=ErrorReason.GROUP_NOT_FOUND,
+    )
+
+
 async def list_group_ids(cluster: KafkaCluster) -> list[str]:
     """The groups of all brokers, in order."""
 
@@ -155,10 +163,16 @@ async def read_all_groups(
 
 
 async def measure_lag(
-    cluster: KafkaCluster, groups: Collection[Group], topic: str | None = None
+    cluster: KafkaCluster,
+    groups: Collection[Group],
+    topic: str | None = None,
+    *,
+    only: Collection[PartitionKey] | None = None,
 ) -> dict[str, list[PartitionLag]]:
-    """Measures the lag of each group, in one topic or in all. A partition without a leader has an error and no lag."""
+    """Measures the lag of each group, in one topic or in all, and `only` in some partitions. A partition without a leader has an error and no lag."""
     keys = {key for group in groups for key in group.partitions if topic in (None, key[0])}
+    if only is not None:
+        keys.intersection_update(only)
     starts, ends = await in_parallel(cluster.offsets(keys, end) for end in (EARLIEST, LATEST))
 
     def measured(group: Group, key: PartitionKey) -> PartitionLag:
@@ -313,10 +327,7 @@ async def _describe(
 
 def _undescribed(group_id: str, listed: Any) -> Group | AquiferError:
     if listed is None:
-        return RemoteResourceNotFoundError(
-            f"{group_subject(group_id)} does not exist; see `aquifer groups list`",
-            reason=ErrorReason.GROUP_NOT_FOUND,
-        )
+        return no_such_group(group_id)
     kind = getattr(listed, "group_type", "classic").lower()
     return Group(group_id=group_id, kind=kind, state=listed.group_state, members=None)
 

@@ -1,9 +1,9 @@
-"""Where groups stand in a topic of the broker nodes, from the metadata service.
+"""Where the groups of the broker nodes stand, from the metadata service.
 
 A viewer's token is enough. `groups` asks the brokers instead, and so also works for Apache Kafka.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -43,11 +43,28 @@ async def topic_positions(metadata: Metadata, topic: TopicInfo) -> list[GroupOff
     committing = await _group_ids(metadata.list_groups)
     stored = await _group_ids(metadata.list_group_states)
     # A share group commits no offsets.
+    names = {str(topic.topic_id): topic.name}
     found = await in_parallel(
-        (_committed if group in committing else _shared)(metadata, group, topic)
+        _committed(metadata, group, topic)
+        if group in committing
+        else _shared(metadata, group, names)
         for group in sorted(committing | stored)
     )
     return [offset for offsets in found for offset in offsets]
+
+
+async def stored_group_ids(metadata: Metadata) -> list[str]:
+    """Lists the groups that have offsets or stored members, in order."""
+    committing = await _group_ids(metadata.list_groups)
+    return sorted(committing | await _group_ids(metadata.list_group_states))
+
+
+async def group_positions(
+    metadata: Metadata, group: str, names: Mapping[str, str]
+) -> list[GroupOffset]:
+    """Lists one group's offsets in order. `names` has the names of all topics by id."""
+    found = await _committed(metadata, group, None) or await _shared(metadata, group, names)
+    return sorted(found, key=lambda position: (position.topic, position.partition))
 
 
 async def _group_ids(
@@ -64,28 +81,27 @@ async def _group_ids(
             return set(found)
 
 
-async def _committed(metadata: Metadata, group: str, topic: TopicInfo) -> list[GroupOffset]:
+async def _committed(metadata: Metadata, group: str, topic: TopicInfo | None) -> list[GroupOffset]:
+    """Reads a group's committed offsets in one topic, or in all."""
     found: list[GroupOffset] = []
+    page_size = min(_PAGE_SIZE, len(topic.partitions) + 1) if topic else _PAGE_SIZE
+    after = cluster_pb2.TopicPartition(topic=topic.name, partition=-1) if topic else None
     while True:
-        page = await metadata.fetch_offsets(
-            group_id=group,
-            page_size=min(_PAGE_SIZE, len(topic.partitions) + 1),
-            after=cluster_pb2.TopicPartition(
-                topic=topic.name, partition=found[-1].partition if found else -1
-            ),
-        )
+        page = await metadata.fetch_offsets(group_id=group, page_size=page_size, after=after)
         found += (
             GroupOffset(
-                group=group, topic=topic.name, partition=offset.partition, offset=offset.offset
+                group=group, topic=offset.topic, partition=offset.partition, offset=offset.offset
             )
             for offset in page.offsets
-            if offset.topic == topic.name
+            if offset.offset >= 0 and (topic is None or offset.topic == topic.name)
         )
-        if not page.has_more or page.offsets[-1].topic != topic.name:
-            return [position for position in found if position.offset >= 0]
+        if not page.has_more or (topic and page.offsets[-1].topic != topic.name):
+            return found
+        last = page.offsets[-1]
+        after = cluster_pb2.TopicPartition(topic=last.topic, partition=last.partition)
 
 
-async def _shared(metadata: Metadata, group: str, topic: TopicInfo) -> list[GroupOffset]:
+async def _shared(metadata: Metadata, group: str, names: Mapping[str, str]) -> list[GroupOffset]:
     found: list[GroupOffset] = []
     after = None
     while True:
@@ -93,7 +109,7 @@ async def _shared(metadata: Metadata, group: str, topic: TopicInfo) -> list[Grou
         found += (
             GroupOffset(
                 group=group,
-                topic=topic.name,
+                topic=names[state.topic_id],
                 partition=state.partition,
                 offset=state.start_offset,
                 is_share=True,
@@ -104,7 +120,7 @@ async def _shared(metadata: Metadata, group: str, topic: TopicInfo) -> list[Grou
                 ),
             )
             for state in page.states
-            if state.topic_id == str(topic.topic_id) and state.start_offset >= 0
+            if state.topic_id in names and state.start_offset >= 0
         )
         if not page.has_more:
             return found

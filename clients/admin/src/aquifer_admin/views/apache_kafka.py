@@ -11,6 +11,7 @@ from aquifer_rpc.convert import tip_to_pb
 
 from aquifer_admin.apache.model import ApacheCluster, ApacheLog, ApacheTopic
 from aquifer_admin.cluster.managed import ManagedPartition
+from aquifer_admin.cluster.topic_settings import Setting
 from aquifer_admin.kafka.positions import GroupOffset
 from aquifer_admin.moves.load import BrokerLoad, broker_loads
 from aquifer_admin.segments.explanations import Explanation
@@ -62,6 +63,12 @@ class ApacheView:
 
     def why_segments_unknown(self, topic: TopicInfo) -> str | None:
         return self.topics[topic.topic_id].why_segments_unknown
+
+    async def settings(self, topic: TopicInfo) -> list[Setting]:
+        # Imported on use: the Kafka clients would slow down the start of every command.
+        from aquifer_admin.apache.asking import ask_topic_settings  # noqa: PLC0415
+
+        return await ask_topic_settings(self._session, topic.name)
 
     async def advice(self, topic: TopicInfo) -> str | None:
         settings = self.topics[topic.topic_id].settings

@@ -6,6 +6,7 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_admin.cluster.managed import ManagedPartition
+from aquifer_admin.cluster.topic_settings import Setting
 from aquifer_admin.kafka.positions import GroupOffset
 from aquifer_admin.moves.load import BrokerLoad
 from aquifer_admin.segments.explanations import Explanation
@@ -28,6 +29,9 @@ class ClusterView(Protocol):
 
     def why_segments_unknown(self, topic: TopicInfo) -> str | None:
         """Returns a clause if the metadata service does not keep the topic's segments. What it lists then proves nothing."""
+
+    async def settings(self, topic: TopicInfo) -> list[Setting]:
+        """Lists all settings of a topic whose settings are known, with their sources."""
 
     async def advice(self, topic: TopicInfo) -> str | None:
         """Says how to free the topic's disks, like `Retention.advice`; None also if its settings are unknown."""

@@ -10,6 +10,7 @@ from aquifer_rpc.convert import tip_to_pb
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
 from aquifer_admin.cluster.managed import ManagedPartition, find_manager, read_partitions
 from aquifer_admin.cluster.retention import read_topic_defaults, retention_of
+from aquifer_admin.cluster.topic_settings import Setting, read_topic_settings
 from aquifer_admin.kafka.positions import GroupOffset, topic_positions
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.segments.explanations import Explanation, explanation
@@ -33,6 +34,9 @@ class NodeView:
 
     def why_segments_unknown(self, topic: TopicInfo) -> str | None:
         return None
+
+    async def settings(self, topic: TopicInfo) -> list[Setting]:
+        return await read_topic_settings(self._session.metadata, self.snapshot, topic)
 
     async def advice(self, topic: TopicInfo) -> str | None:
         defaults = await read_topic_defaults(self._session.metadata, self.snapshot)

@@ -1,13 +1,14 @@
 """Long lists, a page at a time."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Generic, TypeVar
+from dataclasses import dataclass, replace
+from typing import Generic, TypeVar, cast
 
 from aiohttp import web
 from aquifer_core.errors import InvalidRequestError
 
 T = TypeVar("T")
+U = TypeVar("U")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -21,6 +22,10 @@ class Page(Generic[T]):
     first: int
     total: int
 
+    def of(self, rows: Sequence[U]) -> "Page[U]":
+        """Returns the same page with other rows, one for each of its own."""
+        return replace(cast(Page[U], self), rows=rows)
+
 
 def page_of(
     request: web.Request,
@@ -31,9 +36,14 @@ def page_of(
     showing: int = 0,
 ) -> Page[T]:
     """The page that the URL asks for, or else the one with the row at index `showing`. Past the end, the last."""
-    last_number = max(1, -(-len(rows) // size))
     asked = request.query.get(parameter)
     number = showing // size + 1 if asked is None else whole_number(asked, "page")
+    return numbered_page(rows, size, number, parameter)
+
+
+def numbered_page(rows: Sequence[T], size: int, number: int, parameter: str = "page") -> Page[T]:
+    """The page with a number, or the nearest one that exists."""
+    last_number = max(1, -(-len(rows) // size))
     number = min(max(1, number), last_number)
     start = (number - 1) * size
     return Page(

@@ -2,20 +2,25 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Self, TypeVar
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
+from aquifer_admin.cluster.topic_settings import Setting
 from aquifer_admin.costs.extents import Extents, read_extents
 from aquifer_admin.costs.model import Costs, estimate_costs
 from aquifer_admin.costs.prices import Prices
-from aquifer_admin.health.processes import ServiceState, probe_service
+from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
+from aquifer_admin.health.processes import ServiceState, probe_service, without_nodes
 from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
 from aquifer_admin.health.reader import Health, read_health
+from aquifer_admin.health.service_watch import ServiceWatch
 from aquifer_admin.kafka.positions import GroupOffset
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
@@ -27,8 +32,12 @@ from aquifer_admin.services.peer import Role
 from aquifer_admin.topics.conversion import ConversionState, read_conversion
 from aquifer_admin.trash.contents import Trash, read_trash
 from aquifer_admin.views.cluster_view import ClusterView
+from aquifer_admin.views.groups import GroupClusters, Groups, find_group_clusters
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
+from aquifer_admin.web.attention import findings
+from aquifer_admin.web.group_rows import GroupDetail, GroupRow, read_detail, read_rows
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
+from aquifer_admin.web.traffic import Traffic, TrafficMeter
 
 T = TypeVar("T")
 
@@ -49,10 +58,11 @@ class Brokers:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
-    """Where the records of all topics are, and what that costs. A total is None if no topic's is known, and `remote_bytes` also if Kafka keeps segment metadata itself."""
+    """Where the records of all topics are, how fast they arrive, and what that costs. A total is None if no topic's is known, and `remote_bytes` also if Kafka keeps segment metadata itself."""
 
     extents: Extents
     costs: Costs
+    traffic: Traffic
     partitions: int
     remote_bytes: int | None
     wal_bytes: int | None
@@ -60,7 +70,10 @@ class Usage:
 
 
 class Queries:
-    """Runs and caches the console's queries. An async context manager. No query raises: a failure is the `error` of its reading."""
+    """Runs and caches the console's queries. An async context manager. No query raises: a failure is the `error` of its reading.
+
+    A stale result is withheld if it says that something works, or how far a group has come. Sizes and lists stay, with their age.
+    """
 
     def __init__(self, session: Session, prices: Prices) -> None:
         self._session = session
@@ -68,8 +81,12 @@ class Queries:
         # Apart, so that browsing many topics does not push out the costly readings.
         self._of_cluster = Readings()
         self._of_topics = Readings()
+        self._of_groups = Readings()
+        self._traffic = TrafficMeter()
         self._partitions = 0
+        self._has_nodes = False
         self._read_replica: ReadReplicaState | None = None
+        self._read_replica_at_s = 0.0
 
     async def __aenter__(self) -> Self:
         return self
@@ -77,17 +94,48 @@ class Queries:
     async def __aexit__(self, *_: object) -> None:
         await self._of_cluster.aclose()
         await self._of_topics.aclose()
+        await self._of_groups.aclose()
 
     async def services(self) -> Reading[list[ServiceState]]:
         """Probes the services apart from `health`, so that an outage shows while that waits for its deadlines."""
         peers = [peer for role in Role for peer in self._session.replicas(role)]
-        return await self._read_of_cluster(
+        reading = await self._read_of_cluster(
             "services",
             lambda: in_parallel(probe_service(peer, _HEALTH_DEADLINE_S) for peer in peers),
         )
+        return reading.current
+
+    async def outage(self) -> Reading[list[Finding]]:
+        """Lists the findings about the services that the cluster needs. Unlike `health`, it is cheap enough for every page."""
+        reading = await self.services()
+        services = reading.value or []
+        if await self.read_replica():
+            services = [service for service in services if service.role is Role.METADATA]
+        elif not self._has_nodes:
+            services = without_nodes(services)
+        return Reading(
+            value=None if reading.value is None else findings(services, None),
+            error=reading.error,
+            age_ms=reading.age_ms,
+            is_pending=reading.is_pending,
+        )
+
+    async def coordinator_outage(self, cluster: ClusterView) -> list[Finding]:
+        """Lists the errors of the batch coordinators, as far as they are known by now."""
+
+        async def read() -> CoordinatorStatus:
+            watch = await ServiceWatch.begin(self._session)
+            return await coordinator_status(watch, cluster.snapshot)
+
+        status = (await self._read_of_cluster("coordinators", read)).current.value
+        return [
+            finding
+            for finding in (status.findings if status else ())
+            if finding.is_error and finding.code != FindingCode.CHECK_FAILED
+        ]
 
     async def health(self) -> Reading[Health]:
-        return await self._read_of_cluster("health", lambda: read_health(self._session))
+        return (await self._read_of_cluster("health", lambda: read_health(self._session))).current
 
     async def read_replica(self) -> ReadReplicaState | None:
         """Describes the read replica; None if the cluster is not one, or while that is unknown."""
@@ -97,11 +145,16 @@ class Queries:
 
         # A cluster never stops being a replica, so its last state outlasts an outage.
         reading = await self._of_cluster.read("replica", read, SLOW_S)
-        self._read_replica = next(iter(reading.value or ()), self._read_replica)
-        return self._read_replica
+        now_s = asyncio.get_running_loop().time()
+        if reading.value:
+            [self._read_replica] = reading.value
+            self._read_replica_at_s = now_s - reading.age_ms / 1000
+        if (state := self._read_replica) is None:
+            return None
+        return replace(state, age_ms=state.age_ms + round(1000 * (now_s - self._read_replica_at_s)))
 
     async def brokers(self) -> Reading[Brokers]:
-        return await self._read_of_cluster("brokers", self._brokers)
+        return (await self._read_of_cluster("brokers", self._brokers)).current
 
     async def wal(self) -> Reading[list[Pin]]:
         return await self._read_of_cluster("wal", self._wal)
@@ -119,7 +172,11 @@ class Queries:
 
     async def positions(self, cluster: ClusterView, topic: TopicInfo) -> Reading[list[GroupOffset]]:
         key = ("positions", topic.topic_id)
-        return await self._read_of_topic(key, lambda: cluster.group_offsets(topic))
+        return (await self._read_of_topic(key, lambda: cluster.group_offsets(topic))).current
+
+    async def settings(self, cluster: ClusterView, topic: TopicInfo) -> Reading[list[Setting]]:
+        key = ("settings", topic.topic_id)
+        return await self._read_of_topic(key, lambda: cluster.settings(topic))
 
     async def conversion(self, topic: TopicInfo) -> Reading[list[ConversionState]]:
         """Describes a topic's conversion in a list, which is empty if it has ended."""
@@ -144,7 +201,26 @@ class Queries:
         self, cluster: ClusterView, where: TopicIdPartition, offset: int | None
     ) -> Reading[list[Explanation]]:
         key = ("why", where, offset)
-        return await self._read_of_topic(key, lambda: cluster.explain(where, offset))
+        return (await self._read_of_topic(key, lambda: cluster.explain(where, offset))).current
+
+    async def group_clusters(self) -> Reading[GroupClusters]:
+        return await self._read_of_cluster("group clusters", self._group_clusters)
+
+    async def group_ids(self, groups: Groups) -> Reading[list[str]]:
+        return await self._read_of_groups(groups, "ids", groups.ids)
+
+    async def group_rows(self, groups: Groups, ids: Sequence[str]) -> Reading[list[GroupRow]]:
+        key = ("rows", *ids)
+        return (await self._read_of_groups(groups, key, lambda: read_rows(groups, ids))).current
+
+    async def group(
+        self, groups: Groups, group_id: str, search: str, page: int
+    ) -> Reading[GroupDetail]:
+        key = ("group", group_id, search, page)
+        reading = await self._read_of_groups(
+            groups, key, lambda: read_detail(groups, group_id, search, page)
+        )
+        return reading.current
 
     @property
     def _wait_s(self) -> float:
@@ -155,6 +231,16 @@ class Queries:
 
     async def _read_of_topic(self, key: Hashable, query: Callable[[], Awaitable[T]]) -> Reading[T]:
         return await self._of_topics.read(key, query, self._wait_s)
+
+    async def _read_of_groups(
+        self, groups: Groups, key: Hashable, query: Callable[[], Awaitable[T]]
+    ) -> Reading[T]:
+        return await self._of_groups.read((type(groups), key), query, self._wait_s)
+
+    async def _group_clusters(self) -> GroupClusters:
+        snapshot = await self._session.metadata.snapshot()
+        self._has_nodes = has_broker_nodes(snapshot)
+        return await find_group_clusters(self._session, snapshot)
 
     async def _brokers(self) -> Brokers:
         snapshot = await self._session.metadata.snapshot()
@@ -174,18 +260,31 @@ class Queries:
     async def _usage(self) -> Usage:
         extents = await read_extents(self._session)
         self._partitions = sum(len(topic.partitions) for topic in extents.topics)
+        self._has_nodes = has_broker_nodes(extents.clusters.nodes.snapshot)
         # In a thread, so that pages are served while thousands of topics are priced.
-        return await asyncio.to_thread(_usage, extents, self._prices)
+        return await asyncio.to_thread(_usage, extents, self._prices, self._traffic)
 
 
-def _usage(extents: Extents, prices: Prices) -> Usage:
+def current_traffic(usage: Reading[Usage]) -> Traffic | None:
+    """Returns the traffic of a reading, unless that is stale."""
+    found = usage.current.value
+    return found.traffic if found else None
+
+
+def _usage(extents: Extents, prices: Prices, meter: TrafficMeter) -> Usage:
     def total(sizes: list[int | None]) -> int | None:
         known = [size for size in sizes if size is not None]
         return sum(known) if known or not sizes else None
 
     is_partial = any(topic.why_segments_unknown for topic in extents.topics)
+    report_ages_ms = {
+        view.kafka_cluster_id: view.report_ages_ms
+        for view in extents.clusters.of_kafka
+        if not view.is_asked
+    }
     return Usage(
         extents=extents,
+        traffic=meter.measure(extents.topics, SystemClock().now_ms(), report_ages_ms),
         costs=estimate_costs(extents, prices),
         partitions=sum(len(topic.partitions) for topic in extents.topics),
         remote_bytes=None

@@ -24,6 +24,9 @@ WAIT_S: Final = 4.0
 _REST_FACTOR: Final = 4
 """A result is also used for this many times its query's duration, which bounds the load on a large cluster."""
 _LONGEST_REST_S: Final = 10.0
+OUTDATED_S: Final = 15.0
+"""A result this old is no longer current, apart from the time that its query takes."""
+_OVERDUE_S: Final = WAIT_S - 0.5
 _MAX_KEPT: Final = 64
 
 
@@ -33,17 +36,24 @@ class Reading(Generic[T]):
 
     Attributes:
         is_pending: a newer result is on its way.
+        is_stale: the result may no longer hold, because it is old or the newer one is overdue.
     """
 
     value: T | None = None
     error: AquiferError | None = None
     age_ms: int = 0
     is_pending: bool = False
+    is_stale: bool = False
 
     @property
     def is_missing(self) -> bool:
         """Whether the query has not ended yet."""
         return self.value is None and self.error is None
+
+    @property
+    def current(self) -> "Reading[T]":
+        """This reading, or a missing one if it is stale. For results that would mislead, such as "up" or a lag of 0."""
+        return Reading(is_pending=True) if self.is_stale else self
 
 
 @dataclass(slots=True, kw_only=True)
@@ -80,8 +90,12 @@ class Readings:
             await asyncio.wait([entry.running], timeout=max(0, entry.started_s + wait_s - now()))
         if entry.last is None:
             return Reading(is_pending=True)
-        age_ms = round((now() - entry.ended_s) * 1000)
-        return replace(entry.last, age_ms=age_ms, is_pending=entry.running is not None)
+        age_s, is_pending = now() - entry.ended_s, entry.running is not None
+        is_overdue = now() - entry.started_s >= max(_OVERDUE_S, _REST_FACTOR * entry.took_s)
+        is_stale = is_pending and (is_overdue or age_s > OUTDATED_S + 2 * entry.took_s)
+        return replace(
+            entry.last, age_ms=round(age_s * 1000), is_pending=is_pending, is_stale=is_stale
+        )
 
     def _entry(self, key: Hashable) -> _Entry:
         entry = self._entries.setdefault(key, _Entry())

@@ -8,13 +8,13 @@ from aiohttp import web
 
 from aquifer_admin.traces.client import TraceQueries
 from aquifer_admin.web.queries import Queries
-from aquifer_admin.web.readings import Reading
+from aquifer_admin.web.readings import OUTDATED_S, Reading
 from aquifer_admin.web.settings import ConsoleSettings
 from aquifer_admin.web.visitors import Visitors
 
 _LIVE_REFRESH_S: Final = 5
 _PENDING_REFRESH_S: Final = 2
-_OUTDATED_MS: Final = 15_000
+_OUTDATED_MS: Final = 1000 * OUTDATED_S
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,17 +31,28 @@ class Site:
 SITE: Final = web.AppKey("site", Site)
 
 
+async def render_with_outage(request: web.Request, template: str, **values: Any) -> web.Response:
+    """A page that begins with what is down, if anything is."""
+    return render(request, template, outage=await request.app[SITE].queries.outage(), **values)
+
+
 def render(
-    request: web.Request, template: str, *, status: int = 200, **values: Any
+    request: web.Request,
+    template: str,
+    *,
+    status: int = 200,
+    is_measuring: bool = False,
+    **values: Any,
 ) -> web.Response:
-    """A page. It reloads itself while a `Reading` among the values is missing or outdated, or with `?live`."""
+    """A page. It reloads itself while a `Reading` among the values is missing or outdated, while it `is_measuring` traffic, or with `?live`."""
     site = request.app[SITE]
     readings = [value for value in values.values() if isinstance(value, Reading)]
     age_ms = max((reading.age_ms for reading in readings), default=None)
-    is_waiting = any(
-        reading.is_pending and (reading.is_missing or reading.age_ms > _OUTDATED_MS)
+    is_outdated = any(
+        reading.is_stale or (reading.is_pending and reading.age_ms > _OUTDATED_MS)
         for reading in readings
     )
+    is_waiting = is_outdated or is_measuring or any(reading.is_missing for reading in readings)
     is_live = "live" in request.query
 
     def changed(**parameters: object) -> str:
@@ -55,7 +66,8 @@ def render(
         query=request.query,
         changed=changed,
         age_ms=age_ms,
-        is_outdated=is_waiting and (age_ms or 0) > _OUTDATED_MS,
+        is_outdated=is_outdated,
+        is_measuring=is_measuring,
         is_live=is_live,
         refresh_s=_PENDING_REFRESH_S if is_waiting else _LIVE_REFRESH_S if is_live else None,
         is_secure=site.visitors is not None,

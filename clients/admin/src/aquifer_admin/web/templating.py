@@ -10,6 +10,7 @@ from aquifer_core.text.escaping import escaped
 from aquifer_core.text.redaction import without_url_passwords
 
 from aquifer_admin.output.values import as_count, as_money, as_text, counted
+from aquifer_admin.web.group_rows import assignment_text
 
 
 def load_templates() -> jinja2.Environment:
@@ -35,8 +36,11 @@ def load_templates() -> jinja2.Environment:
         "money": as_money,
         "state": _segment_state,
         "code_parts": _code_parts,
+        "rate": _rate,
+        "assignment": assignment_text,
+        "in_units": _in_units,
     }
-    environment.globals["url"] = url
+    environment.globals |= {"url": url, "group_url": _group_url}
     for name in environment.list_templates():
         environment.get_template(name)
     return environment
@@ -46,6 +50,30 @@ def url(*path: object, **parameters: object) -> str:
     """A link within the console. Parameters that are None are left out."""
     query = urlencode({key: value for key, value in parameters.items() if value is not None})
     return "/" + "/".join(quote(str(part), safe="") for part in path) + (query and f"?{query}")
+
+
+def _group_url(group_id: str, **parameters: object) -> str:
+    """A link to a group. An id that cannot be a path segment goes into the query."""
+    if group_id.strip(".") and "/" not in group_id:
+        return url("groups", group_id, **parameters)
+    return url("groups", "-", id=group_id, **parameters)
+
+
+def _rate(per_s: float) -> str:
+    """Formats a count per second so that a trickle does not look like none."""
+    if 0 < per_s < 0.05:
+        return "<0.1"
+    return f"{per_s:.1f}" if 0 < per_s < 10 else f"{per_s:,.0f}"
+
+
+def _in_units(value: str | None, name: str) -> str:
+    """Restates a config in milliseconds or bytes, such as `7d0h`; empty if that would not help."""
+    text = (value or "").strip()
+    if not (text.isascii() and text.isdecimal() and 4 <= len(text) <= 16):
+        return ""
+    if name.endswith(".ms"):
+        return as_duration(int(text))
+    return as_bytes(int(text)) if name.endswith(".bytes") else ""
 
 
 def _printable(value: Any) -> Any:

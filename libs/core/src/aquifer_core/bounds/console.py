@@ -7,5 +7,8 @@ from aquifer_core.bounds.bound import Bound
 CONSOLE_REQUEST: Final = Bound(
     "Body of a request to the console", 8_192, "bytes", "Send only the token."
 )
+CONSOLE_LAG_PARTITIONS: Final = Bound(
+    "Partitions in which one page measures lag", 10_000, "partitions", "Search for a topic."
+)
 CONSOLE_SIGN_INS: Final = Bound("Sign-ins of a console", 1_024, "sign-ins", "Sign in again.")
 CONSOLE_SIGN_IN_TIME: Final = Bound("Duration of a sign-in", 12, "hours", "Sign in again.")

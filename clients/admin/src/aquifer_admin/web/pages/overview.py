@@ -14,8 +14,8 @@ from aquifer_admin.services.peer import Role
 from aquifer_admin.web.attention import findings
 from aquifer_admin.web.pages.replica import replica_page
 from aquifer_admin.web.paging import page_of
-from aquifer_admin.web.queries import Queries
-from aquifer_admin.web.site import SITE, render
+from aquifer_admin.web.queries import Queries, current_traffic
+from aquifer_admin.web.site import SITE, render, render_with_outage
 
 routes: Final = web.RouteTableDef()
 
@@ -27,12 +27,13 @@ async def read(queries: Queries) -> dict[str, Any]:
     )
     has_no_nodes = brokers.value is not None and not brokers.value.has_nodes
     clusters = usage.value.extents.clusters.of_kafka if usage.value else ()
+    needed = services.value or []
     if services.value and await queries.read_replica():
-        own = [service for service in services.value if service.role is Role.METADATA]
-        services = replace(services, value=own)
+        needed = [service for service in services.value if service.role is Role.METADATA]
+        services = replace(services, value=needed)
     elif services.value and has_no_nodes:
-        rows = without_nodes(services.value)
-        shown = [row for row in rows if not clusters or row.state is not State.NOT_NEEDED]
+        needed = without_nodes(services.value)
+        shown = [row for row in needed if not clusters or row.state is not State.NOT_NEEDED]
         services = replace(services, value=shown)
     with_brokers = (view for view in clusters if view.snapshot.brokers)
     of_kafka = {view.kafka_cluster_id: await view.broker_loads() for view in with_brokers}
@@ -48,8 +49,10 @@ async def read(queries: Queries) -> dict[str, Any]:
         "brokers": brokers,
         "wal": wal,
         "usage": usage,
+        "traffic": (traffic := current_traffic(usage)),
+        "is_measuring": traffic is not None and traffic.is_pending,
         "has_no_nodes": has_no_nodes,
-        "findings": findings(services.value or (), health.value),
+        "findings": findings(needed, health.value),
     }
 
 
@@ -73,6 +76,18 @@ async def _topics(request: web.Request) -> web.Response:
     search = request.query.get("search", "").strip()
     topics, wanted = usage.value.costs.topics if usage.value else (), search.casefold()
     found = [topic for topic in topics if wanted in topic.extents.name.casefold()]
-    if request.query.get("order") != "cost":
+    order, traffic = request.query.get("order"), current_traffic(usage)
+    if order != "cost":
         found.sort(key=lambda topic: topic.extents.name)
-    return render(request, "topics.html", usage=usage, search=search, page=page_of(request, found))
+    if order == "traffic" and traffic:
+        written = {key: rate.bytes_per_s for key, rate in traffic.topics.items()}
+        found.sort(key=lambda topic: -written.get(topic.extents.topic_id, 0))
+    return await render_with_outage(
+        request,
+        "topics.html",
+        usage=usage,
+        traffic=traffic,
+        is_measuring=traffic is not None and traffic.is_pending,
+        search=search,
+        page=page_of(request, found),
+    )

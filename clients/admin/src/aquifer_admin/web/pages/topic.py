@@ -1,8 +1,9 @@
-"""A topic: a bar for each partition, and the groups, explanations and segments of one of them."""
+"""A topic: its traffic and settings, a bar for each partition, and the groups, explanations and segments of one of them."""
 
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from aiohttp import web
@@ -13,11 +14,12 @@ from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_admin.costs.extents import Kind, PartitionExtents, TopicExtents
 from aquifer_admin.output import documents
 from aquifer_admin.web.bars import bar_of
+from aquifer_admin.web.explanations import shown_explanations
 from aquifer_admin.web.pages.replica import replica_page
 from aquifer_admin.web.paging import page_of, whole_number
-from aquifer_admin.web.queries import Queries
+from aquifer_admin.web.queries import Queries, current_traffic
 from aquifer_admin.web.readings import Reading
-from aquifer_admin.web.site import SITE, render
+from aquifer_admin.web.site import SITE, render, render_with_outage
 
 routes: Final = web.RouteTableDef()
 
@@ -42,14 +44,20 @@ async def _topic(request: web.Request) -> web.Response:
     if source.error is not None:
         raise source.error
     if source.value is None:
-        return render(request, "waiting.html", title=name, source=source)
+        return await render_with_outage(request, "waiting.html", title=name, source=source)
     topic = _choose(named, wanted_id)
     costs = usage.value.costs if usage.value else None
     cost = costs and next((costed for costed in costs.topics if costed.extents is topic), None)
+    traffic = current_traffic(usage)
+    is_measuring = traffic is not None and (
+        source is not usage or topic.topic_id in traffic.pending
+    )
     return render(
         request,
         "topic.html",
         source=source,
+        traffic=traffic,
+        is_measuring=is_measuring,
         notices=costs.notices if costs else (),
         topic=topic,
         namesakes=[namesake for namesake in named if namesake is not topic],
@@ -79,8 +87,8 @@ async def _partitions(
     segment_id = KafkaUuid.parse(text) if (text := request.query.get("segment")) else None
     where = TopicIdPartition(KafkaUuid.parse(topic.topic_id), topic.name, number)
     cluster, info = topic.cluster, topic.layout
-    conversion, positions, why, segments, history = await asyncio.gather(
-        queries.conversion(info) if info and conversion_of(info.configs) else _not_asked(),
+    state, positions, why, segments, history = await asyncio.gather(
+        _state(queries, topic),
         queries.positions(cluster, info)
         if cluster and info and topic.has_settings
         else _not_asked(),
@@ -90,6 +98,11 @@ async def _partitions(
         if segment_id and not topic.why_segments_unknown
         else _not_asked(),
     )
+    outage = state["outage"]
+    if why and why.value:
+        # Whether an offset can be read is not claimed before the services' state is known.
+        rows = shown_explanations(why.value, topic.kind, has_outage=bool(outage.value))
+        why = Reading(is_pending=True) if outage.is_missing else replace(why, value=rows)
     by_partition = defaultdict(list)
     for position in (positions and positions.value) or ():
         by_partition[position.partition].append(position)
@@ -98,11 +111,11 @@ async def _partitions(
     )
 
     return {
+        **state,
         "page": page,
         "bars": [bar_of(row, by_partition[row.partition]) for row in page.rows],
         "selected": bar_of(selected, by_partition[number]),
         "replicas": info.partition(number) if info else None,
-        "conversion": conversion,
         "positions": positions,
         "why": why,
         "segments": segments,
@@ -110,6 +123,24 @@ async def _partitions(
         "segment_rows": list(map(documents.segment, listed.rows)),
         "history": history,
     }
+
+
+async def _state(queries: Queries, topic: TopicExtents) -> dict[str, Any]:
+    """Reads what concerns the whole topic: its settings, its conversion, and what is down."""
+    cluster, info = topic.cluster, topic.layout
+    settings, conversion, outage, of_coordinators = await asyncio.gather(
+        queries.settings(cluster, info)
+        if cluster and info and topic.has_settings
+        else _not_asked(),
+        queries.conversion(info) if info and conversion_of(info.configs) else _not_asked(),
+        queries.outage(),
+        queries.coordinator_outage(cluster)
+        if cluster and topic.kind is Kind.COORDINATED
+        else _not_asked(),
+    )
+    if of_coordinators:
+        outage = replace(outage, value=[*(outage.value or ()), *of_coordinators])
+    return {"configs": settings, "conversion": conversion, "outage": outage}
 
 
 def _is_tiered(topic: TopicExtents) -> bool:

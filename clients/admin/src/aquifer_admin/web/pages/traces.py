@@ -29,6 +29,9 @@ async def _recent(request: web.Request) -> web.Response:
             failed_only="failed" in request.query,
             limit=_LISTED,
         )
+        if not activity:
+            # The services' calls among themselves are the most frequent, and the least asked for.
+            found.sort(key=lambda trace: trace.activity is Activity.OTHER and trace.ok)
     return render(request, "traces.html", traces=found, topic=topic, activities=list(Activity))
 
 

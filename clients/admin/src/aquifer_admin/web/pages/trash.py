@@ -7,7 +7,7 @@ from aiohttp import web
 from aquifer_admin.trash.contents import grace_text
 from aquifer_admin.web.pages.replica import replica_page
 from aquifer_admin.web.paging import page_of
-from aquifer_admin.web.site import SITE, render
+from aquifer_admin.web.site import SITE, render_with_outage
 
 routes: Final = web.RouteTableDef()
 
@@ -19,7 +19,7 @@ async def _trash(request: web.Request) -> web.Response:
         return await replica_page(request, replica)
     trash = await queries.trash()
     found = trash.value
-    return render(
+    return await render_with_outage(
         request,
         "trash.html",
         trash=trash,

@@ -1,0 +1,232 @@
+"""Reads a few groups at a time, of the broker nodes or of Apache Kafka."""
+
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Final, Protocol, TypeAlias
+
+from aquifer_core.errors import (
+    AquiferError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
+from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+
+from aquifer_admin.apache.asking import connect_to_apache
+from aquifer_admin.cluster.logs import describe_logs
+from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Results, connect
+from aquifer_admin.kafka.groups import (
+    SHARE,
+    Group,
+    PartitionLag,
+    list_group_ids,
+    measure_lag,
+    no_such_group,
+    read_groups,
+)
+from aquifer_admin.kafka.positions import GroupOffset, group_positions, stored_group_ids
+from aquifer_admin.kafka.settings import ClientSettings
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
+
+Choice: TypeAlias = Callable[[Sequence[Group]], Collection[PartitionKey]]
+"""Chooses the partitions in which the lag of some groups is measured."""
+
+_RETRY_S: Final = 2.0
+"""How long a leader or coordinator is waited for. One that is missing must not hold up the other groups."""
+_LOGS_PER_REQUEST: Final = 500
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MeasuredGroup:
+    """A group and its lag in the chosen partitions.
+
+    Attributes:
+        refusal: why the brokers did not describe it. Its offsets then come from the metadata service, and its
+            members and state are unknown.
+    """
+
+    group: Group
+    lags: Sequence[PartitionLag]
+    refusal: AquiferError | None = None
+
+
+class Groups(Protocol):
+    """The classic, consumer and share groups of one cluster."""
+
+    async def ids(self) -> list[str]:
+        """Lists the group ids in order."""
+
+    async def read(self, ids: Sequence[str], choose: Choice) -> Results[str, MeasuredGroup]:
+        """Reads some groups. Each has its result or its error, as in `read_groups`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupClusters:
+    """The clusters that share the services. At least one is present."""
+
+    nodes: Groups | None
+    apache_kafka: Groups | None
+
+
+async def find_group_clusters(session: Session, snapshot: Snapshot) -> GroupClusters:
+    """Finds out which kinds of cluster there are. Raises `AquiferError` if the metadata service fails."""
+    given = session.options.kafka
+    settings = ClientSettings.read(given.bootstrap, given.command_config, given.properties)
+    apache = _ApacheGroups(session, snapshot)
+    if not has_broker_nodes(snapshot):
+        if settings.bootstrap or await session.metadata.kafka_reports():
+            return GroupClusters(nodes=None, apache_kafka=apache)
+    elif await _names_apache_kafka(session, snapshot):
+        # The login is Apache Kafka's, and is sent to nobody else.
+        nodes = _NodeGroups(session, snapshot, ClientSettings())
+        return GroupClusters(nodes=nodes, apache_kafka=apache)
+    return GroupClusters(
+        nodes=_NodeGroups(session, snapshot, settings),
+        apache_kafka=apache if await session.metadata.kafka_reports() else None,
+    )
+
+
+async def _names_apache_kafka(session: Session, snapshot: Snapshot) -> bool:
+    """Whether `--bootstrap` is given, and is not known to lead to the broker nodes."""
+    try:
+        async with connect_to_apache(session, snapshot) as cluster:
+            return cluster is not None
+    except AquiferError:
+        return True
+
+
+class _ApacheGroups:
+    """The groups that the user of `--bootstrap` may describe."""
+
+    def __init__(self, session: Session, nodes: Snapshot) -> None:
+        self._session = session
+        self._nodes = nodes
+
+    async def ids(self) -> list[str]:
+        async with self._connect() as cluster:
+            return await list_group_ids(cluster)
+
+    async def read(self, ids: Sequence[str], choose: Choice) -> Results[str, MeasuredGroup]:
+        async with self._connect() as cluster:
+            return await _ask_brokers(cluster, ids, choose)
+
+    @asynccontextmanager
+    async def _connect(self) -> AsyncIterator[KafkaCluster]:
+        async with connect_to_apache(self._session, self._nodes) as cluster:
+            if cluster is None:
+                raise PreconditionError(
+                    "only Apache Kafka's brokers know its groups; start the console with"
+                    " --bootstrap HOST:PORT, and with --command-config if they need a login"
+                )
+            yield cluster
+
+
+class _NodeGroups:
+    """The groups of the broker nodes. Where those cannot be asked, the offsets that any viewer may read are left."""
+
+    def __init__(self, session: Session, snapshot: Snapshot, settings: ClientSettings) -> None:
+        self._session = session
+        self._snapshot = snapshot
+        self._settings = settings
+
+    async def ids(self) -> list[str]:
+        return await stored_group_ids(self._session.metadata)
+
+    async def read(self, ids: Sequence[str], choose: Choice) -> Results[str, MeasuredGroup]:
+        found: Results[str, MeasuredGroup]
+        try:
+            async with connect(self._session, self._settings, self._snapshot) as cluster:
+                found = await _ask_brokers(cluster, ids, choose)
+        except AquiferError as error:
+            found = dict.fromkeys(ids, error)
+        refusals = {
+            group_id: result
+            for group_id, result in found.items()
+            if not isinstance(result, MeasuredGroup | RemoteResourceNotFoundError)
+        }
+        return found | await self._read_stored(refusals, choose) if refusals else found
+
+    async def _read_stored(
+        self, refusals: Mapping[str, AquiferError], choose: Choice
+    ) -> Results[str, MeasuredGroup]:
+        names = {str(topic.topic_id): topic.name for topic in self._snapshot.topics}
+        stored = await in_parallel(
+            group_positions(self._session.metadata, group_id, names) for group_id in refusals
+        )
+        groups = list(map(_stored_group, refusals, stored))
+        existing = refusals.keys() if all(stored) else set(await self.ids())
+        chosen = set(choose(groups))
+        logs = await self._leaders_logs(chosen)
+        return {
+            group.group_id: MeasuredGroup(
+                group=group,
+                lags=[
+                    _lag(position, logs.get(key))
+                    for position in positions
+                    if (key := (position.topic, position.partition)) in chosen
+                ],
+                refusal=refusals[group.group_id],
+            )
+            if group.group_id in existing
+            else no_such_group(group.group_id)
+            for group, positions in zip(groups, stored, strict=True)
+        }
+
+    async def _leaders_logs(self, keys: set[PartitionKey]) -> dict[PartitionKey, LogDescription]:
+        names = {name for name, _ in keys}
+        queries = (
+            (info.leader, LogQuery(topic_id_partition=topic.id_of(info.partition)))
+            for topic in self._snapshot.topics
+            if topic.name in names
+            for info in topic.partitions
+            if (topic.name, info.partition) in keys
+        )
+        answers = await describe_logs(
+            self._session, self._snapshot, queries, logs_per_request=_LOGS_PER_REQUEST, retry=False
+        )
+        return {
+            (log.topic_id_partition.topic, log.topic_id_partition.partition): log
+            for _, log in answers
+        }
+
+
+async def _ask_brokers(
+    cluster: KafkaCluster, ids: Sequence[str], choose: Choice
+) -> Results[str, MeasuredGroup]:
+    cluster.timeout_s = min(cluster.timeout_s, _RETRY_S)
+    results = await read_groups(cluster, ids)
+    groups = [result for result in results.values() if isinstance(result, Group)]
+    lags = await measure_lag(cluster, groups, only=choose(groups))
+    return {
+        group_id: MeasuredGroup(group=result, lags=lags[group_id])
+        if isinstance(result, Group)
+        else result
+        for group_id, result in results.items()
+    }
+
+
+def _stored_group(group_id: str, positions: Sequence[GroupOffset]) -> Group:
+    """The metadata service does not tell a classic group from a consumer group, so their kind is empty."""
+    return Group(
+        group_id=group_id,
+        kind=SHARE if any(position.is_share for position in positions) else "",
+        state="",
+        members=None,
+        offsets={(position.topic, position.partition): position.offset for position in positions},
+    )
+
+
+def _lag(position: GroupOffset, log: LogDescription | None) -> PartitionLag:
+    silent = f"no leader reports {position.topic}-{position.partition}; see `aquifer status`"
+    return PartitionLag(
+        topic=position.topic,
+        partition=position.partition,
+        offset=position.offset,
+        log_start_offset=log.log_start_offset if log else None,
+        log_end_offset=log.high_watermark if log else None,
+        lag=position.lag(log.high_watermark) if log else None,
+        error=None if log else UnavailableError(silent),
+    )

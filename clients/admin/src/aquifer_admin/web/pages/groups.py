@@ -1,0 +1,68 @@
+"""The list of groups, and one group with its members and lag."""
+
+from typing import Any, Final
+
+from aiohttp import web
+from aquifer_core.errors import InvalidRequestError, RemoteResourceNotFoundError
+
+from aquifer_admin.views.groups import Groups
+from aquifer_admin.web.paging import page_of, whole_number
+from aquifer_admin.web.site import SITE, render_with_outage
+
+routes: Final = web.RouteTableDef()
+
+_APACHE_KAFKA: Final = "kafka"
+_GROUPS_PER_PAGE: Final = 25
+_MEMBERS_PER_PAGE: Final = 25
+
+
+@routes.get("/groups")
+async def _groups(request: web.Request) -> web.Response:
+    queries = request.app[SITE].queries
+    groups, values = await _cluster(request)
+    search = request.query.get("search", "").strip()
+    ids = values["clusters"] if groups is None else await queries.group_ids(groups)
+    listed, wanted = (ids.value if groups else None) or (), search.casefold()
+    page = page_of(request, [key for key in listed if wanted in key.casefold()], _GROUPS_PER_PAGE)
+    rows = await queries.group_rows(groups, page.rows) if groups and page.rows else None
+    return await render_with_outage(
+        request, "groups.html", ids=ids, search=search, page=page, rows=rows, **values
+    )
+
+
+@routes.get("/groups/{name:[^/]+}")
+async def _group(request: web.Request) -> web.Response:
+    # Browsers resolve the path segments `.` and `..`, so links name such groups in the query.
+    group_id = request.query.get("id", request.match_info["name"])
+    search = request.query.get("topic", "").strip()
+    number = whole_number(request.query.get("page", "1"), "page")
+    groups, values = await _cluster(request)
+    detail = values["clusters"]
+    if groups is not None:
+        detail = await request.app[SITE].queries.group(groups, group_id, search, number)
+    if isinstance(detail.error, RemoteResourceNotFoundError):
+        raise detail.error
+    members = (detail.value.members if detail.value else None) or ()
+    return await render_with_outage(
+        request,
+        "group.html",
+        group_id=group_id,
+        search=search,
+        detail=detail,
+        members=page_of(request, members, _MEMBERS_PER_PAGE, "member_page"),
+        **values,
+    )
+
+
+async def _cluster(request: web.Request) -> tuple[Groups | None, dict[str, Any]]:
+    """Returns the groups of the cluster that the URL names, unless the clusters are unknown, and what both templates need."""
+    wanted = request.query.get("cluster")
+    if wanted not in (None, _APACHE_KAFKA):
+        raise InvalidRequestError(f"The cluster must be `{_APACHE_KAFKA}`, or left out.")
+    clusters = await request.app[SITE].queries.group_clusters()
+    groups = None
+    if found := clusters.value:
+        groups = found.apache_kafka if wanted else found.nodes or found.apache_kafka
+        if groups is None:
+            raise RemoteResourceNotFoundError("No cluster of Apache Kafka uses these services.")
+    return groups, {"clusters": clusters, "cluster": wanted}

@@ -1,0 +1,178 @@
+"""Current write rates, from the growth of the logs between the console's readings.
+
+The readings are those that pages ask for anyway, so a console that nobody looks at adds no load.
+"""
+
+from array import array
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from aquifer_admin.costs.extents import PartitionExtents, TopicExtents
+
+_SHORTEST_WINDOW_MS: Final = 1_000
+_WINDOW_MS: Final = 60_000
+_LONGEST_WINDOW_MS: Final = 180_000
+_SAMPLE_DISTANCE_MS: Final = 15_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rate:
+    """What was written per second in the last `window_ms`. Transaction markers count as records."""
+
+    records_per_s: float
+    bytes_per_s: float
+    window_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Traffic:
+    """The rates of the topics whose logs a broker reports.
+
+    Attributes:
+        topics: by topic id.
+        pending: the ids of the topics that need a later reading first.
+    """
+
+    topics: Mapping[str, Rate]
+    pending: Collection[str]
+    total: Rate | None
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether there is no total yet, but a later reading will give one."""
+        return self.total is None and bool(self.pending)
+
+
+class _Mark(NamedTuple):
+    """A log at one moment. The records from `sized_from` to its end have `size_bytes`."""
+
+    at_ms: int
+    end_offset: int
+    sized_from: int
+    size_bytes: int
+
+
+_UNKNOWN: Final = _Mark(-1, -1, -1, -1)
+_FIELDS: Final = len(_Mark._fields)
+
+
+class _Sample(NamedTuple):
+    """A topic at one reading. `marks` has the fields of each partition's `_Mark` in turn: 3 MB for 100,000 partitions."""
+
+    at_ms: int
+    marks: Sequence[int]
+
+    @classmethod
+    def of(cls, at_ms: int, marks: Iterable[_Mark]) -> "_Sample":
+        return cls(at_ms, array("q", [field for mark in marks for field in mark]))
+
+
+class TrafficMeter:
+    """Keeps a few samples of each topic, which reach back about a minute. Calls must not overlap."""
+
+    def __init__(self) -> None:
+        self._samples: dict[str, list[_Sample]] = {}
+        self._last_ms: int | None = None
+
+    def measure(
+        self,
+        topics: Sequence[TopicExtents],
+        now_ms: int,
+        report_ages_ms: Mapping[str | None, Mapping[int, int]],
+    ) -> Traffic:
+        """Compares a reading of all topics with the earlier ones, and remembers it.
+
+        Args:
+            report_ages_ms: by Apache Kafka cluster and broker, where the offsets come from periodic reports.
+        """
+        kept, rates, pending = {}, {}, set()
+        for topic in topics:
+            samples = kept[topic.topic_id] = self._recent(topic, now_ms)
+            ages_ms = report_ages_ms.get(topic.kafka_cluster_id, {})
+            marks = [_mark(partition, now_ms, ages_ms) for partition in topic.partitions]
+            measured = [
+                _rate(topic.partitions[index], _baseline(samples, index), mark)
+                for index, mark in enumerate(marks)
+                if mark is not _UNKNOWN
+            ]
+            if not measured:
+                continue
+            if is_pending := not all(measured):
+                pending.add(topic.topic_id)
+            else:
+                rates[topic.topic_id] = _total(filter(None, measured))
+            if is_pending or now_ms - samples[-1].at_ms >= _SAMPLE_DISTANCE_MS:
+                samples.append(_Sample.of(now_ms, marks))
+        self._samples, self._last_ms = kept, now_ms
+        total = _total(rates.values()) if rates else None
+        return Traffic(topics=rates, pending=pending, total=total)
+
+    def _recent(self, topic: TopicExtents, now_ms: int) -> list[_Sample]:
+        """Returns the samples from the last one that is a window old. A topic that has begun since the last reading was empty then."""
+        samples = self._samples.get(topic.topic_id, [])
+        if not samples and self._last_ms is not None and _began_after(topic, self._last_ms):
+            empty = _Mark(self._last_ms, 0, 0, 0)
+            samples = [_Sample.of(self._last_ms, [empty] * len(topic.partitions))]
+        samples = [old for old in samples if 0 <= now_ms - old.at_ms <= _LONGEST_WINDOW_MS]
+        while samples[1:] and now_ms - samples[1].at_ms >= _WINDOW_MS:
+            del samples[0]
+        return samples
+
+
+def _began_after(topic: TopicExtents, at_ms: int) -> bool:
+    """Whether all records are newer. A topic also appears with old ones, as when it is restored or Kafka begins to tier it."""
+    return all(
+        partition.log is not None
+        and partition.start_offset == 0
+        and (partition.growth.since_ms >= at_ms if partition.growth else not partition.end_offset)
+        for partition in topic.partitions
+    )
+
+
+def _mark(partition: PartitionExtents, now_ms: int, ages_ms: Mapping[int, int]) -> _Mark:
+    if (log := partition.log) is None:
+        return _UNKNOWN
+    at_ms = now_ms - (0 if partition.leader is None else ages_ms.get(partition.leader, 0))
+    if log.HasField("growth"):
+        return _Mark(at_ms, log.log_end_offset, log.growth.start_offset, log.growth.size_bytes)
+    return _Mark(at_ms, log.log_end_offset, log.local_log_start_offset, log.disk_bytes)
+
+
+def _baseline(samples: Sequence[_Sample], index: int) -> _Mark | None:
+    """Returns the oldest known mark of the partition at an index."""
+    for sample in samples:
+        fields = sample.marks[index * _FIELDS : (index + 1) * _FIELDS]
+        if fields and (mark := _Mark(*fields)) != _UNKNOWN:
+            return mark
+    return None
+
+
+def _rate(partition: PartitionExtents, old: _Mark | None, new: _Mark) -> Rate | None:
+    """The bytes are exact unless segments have left the local log meanwhile. Then the records count at their average size."""
+    if old is None or (window_ms := new.at_ms - old.at_ms) < _SHORTEST_WINDOW_MS:
+        return None
+    records = max(0, new.end_offset - old.end_offset)
+    if not records:
+        size_bytes = 0.0
+    elif new.sized_from == old.sized_from and new.size_bytes > old.size_bytes:
+        size_bytes = new.size_bytes - old.size_bytes
+    elif new.size_bytes and new.end_offset > new.sized_from:
+        size_bytes = records * new.size_bytes / (new.end_offset - new.sized_from)
+    else:
+        retained = max(1, partition.end_offset - partition.start_offset)
+        size_bytes = records * partition.retained_bytes / retained
+    return Rate(
+        records_per_s=1000 * records / window_ms,
+        bytes_per_s=1000 * size_bytes / window_ms,
+        window_ms=window_ms,
+    )
+
+
+def _total(rates: Iterable[Rate]) -> Rate:
+    parts = list(rates)
+    return Rate(
+        records_per_s=sum(rate.records_per_s for rate in parts),
+        bytes_per_s=sum(rate.bytes_per_s for rate in parts),
+        window_ms=max(rate.window_ms for rate in parts),
+    )
