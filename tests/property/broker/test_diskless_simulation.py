@@ -195,6 +195,23 @@ async def test_repeat_of_a_stalled_upload_keeps_the_order_and_leaves_no_file(clu
 
 
 @simulated
+async def test_a_repeat_is_committed_before_the_files_that_waited_for_it(cluster):
+    """Otherwise the sequencer holds each of them back, and fails them after a second."""
+    await cluster.open(diskless_wal_file_bytes="1")
+    committer = cluster.brokers[2].diskless.writers[Sequencer.LEADER]._committer
+    files = []
+
+    def commit(batches, commit=committer.commit):
+        files.extend(batch.coordinates.file for batch in batches)
+        commit(batches)
+
+    committer.commit = commit
+    cluster.store.put_delays_s = [8]
+    assert await offsets([await cluster.send(2, client_batch()) for _ in range(3)]) == [0, 1, 2]
+    assert [file == file.repeat for file in files] == [True, False, False]
+
+
+@simulated
 async def test_failed_upload_fails_its_batches_and_their_successors(cluster):
     """DL-9, DL-54."""
     await cluster.open(diskless_wal_file_bytes="1")

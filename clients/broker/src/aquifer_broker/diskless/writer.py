@@ -8,7 +8,6 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from operator import attrgetter
 from typing import Any, Final
 
 import structlog
@@ -476,7 +475,7 @@ class WalWriter:
                     )
                 predecessor = coordinates
         if ready:
-            self._committer.commit(sorted(ready, key=attrgetter("coordinates")))
+            self._committer.commit(sorted(ready, key=_place_in_buffer))
 
     def _time_out(self, writes: Sequence[Write]) -> None:
         for write in writes:
@@ -534,6 +533,11 @@ def _detached(batch: RecordBatch) -> bytes:
 def _key(partition: TopicIdPartition, header: BatchHeader, connection: Hashable) -> _StreamKey:
     producer = header[Field.PRODUCER_ID], header[Field.PRODUCER_EPOCH]
     return partition.topic_id.raw, partition.partition, connection if producer[0] < 0 else producer
+
+
+def _place_in_buffer(batch: StoredBatch) -> tuple[WalFileId, int]:
+    """Orders batches by the filling of their files, which a file's second name does not tell."""
+    return batch.coordinates.file.original, batch.coordinates.position
 
 
 def _set_result(write: Write, result: CommitResult) -> None:

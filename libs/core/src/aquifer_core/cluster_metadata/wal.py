@@ -37,6 +37,8 @@ class WalFileId(NamedTuple):
     @property
     def original(self) -> "WalFileId":
         """The first name of a file, from either name. Its sequence tells the order in which a broker filled its files."""
+        if self.sequence < _REPEAT_BIT:
+            return self
         return self._replace(sequence=self.sequence & ~_REPEAT_BIT)
 
     @classmethod
