@@ -114,6 +114,14 @@ async def cut_from_storage(cluster, broker_id, duration_s):
     link.resume()
 
 
+async def stall_storage_link(cluster, broker_id, duration_s):
+    """The broker repeats its WAL uploads meanwhile, and both names of each arrive late."""
+    link = cluster.storage_links[broker_id]
+    link.pause()
+    await asyncio.sleep(duration_s)
+    link.resume()
+
+
 async def isolate(cluster, broker_id, duration_s):
     await asyncio.gather(
         cut_followers(cluster, broker_id, duration_s),

@@ -34,6 +34,7 @@ _REPEATABLE = {
     faults.cut_followers: 3,
     faults.stall_metadata_link: 2,
     faults.cut_from_storage: 2,
+    faults.stall_storage_link: 2,
     faults.isolate: 4,
 }
 _COORDINATED = {

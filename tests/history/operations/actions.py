@@ -11,6 +11,7 @@ from aquifer_core.config.topic import is_coordinated
 from aquifer_standalone.ports import hold_port
 from aquifer_standalone.stack import BUCKET, STATELESS
 from confluent_kafka import TopicPartition
+from fixtures.faulty_s3 import Fault
 from fixtures.polling import eventually
 from history.cluster import LEASE_S, RECOVERY_S
 from history.operations.applications import AGE_MS, INPUT, RESULTS
@@ -209,8 +210,21 @@ async def lose_segment_object(site, topic, rng):
     await eventually(lambda: asyncio.to_thread(lose), timeout_s=RECOVERY_S, interval_s=1)
 
 
-def _first_name(wal_key):
-    return WalFileId.parse("/".join(wal_key.split("/")[-2:])).original
+def _name(wal_key):
+    return WalFileId.parse("/".join(wal_key.split("/")[-2:]))
+
+
+async def stall_uploads(site, _, rng):
+    """The next few WAL files are stored, or confirmed, long after their repeats. That may be during this round's rebuild."""
+    delay = rng.choice(("request_delay_s", "response_delay_s"))
+    site.cluster.store_proxy.fail(
+        "put_object",
+        fault=Fault(**{delay: rng.uniform(2, 15)}),
+        key_part="wal/v1/",
+        is_chosen=lambda key: _name(key) == _name(key).original,
+        times=rng.randint(6, 20),
+    )
+    await asyncio.sleep(rng.uniform(1, 4))
 
 
 async def lose_wal_file(site, topic, rng):
@@ -223,9 +237,9 @@ async def lose_wal_file(site, topic, rng):
 
     def lose():
         files = sorted(site.objects("wal/"), key=lambda each: each.last_modified, reverse=True)
-        uploads = Counter(_first_name(file.object_name) for file in files)
+        uploads = Counter(_name(file.object_name).original for file in files)
         # Of a file that has both of its names, the bucket does not tell which one is needed.
-        for each in (file for file in files if uploads[_first_name(file.object_name)] == 1):
+        for each in (file for file in files if uploads[_name(file.object_name).original] == 1):
             with suppress(S3Error):
                 sent = [
                     ledger.sent[token]

@@ -11,7 +11,13 @@ from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.stack import STATELESS
 from fixtures.polling import eventually
 from history.cluster import LEASE_S, RECOVERY_S, running_cluster
-from history.operations.actions import add_convertible_topic, convert, finish_conversion, trim
+from history.operations.actions import (
+    add_convertible_topic,
+    convert,
+    finish_conversion,
+    stall_uploads,
+    trim,
+)
 from history.operations.applications import AGE_MS, INPUT, RESULTS
 from history.operations.backfills import backfill, check_replica, start_replica, stop_replica
 from history.operations.remedies import Operator
@@ -44,7 +50,13 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S):
     }
     started, done = time.monotonic(), Counter()
     async with running_cluster(
-        data_dir, _BROKERS, lease_s, coordinators=2, brokers=files, manager=_MANAGER
+        data_dir,
+        _BROKERS,
+        lease_s,
+        coordinators=2,
+        brokers=files,
+        manager=_MANAGER,
+        store_proxy=any(step.operation is stall_uploads for steps in rounds for step in steps),
     ) as cluster:
         site = Site(cluster, shape)
         operator = Operator(site)

@@ -30,6 +30,7 @@ _CHANCES = {
     "database": 0.25,
     "new topic": 0.15,
     "replica": 0.3,
+    "store": 0.4,
 }
 # Each with its weight and its kind of target.
 _OPERATIONS = (
@@ -45,6 +46,7 @@ _OPERATIONS = (
     (actions.delete_and_undelete, 5, "topic"),
     (actions.lose_segment_object, 4, "topic"),
     (actions.lose_wal_file, 3, "topic"),
+    (actions.stall_uploads, 1, "store"),
     (actions.convert, 1, "new topic"),
     (backfills.backfill, 1, "replica"),
     (actions.cut_standby_from_storage, 1, "coordinators"),
