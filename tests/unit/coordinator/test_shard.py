@@ -203,6 +203,30 @@ async def test_with_await_mirror_nothing_is_revealed_before_the_bucket_has_it(wo
     assert world.mirror.rounds() == world.journal.history
 
 
+@in_world
+async def test_with_await_mirror_a_stalled_upload_is_repeated_under_another_name(world):
+    owner, stalled = await world.start(await_mirror=True), []
+    await asyncio.sleep(2)
+
+    async def put(name, rounds, put=world.mirror.put):
+        if not stalled:
+            stalled.append((name, rounds))
+            await asyncio.Event().wait()
+        await put(name, rounds)
+
+    world.mirror.put = put
+    async with asyncio.timeout(2):
+        assert await outcomes(owner, commit_of()) == [(0, 0)]
+    [(name, rounds)] = stalled
+    assert (name in world.mirror.stored, world.mirror.stored[name.repeat]) == (False, rounds)
+
+    await put(name, rounds)
+    await owner.kill()
+    await asyncio.sleep(30)
+    assert await outcomes(await world.start(await_mirror=True), commit_of()) == [(0, 1)]
+    assert world.mirror.rounds() == world.journal.history
+
+
 @pytest.mark.parametrize("cut", ["put", "checkpoint", "checkpoint response"])
 @in_world
 async def test_a_journal_that_cannot_be_saved_is_back_pressure(world, monkeypatch, cut):

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 from dataclasses import asdict
 
 import pytest
-from aquifer_broker.diskless import uploads as uploads_module
 from aquifer_broker.diskless.uploads import WalUploads
 from aquifer_client.wal import GrpcWalStore
+from aquifer_core._concurrency import write_repeater
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection
 from aquifer_core.errors import InvalidRequestError
@@ -18,6 +18,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_storage.adapters.cloud.options import GcsOptions
 from aquifer_storage.app import running_server
+from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.settings import StorageSettings
 from fixtures.broker.coordinated_cluster import running_coordinated_cluster
@@ -37,7 +38,7 @@ WARM_UP_FILES = 6
 
 @pytest.fixture(autouse=True)
 def _early_repeats(monkeypatch):
-    monkeypatch.setattr(uploads_module, "_MIN_DELAY_S", 0.3)
+    monkeypatch.setattr(write_repeater, "_MIN_DELAY_S", 0.3)
 
 
 @asynccontextmanager
@@ -109,8 +110,8 @@ async def test_stalls_on_the_clouds(cloud_options):
 async def test_records_of_both_kinds_are_committed_once_from_the_repeat(
     tmp_path, metadata_dsn, monkeypatch
 ):
-    """The first name of every file stalls until its records have been acknowledged."""
-    released, first_names = asyncio.Event(), []
+    """The first name of every file and mirror object stalls until the records have been acknowledged."""
+    released, first_names, mirrored = asyncio.Event(), [], []
 
     async def put(self, address, *args, put=WalFiles.put):
         if address.file == address.file.original:
@@ -118,9 +119,17 @@ async def test_records_of_both_kinds_are_committed_once_from_the_repeat(
         await put(self, address, *args)
         first_names.append(address.file == address.file.original)
 
+    async def put_rounds(self, cluster_id, name, rounds, put=JournalMirrors.put):
+        if name != name.repeat:
+            await released.wait()
+        await put(self, cluster_id, name, rounds)
+        mirrored.append(name)
+
     monkeypatch.setattr(WalFiles, "put", put)
+    monkeypatch.setattr(JournalMirrors, "put", put_rounds)
+    monkeypatch.setenv("AQUIFER_COORDINATOR_AWAIT_MIRROR", "true")
     # A producer may retry several times while its topic is new.
-    monkeypatch.setattr(uploads_module, "_TOKENS_PER_FILE", 1)
+    monkeypatch.setattr(write_repeater, "_TOKENS_PER_OBJECT", 1)
     monkeypatch.setattr("aquifer_broker.diskless.writer._PUT_TIMEOUT_S", TIMEOUT_S)
     async with running_coordinated_cluster(
         tmp_path, metadata_dsn, monkeypatch, brokers=(1,)
@@ -138,6 +147,7 @@ async def test_records_of_both_kinds_are_committed_once_from_the_repeat(
 
         try:
             assert await asyncio.gather(*(in_thread(write, mode) for mode in modes)) == [[0], [0]]
+            assert {name == name.repeat for name in mirrored} == {True}
         finally:
             released.set()
         await eventually(lambda: sum(first_names) >= len(modes))

@@ -59,6 +59,28 @@ async def test_a_repeat_does_not_count_as_later_than_the_files_that_follow_it():
     assert (await rebuilt_files(lost))[1:] == files_of(repeat, newer)
 
 
+@pytest.mark.parametrize("has_first_name", [False, True])
+async def test_a_repeated_mirror_object_counts_once_and_with_the_term_of_its_rounds(has_first_name):
+    lost = MemoryRecovery()
+    displaced, later = lost.bucket.upload(), lost.bucket.upload()
+    name = lost.bucket.mirror(placed(displaced, 0))
+    lost.bucket.stored[name.repeat] = lost.bucket.stored[name]
+    if not has_first_name:
+        del lost.bucket.stored[name]
+    lost.bucket.term += 1
+    lost.bucket.mirror(placed(later, 0))
+    assert await rebuilt_files(lost) == files_of(later, displaced)
+
+
+async def test_a_second_rebuild_ignores_a_name_that_has_landed_since_the_first():
+    lost = MemoryRecovery()
+    lost.bucket.mirror(placed(mirrored := lost.bucket.upload(), 0))
+    adopted = lost.bucket.upload()
+    assert await rebuilt_files(lost) == files_of(mirrored, adopted)
+    lost.bucket.repeat_upload(adopted)
+    assert await rebuilt_files(lost) == files_of(mirrored, adopted)
+
+
 def test_a_stalled_upload_that_lands_late_does_not_delay_the_files_after_it():
     stalled, following, other = WalFileId(1, 1, 1, 0), WalFileId(1, 1, 1, 1), WalFileId(1, 2, 1, 0)
     times_ms = {stalled.repeat: 1000, following: 1100, other: 2000, stalled: 15_000}

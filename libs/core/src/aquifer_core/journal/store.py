@@ -164,6 +164,11 @@ class MirrorObject(NamedTuple):
         """The end of its object key."""
         return f"{self.wal_epoch}/{self.shard}-{self.term}-{self.last_sequence}"
 
+    @property
+    def repeat(self) -> "MirrorObject":
+        """The second name of an object, under which an owner repeats a stalled upload. Readers take a round's term from the round."""
+        return self._replace(term=self.term | 1 << 62)
+
 
 class JournalMirror(Protocol):
     """A cluster's journal in the bucket. Every call is idempotent."""

@@ -7,6 +7,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
+from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core._concurrency.write_repeater import WriteRepeater
 from aquifer_core.errors import NotLeaderError
 from aquifer_core.journal.rounds import Round
 from aquifer_core.journal.store import JournalMirror, JournalStore, Lease, MirrorObject
@@ -79,6 +81,8 @@ class ShardJournal:
         self._now_s = asyncio.get_running_loop().time
         self._unmirrored: deque[tuple[Round, float]] = deque()
         self._mirroring = asyncio.Lock()
+        self._uploads = TaskOwner()
+        self._repeater = WriteRepeater[MirrorObject](self._uploads)
         self._checkpointing = asyncio.Lock()
         self._load_producers = load_producers
         self._saving_bytes = 0
@@ -157,7 +161,7 @@ class ShardJournal:
             while self._unmirrored and self._unmirrored[0][0].head.sequence <= wanted:
                 rounds = self._next_object()
                 name = MirrorObject(rounds[0].wal_epoch, *self._lease, rounds[-1].head.sequence)
-                await self._mirror.put(name, b"".join(written.data for written in rounds))
+                await self._upload(name, b"".join(written.data for written in rounds))
                 for _ in rounds:
                     self._unmirrored.popleft()
 
@@ -180,6 +184,18 @@ class ShardJournal:
             await self._store.checkpoint(self._lease, sequencer.checkpoint())
             self.unsaved_bytes -= self._saving_bytes
             sequencer.checkpoint_stored()
+
+    async def _upload(self, name: MirrorObject, rounds: bytes) -> None:
+        """Stores a mirror object. If acknowledgements wait for it, a stalled upload is repeated; objects may overlap, so both can stay."""
+        if not self.awaits_mirror:
+            await self._mirror.put(name, rounds)
+            return
+        try:
+            await self._repeater.run(
+                lambda tried: self._mirror.put(tried, rounds), name, name.repeat, []
+            )
+        finally:
+            await self._uploads.cancel()
 
     def _next_write(self) -> _RoundWrite:
         if not self._writes or self._writes[-1].closed is not None:

@@ -34,7 +34,7 @@ class MirrorObject(_message.Message):
     shard: _builtins.int
     """Shard."""
     term: _builtins.int
-    """The writer's term."""
+    """The writer's term, with bit 62 set in the second name of a repeated upload."""
     last_sequence: _builtins.int
     """Sequence of the last round."""
     def __init__(
