@@ -1,6 +1,8 @@
 """`aquifer status` names a store or database that hangs, and does not wait for it."""
 
+import asyncio
 import threading
+from types import SimpleNamespace
 
 import pytest
 from aquifer_admin.health.reader import read_health
@@ -19,21 +21,24 @@ QUICK = GrpcServerSettings(drain_grace_s=0, probe_interval_s=0.05, probe_deadlin
 
 @pytest.fixture
 def mounted(monkeypatch):
-    """While this is clear, a store in a folder called `hanging` blocks its threads, as a lost mount does."""
-    event, request = threading.Event(), FilesystemObjectStore.request
+    """While `reads` or `writes` is clear, a store in a folder called `hanging` blocks their threads, as a lost mount does."""
+    events = SimpleNamespace(reads=threading.Event(), writes=threading.Event())
+    request = FilesystemObjectStore.request
 
     async def blocking(self, operation, key, call, sent_bytes=0):
         def wait_and_call():
             if "hanging" in self._temporary.parts:
-                event.wait()
+                (events.writes if operation == "put_object" else events.reads).wait()
             return call()
 
         return await request(self, operation, key, wait_and_call, sent_bytes)
 
     monkeypatch.setattr(FilesystemObjectStore, "request", blocking)
-    event.set()
-    yield event
-    event.set()
+    events.reads.set()
+    events.writes.set()
+    yield events
+    events.reads.set()
+    events.writes.set()
 
 
 async def test_a_store_that_hangs_is_named_instead_of_its_service(tmp_path, metadata_dsn, mounted):
@@ -61,7 +66,7 @@ async def test_a_store_that_hangs_is_named_instead_of_its_service(tmp_path, meta
             async with Session(options) as session:
                 return [item for item in (await read_health(session)).findings if item.is_error]
 
-        mounted.clear()
+        mounted.reads.clear()
         try:
             outage, *unchecked = await errors(address)
             assert (outage.code, outage.subject) == ("service_down", "object store")
@@ -73,5 +78,24 @@ async def test_a_store_that_hangs_is_named_instead_of_its_service(tmp_path, meta
             assert "another replica serves" in outage.remedy
             assert "object store" in (await store_outage("broker 1", [channel])).cause
         finally:
-            mounted.set()
+            mounted.reads.set()
         await eventually(lambda: storage.ready)
+
+        async def names_only_writes():
+            [outage] = await errors(cluster.address("storage"), address)
+            assert (outage.code, outage.subject) == ("service_down", "object store")
+            assert "does not answer writes" in outage.cause
+            assert "diskless writes wait" in outage.remedy
+            return storage.ready
+
+        async def is_over():
+            return not await errors(cluster.address("storage"), address)
+
+        mounted.writes.clear()
+        check = asyncio.create_task(cluster.run(f"aquifer store check --storage {address}"))
+        try:
+            await eventually(names_only_writes)
+        finally:
+            mounted.writes.set()
+            await check
+        await eventually(is_over)

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import time
 from contextlib import suppress
 
 import pytest
@@ -82,6 +83,20 @@ async def test_other_answers_stand_in_for_a_queued_probe():
     prober = dependency.prober(deadline_s=0.5)
     assert (await prober.check()).trouble is None
     await dependency.close(prober)
+
+
+async def test_a_pause_of_this_process_is_not_blamed_on_the_dependency():
+    pauses_s = [0.3]
+
+    async def answer_after_a_pause():
+        if pauses_s:
+            time.sleep(pauses_s.pop())  # noqa: ASYNC251
+        for _ in range(5):
+            await asyncio.sleep(0)
+
+    prober = Prober(answer_after_a_pause, 0.25)
+    assert (await prober.check()).trouble is None
+    await prober.close()
 
 
 async def test_an_error_counts_at_once():

@@ -11,6 +11,7 @@ from grpc_health.v1.health_pb2 import HealthCheckResponse
 ENTRY_PREFIX: Final = "dependency:"
 
 OBJECT_STORE: Final = "object store"
+STORE_WRITES: Final = "object store writes"
 KEY_RING: Final = "key ring"
 DATABASE: Final = "postgresql"
 

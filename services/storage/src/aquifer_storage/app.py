@@ -25,7 +25,7 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
-from aquifer_rpc.dependency_health import KEY_RING, OBJECT_STORE
+from aquifer_rpc.dependency_health import KEY_RING, OBJECT_STORE, STORE_WRITES
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -89,6 +89,8 @@ _COPY: Final = "/aquifer.storage.v1.RemoteStorageService/CopyLogSegmentData"
 _BULK_CONNECTIONS_FACTOR: Final = 3
 """By default a rebuild reads 96 manifests at a time, which allows 2,400 a second at 40 ms each."""
 _SWEEP_DEADLINE_S: Final = 3600.0
+_WRITE_PATIENCE: Final = 1.6
+"""How many deadlines of a probe a write may take. It must reach the store's disks, which a probe need not."""
 
 Store: TypeAlias = S3ObjectStore | CloudObjectStore | FilesystemObjectStore
 
@@ -174,6 +176,11 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             settings.grpc,
             name="storage",
             probes=probes,
+            stalls={
+                STORE_WRITES: partial(
+                    backend.totals.writes.stall, _WRITE_PATIENCE * settings.grpc.probe_deadline_s
+                )
+            },
             decoders={_COPY: decode_copy_message, PUT_WAL_FILE: decode_put_message},
             guard=IdentityGuard(
                 "storage service", cluster, partial(_learn_cluster, source, identity), clusters.has

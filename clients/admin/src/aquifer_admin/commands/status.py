@@ -119,7 +119,11 @@ async def status(session: Session) -> Report:
     texts = [finding for finding in health.findings if finding.code not in _IN_OTHER_FIELDS]
     down = dict.fromkeys(finding.subject for finding in health.findings if finding.code in _DOWN)
     # Programs also find there the services that an outage keeps from serving.
-    cut_off = [f"{row.role} at {row.address}" for row in health.services if row.outage]
+    cut_off = [
+        f"{row.role} at {row.address}"
+        for row in health.services
+        if row.outage and not row.is_serving
+    ]
     document: Document = {
         "ok": not any(finding.is_error for finding in health.findings),
         "down": [*down, *cut_off],

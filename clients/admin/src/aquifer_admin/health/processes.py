@@ -13,7 +13,7 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.client.readiness import dependency_trouble
-from aquifer_rpc.dependency_health import DATABASE, KEY_RING, OBJECT_STORE, Trouble
+from aquifer_rpc.dependency_health import DATABASE, KEY_RING, OBJECT_STORE, STORE_WRITES, Trouble
 
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Peer, Role, cause
@@ -38,24 +38,27 @@ _DEPENDENCY: Final[Mapping[str, str]] = {
 
 
 class Dependency(NamedTuple):
-    """Something without which a running service does not serve.
+    """Something without which a running service does not serve, or takes no writes.
 
     Attributes:
         probe: Its name in the service's health check.
         subject: Its name as the subject of a finding.
         name: Its name in a sentence.
+        only_writes: The service still serves reads without it.
     """
 
     role: Role
     probe: str
     subject: str
     name: str
+    only_writes: bool = False
 
 
 _DEPENDENCIES: Final = (
     Dependency(Role.METADATA, DATABASE, "database", "the PostgreSQL database"),
     Dependency(Role.STORAGE, OBJECT_STORE, "object store", "the object store"),
     Dependency(Role.STORAGE, KEY_RING, "key ring", "the key ring"),
+    Dependency(Role.STORAGE, STORE_WRITES, "object store", "the object store", only_writes=True),
 )
 
 
@@ -66,9 +69,14 @@ class Outage(NamedTuple):
     trouble: Trouble
 
     @property
+    def predicate(self) -> str:
+        """What the dependency does."""
+        return f"{self.trouble} writes" if self.dependency.only_writes else self.trouble
+
+    @property
     def text(self) -> str:
         """The outage as a clause."""
-        return f"{self.dependency.name} {self.trouble}"
+        return f"{self.dependency.name} {self.predicate}"
 
 
 class State(StrEnum):
@@ -93,7 +101,7 @@ class ServiceState:
     """One replica of a service. A storage service that serves has an `error` if it refuses its store.
 
     Attributes:
-        outage: Why a running service does not serve, if the cause lies behind it.
+        outage: Why a running service does not serve or takes no writes, if the cause lies behind it.
     """
 
     role: Role
@@ -136,7 +144,7 @@ async def probe(peer: Peer, service: str = "", deadline_s: float | None = None) 
 async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceState:
     """Describes a replica of a service from its health check alone."""
     state, error = await probe(peer, deadline_s=deadline_s)
-    outage = await _outage(peer, deadline_s) if state is State.NOT_SERVING else None
+    outage = None if state is State.UNREACHABLE else await _outage(peer, state, deadline_s)
     return ServiceState(
         role=Role(peer.name),
         address=peer.address,
@@ -146,9 +154,9 @@ async def probe_service(peer: Peer, deadline_s: float | None = None) -> ServiceS
     )
 
 
-async def _outage(peer: Peer, deadline_s: float | None) -> Outage | None:
+async def _outage(peer: Peer, state: State, deadline_s: float | None) -> Outage | None:
     for dependency in _DEPENDENCIES:
-        if dependency.role is peer.role:
+        if dependency.role is peer.role and dependency.only_writes == (state is State.SERVING):
             with suppress(AquiferError):  # it has no such dependency, or is older than 0.5.0
                 wait_s = deadline_s or peer.timeout_s
                 if trouble := await dependency_trouble(peer.channel, dependency.probe, wait_s):
@@ -268,7 +276,12 @@ def service_findings(rows: Sequence[ServiceState]) -> Iterator[Finding]:
         if row.outage:
             reporters[row.outage].append(row.address)
     for outage, addresses in reporters.items():
-        yield _outage_finding(outage, addresses, effects[outage.dependency.role])
+        effect = effects[outage.dependency.role]
+        if outage.dependency.only_writes:
+            effect = (
+                f"meanwhile copies of segments{'' if has_no_nodes else ' and diskless writes'} wait"
+            )
+        yield _outage_finding(outage, addresses, effect)
     for row in (row for row in rows if not row.outage):
         role, address = row.role, row.address
         subject, name = f"{role} at {address}", f"the {role} service at {address}"
@@ -293,7 +306,7 @@ def _outage_finding(outage: Outage, addresses: Sequence[str], effect: str) -> Fi
     )
     return FindingCode.SERVICE_DOWN.found(
         dependency.subject,
-        f"{dependency.name} is unavailable to the {dependency.role} service at {', '.join(addresses)}: it {outage.trouble}",
+        f"{dependency.name} is unavailable to the {dependency.role} service at {', '.join(addresses)}: it {outage.predicate}",
         f"{effect}. {action}; the service resumes by itself",
     )
 

@@ -10,7 +10,7 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.readiness import dependency_trouble
 from aquifer_rpc.dependency_health import OBJECT_STORE
 
-_DEADLINE_S: Final = 3.0
+_DEADLINE_S: Final = 5.0
 
 
 async def store_outage(broker: str, channels: Sequence[Channel]) -> Finding | None:

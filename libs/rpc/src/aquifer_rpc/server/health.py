@@ -9,7 +9,7 @@ from grpc_health.v1 import health, health_pb2
 from opentelemetry import metrics
 
 from aquifer_rpc.dependency_health import ENTRY_PREFIX, STATUSES, Trouble
-from aquifer_rpc.server.probing import Probe, Prober
+from aquifer_rpc.server.probing import Probe, Prober, Stall, Verdict
 from aquifer_rpc.telemetry import semconv
 
 logger = structlog.get_logger(__name__)
@@ -21,16 +21,22 @@ _UP: Final = metrics.get_meter("aquifer_rpc").create_gauge(**semconv.PROBE_UP.ar
 
 class _Servicer(health.aio.HealthServicer):
     def __init__(
-        self, before_check: Callable[[], Awaitable[None]], troubles: Mapping[str, Trouble | None]
+        self,
+        before_check: Callable[[], Awaitable[None]],
+        troubles: Mapping[str, Trouble | None],
+        stalls: Mapping[str, Stall],
     ) -> None:
         super().__init__()
         self._troubles = troubles
+        self._stalls = {ENTRY_PREFIX + name: stall for name, stall in stalls.items()}
         self._before_check = before_check
 
     async def Check(  # noqa: N802
         self, request: health_pb2.HealthCheckRequest, context: Any
     ) -> health_pb2.HealthCheckResponse:
         # Not among the base class's entries, which all turn NOT_SERVING when the server drains.
+        if stall := self._stalls.get(request.service):
+            return health_pb2.HealthCheckResponse(status=STATUSES[_verdict(stall).trouble])
         if request.service in self._troubles:
             return health_pb2.HealthCheckResponse(status=STATUSES[self._troubles[request.service]])
         await self._before_check()
@@ -41,7 +47,8 @@ class Readiness:
     """The health status: SERVING while every probe succeeds; NOT_SERVING at first, after a failure, and permanently once drained.
 
     The overall status (empty name) and that of every service move together: a service that lacks one dependency is not
-    ready for any of its RPCs. Only the overall status also needs `is_process_ready`.
+    ready for any of its RPCs. Only the overall status also needs `is_process_ready`. Stalls are reported like probes, but leave
+    the status as it is, since other RPCs still work.
     """
 
     def __init__(
@@ -49,10 +56,12 @@ class Readiness:
         probes: Mapping[str, Probe],
         *,
         probe_deadline_s: float,
+        stalls: Mapping[str, Stall] | None = None,
         is_process_ready: Callable[[], bool] = lambda: True,
     ) -> None:
         self._troubles: dict[str, Trouble | None] = {}
-        self.servicer = _Servicer(self._announce_overall, self._troubles)
+        self._stalls = stalls or {}
+        self.servicer = _Servicer(self._announce_overall, self._troubles, self._stalls)
         self.ready = False
         self._is_process_ready = is_process_ready
         self._probers = {name: Prober(probe, probe_deadline_s) for name, probe in probes.items()}
@@ -66,6 +75,8 @@ class Readiness:
     async def probe(self) -> None:
         """Probe all dependencies concurrently and publish the result. Never raises."""
         results = await asyncio.gather(*(self._ask(name) for name in self._probers))
+        for name, stall in self._stalls.items():
+            self._publish(name, _verdict(stall))
         await self._announce(all(results))
 
     async def close(self) -> None:
@@ -91,7 +102,12 @@ class Readiness:
         await self.servicer.set("", _SERVING if ready else _NOT_SERVING)
 
     async def _ask(self, name: str) -> bool:
-        trouble, error = await self._probers[name].check()
+        verdict = await self._probers[name].check()
+        self._publish(name, verdict)
+        return verdict.trouble is None
+
+    def _publish(self, name: str, verdict: Verdict) -> None:
+        trouble, error = verdict
         _UP.set(int(trouble is None), {semconv.PROBE.key: name})
         entry = ENTRY_PREFIX + name
         if entry not in self._troubles or self._troubles[entry] is not trouble:
@@ -100,4 +116,7 @@ class Readiness:
                 logger.info("probe_succeeded", probe=name)
             else:
                 logger.warning("probe_failed", probe=name, error=error)
-        return trouble is None
+
+
+def _verdict(stall: Stall) -> Verdict:
+    return Verdict(Trouble.SILENT, text) if (text := stall()) else Verdict()

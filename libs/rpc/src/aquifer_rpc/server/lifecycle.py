@@ -22,7 +22,7 @@ from aquifer_rpc.server.connection_limits import connection_options
 from aquifer_rpc.server.guard import CallGuard
 from aquifer_rpc.server.health import Readiness
 from aquifer_rpc.server.methods import Decoder, ServedMethods
-from aquifer_rpc.server.probing import Probe
+from aquifer_rpc.server.probing import Probe, Stall
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_rpc.tls.credentials import server_credentials
 from aquifer_rpc.tls.files import TlsFiles, server_files
@@ -57,6 +57,7 @@ class GrpcServer:
         *,
         name: str,
         probes: Mapping[str, Probe] | None = None,
+        stalls: Mapping[str, Stall] | None = None,
         endless_methods: Collection[str] = (),
         decoders: Mapping[str, Decoder] | None = None,
         guard: CallGuard | None = None,
@@ -69,6 +70,7 @@ class GrpcServer:
         Args:
             name: process name for the log.
             probes: dependency name -> raises when the dependency is not usable; without any the server is ready at once.
+            stalls: by name, what no probe would notice. They are reported, and the server stays ready.
             endless_methods: full names
                 ("/aquifer.metadata.v1.RemoteLogMetadataService/WatchPartition") of watch streams;
                 only these run without a deadline.
@@ -96,6 +98,7 @@ class GrpcServer:
         self._readiness = Readiness(
             probes or {},
             probe_deadline_s=settings.probe_deadline_s,
+            stalls=stalls,
             is_process_ready=is_process_ready,
         )
         self._tls_files: TlsFiles | None = None

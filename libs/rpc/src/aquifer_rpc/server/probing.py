@@ -12,6 +12,8 @@ from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_rpc.dependency_health import Trouble
 
 Probe = Callable[[], Awaitable[None]]
+Stall = Callable[[], str | None]
+"""Says which of the server's own requests a dependency leaves unanswered; None if there are none."""
 
 _MAX_OVERLAPPING: Final = 5
 _SPACING_SHARE: Final = 0.4
@@ -57,19 +59,20 @@ class Prober:
         self._verdict = Verdict()
 
     async def check(self) -> Verdict:
-        """Returns the next answer, or that there was none within the deadline."""
-        begun_s = time.monotonic()
+        """Returns the next answer, or that there was none within the deadline.
+
+        The time by which a wait overruns does not count, because this process was then paused or short of CPU.
+        """
+        begun_s, left_s = time.monotonic(), self._deadline_s
         verdict = None
         while verdict is None:
-            if (left_s := begun_s + self._deadline_s - time.monotonic()) <= 0:
+            if left_s <= 0:
                 verdict = Verdict(Trouble.SILENT, f"no answer for {self._deadline_s:g} s")
                 break
             self._call_if_due()
-            await asyncio.wait(
-                self._started_s,
-                timeout=min(left_s, self._spacing_s),
-                return_when=asyncio.FIRST_COMPLETED,
-            )
+            wait_s, waiting_from_s = min(left_s, self._spacing_s), time.monotonic()
+            await asyncio.wait(self._started_s, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+            left_s -= min(wait_s, time.monotonic() - waiting_from_s)
             verdict = self._answer() or self._sign_of_work(begun_s)
         self._verdict = verdict
         return verdict

@@ -196,7 +196,7 @@ PROBE_UP: Final = Metric(
     name="aquifer.probe.up",
     unit="1",
     kind=InstrumentKind.GAUGE,
-    doc="1 while a readiness probe succeeds, else 0.",
+    doc="1 while a readiness probe succeeds, or the object store answers writes; else 0.",
     attributes=(PROBE,),
 )
 OBJECT_STORE_SPAN: Final = Span(

@@ -157,7 +157,7 @@ class FilesystemObjectStore:
         self, operation: str, key: str, call: Callable[[], _T], sent_bytes: int = 0
     ) -> _T:
         """Run an operation in a worker thread."""
-        with self.totals.record(operation, key) as record:
+        with self.totals.record(operation, key, body_bytes=sent_bytes) as record:
             try:
                 answer = await self._threads.run(call)
             except (OSError, ValueError) as error:

@@ -189,7 +189,9 @@ class HttpObjectStore(ABC, Generic[_C]):
         attempt: int = 1,
     ) -> _T:
         async with self._limits.slot(operation, key), self._connections:
-            with self.totals.record(operation, key, attempt=attempt) as record:
+            with self.totals.record(
+                operation, key, attempt=attempt, body_bytes=sent_bytes
+            ) as record:
                 started_s = time.monotonic()
                 answer = await self._run(operation, key, call)
                 if operation == "upload_part":

@@ -16,12 +16,15 @@ from aquifer_core.errors import (
 from aquifer_rpc.telemetry import semconv
 from opentelemetry import metrics, trace
 
+from aquifer_storage.adapters.open_writes import OpenWrites
+
 logger = structlog.get_logger(__name__)
 
 _TRACER: Final = trace.get_tracer("aquifer_storage")
 _METER: Final = metrics.get_meter("aquifer_storage")
 _ERROR_OUTCOMES: Final = ("unavailable", "failed")
-
+# A store may take minutes to complete a multipart upload.
+_PROMPT_WRITES: Final = ("put_object", "create_upload", "upload_part")
 
 _REQUESTS: Final = _METER.create_counter(**semconv.OBJECT_STORE_REQUESTS.arguments)
 _BYTES: Final = _METER.create_counter(**semconv.OBJECT_STORE_BYTES.arguments)
@@ -35,6 +38,7 @@ class RequestTotals:
         requests: number of requests by operation, retries included.
         sent_bytes, received_bytes: bytes of objects.
         last_answer_s: when the store last served a request, by `time.monotonic`.
+        writes: those in flight.
     """
 
     def __init__(self, store: str) -> None:
@@ -43,17 +47,23 @@ class RequestTotals:
         self.sent_bytes = 0
         self.received_bytes = 0
         self.last_answer_s = -math.inf
+        self.writes = OpenWrites(time.monotonic)
 
-    def record(self, operation: str, key: str, *, attempt: int = 1) -> "RequestRecord":
+    def record(
+        self, operation: str, key: str, *, attempt: int = 1, body_bytes: int = 0
+    ) -> "RequestRecord":
         """Return the context of one request."""
-        return RequestRecord(self, operation, key, attempt)
+        return RequestRecord(self, operation, key, attempt, body_bytes)
 
 
 class RequestRecord:
     """One request: use it as a context manager around the request. Its span is a child of the current one."""
 
-    def __init__(self, totals: RequestTotals, operation: str, key: str, attempt: int) -> None:
+    def __init__(
+        self, totals: RequestTotals, operation: str, key: str, attempt: int, body_bytes: int
+    ) -> None:
         self._totals = totals
+        self._body_bytes = body_bytes
         self._operation = operation
         self._key = key
         self._attempt = attempt
@@ -88,6 +98,8 @@ class RequestRecord:
             for outcome in _ERROR_OUTCOMES:
                 _REQUESTS.add(0, {**operation, semconv.OUTCOME.key: outcome})
         self._totals.requests[self._operation] += 1
+        if self._operation in _PROMPT_WRITES:
+            self._totals.writes.begin(self, self._body_bytes)
         return self
 
     def __exit__(
@@ -97,6 +109,8 @@ class RequestRecord:
         traceback: TracebackType | None,
     ) -> None:
         outcome = _outcome(error)
+        if self._operation in _PROMPT_WRITES:
+            self._totals.writes.end(self, is_answered=outcome not in ("unavailable", "cancelled"))
         if outcome in ("ok", "not_found"):
             self._totals.last_answer_s = time.monotonic()
         operation = self._attributes(semconv.OPERATION, self._operation)

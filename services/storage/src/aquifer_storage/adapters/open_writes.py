@@ -1,0 +1,54 @@
+"""Notices a store that leaves writes unanswered. The readiness probe only reads, so it would pass."""
+
+import math
+from collections.abc import Callable, Hashable
+from typing import Final, NamedTuple
+
+_SLOWEST_BYTES_PER_S: Final = 256 << 10
+_GIVEN_UP_COUNTS_S: Final = 60.0
+
+
+class _Write(NamedTuple):
+    started_s: float
+    size_bytes: int
+
+
+class OpenWrites:
+    """The writes in flight that were sent since the store last answered one. A write that was overtaken shows no outage."""
+
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self._now_s = now_s
+        self._open: dict[Hashable, _Write] = {}
+        self._given_up_s = -math.inf
+        self._given_up_after_s = 0.0
+
+    def begin(self, request: Hashable, size_bytes: int) -> None:
+        """Notes that a write was sent."""
+        self._open[request] = _Write(self._now_s(), size_bytes)
+
+    def end(self, request: Hashable, *, is_answered: bool) -> None:
+        """Notes that a write has ended."""
+        if is_answered:
+            self._open.clear()
+            self._given_up_after_s = 0.0
+        elif write := self._open.pop(request, None):
+            waited_s = self._now_s() - write.started_s
+            self._given_up_after_s = max(waited_s, self._longest_recent_wait_s())
+            self._given_up_s = self._now_s()
+
+    def stall(self, patience_s: float) -> str | None:
+        """Describes the stall, if a write is overdue.
+
+        A large write gets time for its bytes. After one has timed out, its retry gets none.
+        """
+        has_timed_out = self._longest_recent_wait_s() > patience_s
+        is_stalled = any(
+            has_timed_out
+            or self._now_s() - started_s > patience_s + size_bytes / _SLOWEST_BYTES_PER_S
+            for started_s, size_bytes in self._open.values()
+        )
+        return f"no write was answered for over {patience_s:g} s" if is_stalled else None
+
+    def _longest_recent_wait_s(self) -> float:
+        is_recent = self._now_s() - self._given_up_s < _GIVEN_UP_COUNTS_S
+        return self._given_up_after_s if is_recent else 0.0
