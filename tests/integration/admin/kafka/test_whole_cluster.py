@@ -47,7 +47,7 @@ async def test_a_read_ends_at_markers_and_open_transactions(coordinated_cluster,
     async with Session(options) as session:
         metadata = session.metadata
         positions = await topic_positions(metadata, await find_topic(metadata, "coordinated"))
-    assert [(each.group, each.is_share, each.lag(6)) for each in positions] == [
+    assert [(each.group, each.is_share, each.lag(6)) for each in positions.offsets] == [
         ("g", False, 1),
         ("jobs", True, 5),
     ]

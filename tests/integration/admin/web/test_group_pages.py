@@ -3,6 +3,7 @@
 import re
 from dataclasses import replace
 
+from aquifer_admin.kafka import positions
 from aquifer_admin.web import group_rows
 from aquifer_admin.web.pages import groups as pages
 from aquifer_broker.protocol.entities import to_uuid
@@ -61,6 +62,7 @@ async def test_groups_of_every_type_with_and_without_the_brokers(coordinated_clu
             await visitor.until("/groups/live", "app 127.0.0.1", "t 0", "t-0 app 3 10 7")
             await visitor.until("/groups?search=none", "No group has this")
             await _assert_a_large_group_is_measured_by_page(visitor, monkeypatch)
+            await _assert_a_topic_reads_only_its_own_groups(visitor, monkeypatch)
             for path, status in {
                 "/groups/missing": 404,
                 "/groups?cluster=kafka": 404,
@@ -86,3 +88,13 @@ async def _assert_a_large_group_is_measured_by_page(visitor, monkeypatch):
         await visitor.until("/groups?search=i", "live consumer Stable 1 t 7", "wide see group")
         await visitor.until("/groups/mirror?page=2", "too many partitions", "wide-4 - 0 0 0")
         await visitor.until("/groups/mirror?topic=WID", "Lag 0", "1 to 4 of 5")
+
+
+async def _assert_a_topic_reads_only_its_own_groups(visitor, monkeypatch):
+    await visitor.until("/topics/t", "jobs share group 3 4", "live 3 7")
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            positions, "CONSOLE_TOPIC_GROUPS", replace(positions.CONSOLE_TOPIC_GROUPS, most=1)
+        )
+        await visitor.until("/topics/t", "this page leaves out 6")
+        assert "leaves out" not in (await visitor.until("/topics/wide", "mirror: lag 0")).text

@@ -12,7 +12,7 @@ from aquifer_admin.costs.sources import BrokerUsage
 from aquifer_admin.health.processes import ServiceState, State
 from aquifer_admin.health.reader import Health
 from aquifer_admin.kafka.groups import Group, Member, PartitionLag, no_such_group
-from aquifer_admin.kafka.positions import GroupOffset
+from aquifer_admin.kafka.positions import GroupOffset, TopicPositions
 from aquifer_admin.segments.explanations import Explanation
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.services.peer import Role
@@ -113,7 +113,7 @@ async def site(monkeypatch):
         (queries.Queries, "_wal", answering(lambda _: [])),
         (queries.Queries, "segments", answering(lambda *_: Reading(value=[]))),
         (NodeView, "explain", answering(lambda *_: [READABLE], hangs=True)),
-        (NodeView, "group_offsets", answering(lambda *_: [position])),
+        (NodeView, "group_offsets", answering(lambda *_: TopicPositions(offsets=[position]))),
         (NodeView, "settings", answering(lambda *_: topic_settings(SNAPSHOT, TOPIC, {}))),
     ):
         monkeypatch.setattr(owner, name, call)

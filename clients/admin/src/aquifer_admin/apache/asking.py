@@ -9,6 +9,7 @@ from uuid import UUID
 
 from aquifer.broker.v1.broker_log_service_pb2 import LogGrowth
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ReportedLog
+from aquifer_core.bounds.console import CONSOLE_TOPIC_GROUPS
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint, PartitionInfo, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.errors import AquiferError, PreconditionError, UnavailableError
@@ -28,8 +29,8 @@ from aquifer_admin.kafka.cluster import (
     connect,
 )
 from aquifer_admin.kafka.failures import refusal
-from aquifer_admin.kafka.groups import SHARE, read_all_groups
-from aquifer_admin.kafka.positions import GroupOffset
+from aquifer_admin.kafka.groups import SHARE, Group, list_group_ids, read_groups
+from aquifer_admin.kafka.positions import GroupOffset, TopicPositions
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
@@ -119,11 +120,14 @@ async def ask_metadata_levels(cluster: KafkaCluster, broker_ids: Iterable[int]) 
     return levels
 
 
-async def ask_group_offsets(session: Session, topic: str) -> list[GroupOffset]:
+async def ask_group_offsets(session: Session, topic: str) -> TopicPositions:
     """Lists a topic's offsets of the groups that the cluster at `--bootstrap` lets its user describe."""
     async with connect_to_apache(session, await session.metadata.snapshot()) as cluster:
-        groups, _ = await read_all_groups(cluster) if cluster else ([], [])
-    return [
+        if cluster is None:
+            return TopicPositions()
+        ids = await list_group_ids(cluster)
+        results = await read_groups(cluster, ids[: CONSOLE_TOPIC_GROUPS.most])
+    offsets = [
         GroupOffset(
             group=group.group_id,
             topic=name,
@@ -131,10 +135,12 @@ async def ask_group_offsets(session: Session, topic: str) -> list[GroupOffset]:
             offset=offset,
             is_share=group.kind == SHARE,
         )
-        for group in groups
+        for group in results.values()
+        if isinstance(group, Group)
         for (name, number), offset in sorted(group.offsets.items())
         if name == topic
     ]
+    return TopicPositions(offsets=offsets, unread_groups=len(ids) - len(results))
 
 
 async def ask_topic_settings(session: Session, topic: str) -> list[Setting]:

@@ -3,12 +3,14 @@
 A viewer's token is enough. `groups` asks the brokers instead, and so also works for Apache Kafka.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as cluster_pb2
 from aquifer.metadata.v1 import group_state_service_pb2 as state_pb2
+from aquifer_core.bounds.console import CONSOLE_TOPIC_GROUPS
 from aquifer_core.cluster_metadata.topology import TopicInfo
 
 from aquifer_admin.cluster.lookup import in_parallel
@@ -38,19 +40,33 @@ class GroupOffset:
         return max(0, end_offset - self.offset - self.completed)
 
 
-async def topic_positions(metadata: Metadata, topic: TopicInfo) -> list[GroupOffset]:
-    """The offsets of all classic, consumer and share groups, by group and partition."""
-    committing = await _group_ids(metadata.list_groups)
-    stored = await _group_ids(metadata.list_group_states)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicPositions:
+    """The offsets in a topic, by group and partition, and the number of groups that are beyond the limit and were not read."""
+
+    offsets: Sequence[GroupOffset] = ()
+    unread_groups: int = 0
+
+
+async def topic_positions(metadata: Metadata, topic: TopicInfo) -> TopicPositions:
+    """Reads the offsets of the classic, consumer and share groups that have some in a topic."""
+    committing = await _group_ids(partial(metadata.list_groups, topic=topic.name))
+    sharing = await _group_ids(
+        partial(metadata.list_group_states, share_topic_id=str(topic.topic_id))
+    )
+    ids = sorted(committing | sharing)
     # A share group commits no offsets.
     names = {str(topic.topic_id): topic.name}
     found = await in_parallel(
         _committed(metadata, group, topic)
         if group in committing
         else _shared(metadata, group, names)
-        for group in sorted(committing | stored)
+        for group in ids[: CONSOLE_TOPIC_GROUPS.most]
     )
-    return [offset for offsets in found for offset in offsets]
+    return TopicPositions(
+        offsets=[offset for offsets in found for offset in offsets],
+        unread_groups=len(ids) - len(found),
+    )
 
 
 async def stored_group_ids(metadata: Metadata) -> list[str]:

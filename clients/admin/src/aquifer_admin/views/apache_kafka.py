@@ -12,7 +12,7 @@ from aquifer_rpc.convert import tip_to_pb
 from aquifer_admin.apache.model import ApacheCluster, ApacheLog, ApacheTopic
 from aquifer_admin.cluster.managed import ManagedPartition
 from aquifer_admin.cluster.topic_settings import Setting
-from aquifer_admin.kafka.positions import GroupOffset
+from aquifer_admin.kafka.positions import TopicPositions
 from aquifer_admin.moves.load import BrokerLoad, broker_loads
 from aquifer_admin.segments.explanations import Explanation
 from aquifer_admin.services.connection import Session
@@ -99,7 +99,7 @@ class ApacheView:
         topic, log = self.topics[where.topic_id], self._logs[where]
         return await explain_log(self._session, topic, log, offset, segment_id)
 
-    async def group_offsets(self, topic: TopicInfo) -> list[GroupOffset]:
+    async def group_offsets(self, topic: TopicInfo) -> TopicPositions:
         """Lists the offsets of the groups that the user of `--bootstrap` may describe."""
         # Imported on use: the Kafka clients would slow down the start of every command.
         from aquifer_admin.apache.asking import ask_group_offsets  # noqa: PLC0415

@@ -7,7 +7,7 @@ from aquifer_core.ids import TopicIdPartition
 
 from aquifer_admin.cluster.managed import ManagedPartition
 from aquifer_admin.cluster.topic_settings import Setting
-from aquifer_admin.kafka.positions import GroupOffset
+from aquifer_admin.kafka.positions import TopicPositions
 from aquifer_admin.moves.load import BrokerLoad
 from aquifer_admin.segments.explanations import Explanation
 from aquifer_admin.services.metadata import Snapshot
@@ -54,5 +54,5 @@ class ClusterView(Protocol):
             RemoteResourceNotFoundError: metadata does not have the segment.
         """
 
-    async def group_offsets(self, topic: TopicInfo) -> list[GroupOffset]:
-        """Lists the offsets of all groups in a topic whose settings are known."""
+    async def group_offsets(self, topic: TopicInfo) -> TopicPositions:
+        """Lists the offsets of the groups in a topic whose settings are known."""

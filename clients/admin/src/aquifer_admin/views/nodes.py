@@ -11,7 +11,7 @@ from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
 from aquifer_admin.cluster.managed import ManagedPartition, find_manager, read_partitions
 from aquifer_admin.cluster.retention import read_topic_defaults, retention_of
 from aquifer_admin.cluster.topic_settings import Setting, read_topic_settings
-from aquifer_admin.kafka.positions import GroupOffset, topic_positions
+from aquifer_admin.kafka.positions import TopicPositions, topic_positions
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.segments.explanations import Explanation, explanation
 from aquifer_admin.segments.lookup import manager_for
@@ -66,7 +66,7 @@ class NodeView:
         )
         return [explanation(where.partition, message) for message in response.explanations]
 
-    async def group_offsets(self, topic: TopicInfo) -> list[GroupOffset]:
+    async def group_offsets(self, topic: TopicInfo) -> TopicPositions:
         return await topic_positions(self._session.metadata, topic)
 
 

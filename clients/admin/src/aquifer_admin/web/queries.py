@@ -21,7 +21,7 @@ from aquifer_admin.health.processes import ServiceState, probe_service, without_
 from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
 from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.health.service_watch import ServiceWatch
-from aquifer_admin.kafka.positions import GroupOffset
+from aquifer_admin.kafka.positions import TopicPositions
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.output import documents
@@ -170,7 +170,7 @@ class Queries:
         """Reads a topic that is newer than `usage`."""
         return await self._read_of_topic(("topic", name), lambda: read_extents(self._session, name))
 
-    async def positions(self, cluster: ClusterView, topic: TopicInfo) -> Reading[list[GroupOffset]]:
+    async def positions(self, cluster: ClusterView, topic: TopicInfo) -> Reading[TopicPositions]:
         key = ("positions", topic.topic_id)
         return (await self._read_of_topic(key, lambda: cluster.group_offsets(topic))).current
 

@@ -10,5 +10,8 @@ CONSOLE_REQUEST: Final = Bound(
 CONSOLE_LAG_PARTITIONS: Final = Bound(
     "Partitions in which one page measures lag", 10_000, "partitions", "Search for a topic."
 )
+CONSOLE_TOPIC_GROUPS: Final = Bound(
+    "Groups whose offsets a topic's page reads", 1_000, "groups", "Open the list of groups."
+)
 CONSOLE_SIGN_INS: Final = Bound("Sign-ins of a console", 1_024, "sign-ins", "Sign in again.")
 CONSOLE_SIGN_IN_TIME: Final = Bound("Duration of a sign-in", 12, "hours", "Sign in again.")

@@ -229,8 +229,10 @@ class GroupStore(Protocol):
     ) -> int:
         """Applies `expiry` and drops offsets of deleted topics; returns how many were deleted. Idempotent."""
 
-    async def group_ids(self, after: str = "", limit: int | None = None) -> Sequence[str]:
-        """Groups that have offsets, sorted."""
+    async def group_ids(
+        self, after: str = "", limit: int | None = None, topic: str = ""
+    ) -> Sequence[str]:
+        """Groups that have offsets, in `topic` unless that is empty, sorted."""
 
 
 class TransactionStore(Protocol):

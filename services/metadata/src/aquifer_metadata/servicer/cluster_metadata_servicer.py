@@ -327,7 +327,10 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
     async def ListGroups(
         self, request: pb.ListGroupsRequest, context: object
     ) -> pb.ListGroupsResponse:
-        ids = await self._stores.groups.group_ids(request.after, rows_to_read(request.page_size))
+        stored.check_no_nul(request.topic, "the topic")
+        ids = await self._stores.groups.group_ids(
+            request.after, rows_to_read(request.page_size), request.topic
+        )
         page, has_more = first_page(ids, request.page_size)
         return pb.ListGroupsResponse(group_ids=page, has_more=has_more)
 

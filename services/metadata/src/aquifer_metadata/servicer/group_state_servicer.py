@@ -15,8 +15,10 @@ from aquifer_metadata.servicer.messages import coordination_of
 class PagedGroupStateStore(GroupStateStore, Protocol):
     """A store whose lists have a fixed order and can start after an item."""
 
-    async def group_ids(self, after: str = "", limit: int | None = None) -> list[str]:
-        """Lists the stored groups."""
+    async def group_ids(
+        self, after: str = "", limit: int | None = None, sharing: KafkaUuid | None = None
+    ) -> list[str]:
+        """Lists the stored groups, or those with share state in the topic `sharing`."""
 
     async def shares(
         self, group_id: str, after: ShareState | None = None, limit: int | None = None
@@ -33,7 +35,8 @@ class GroupStateServicer(GroupStateServiceServicer):
     async def ListGroupStates(
         self, request: pb.ListGroupStatesRequest, context: object
     ) -> pb.ListGroupStatesResponse:
-        ids = await self._store.group_ids(request.after, rows_to_read(request.page_size))
+        sharing = KafkaUuid.parse(request.share_topic_id) if request.share_topic_id else None
+        ids = await self._store.group_ids(request.after, rows_to_read(request.page_size), sharing)
         page, has_more = first_page(ids, request.page_size)
         return pb.ListGroupStatesResponse(group_ids=page, has_more=has_more)
 

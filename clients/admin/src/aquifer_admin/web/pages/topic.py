@@ -104,7 +104,7 @@ async def _partitions(
         rows = shown_explanations(why.value, topic.kind, has_outage=bool(outage.value))
         why = Reading(is_pending=True) if outage.is_missing else replace(why, value=rows)
     by_partition = defaultdict(list)
-    for position in (positions and positions.value) or ():
+    for position in positions.value.offsets if positions and positions.value else ():
         by_partition[position.partition].append(position)
     listed = page_of(
         request, ((segments and segments.value) or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page"

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as aquifer_dot_metadata_dot_v1_dot_cluster__metadata__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-aquifer/metadata/v1/group_state_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x32\x61quifer/metadata/v1/cluster_metadata_service.proto\"d\n\rDeliveryRange\x12\x14\n\x0c\x66irst_offset\x18\x01 \x01(\x03\x12\x13\n\x0blast_offset\x18\x02 \x01(\x03\x12\x16\n\x0e\x64\x65livery_count\x18\x03 \x01(\x05\x12\x10\n\x08\x63omplete\x18\x04 \x01(\x08\"{\n\nShareState\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x32\n\x06ranges\x18\x04 \x03(\x0b\x32\".aquifer.metadata.v1.DeliveryRange\":\n\x16ListGroupStatesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\t\">\n\x17ListGroupStatesResponse\x12\x11\n\tgroup_ids\x18\x01 \x03(\t\x12\x10\n\x08has_more\x18\x02 \x01(\x08\"(\n\x14GetGroupStateRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\":\n\x15GetGroupStateResponse\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\x10\n\x08\x64ocument\x18\x02 \x01(\t\"\xa1\x01\n\x14PutGroupStateRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x10\n\x08\x64ocument\x18\x03 \x01(\t\x12\x18\n\x10\x65xpected_version\x18\x04 \x01(\x03\x12:\n\x0b\x63oordinator\x18\x05 \x01(\x0b\x32%.aquifer.metadata.v1.GroupCoordinator\"\x17\n\x15PutGroupStateResponse\"|\n\x16ListShareStatesRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x33\n\x05\x61\x66ter\x18\x03 \x01(\x0b\x32\x1f.aquifer.metadata.v1.ShareStateH\x00\x88\x01\x01\x42\x08\n\x06_after\"\\\n\x17ListShareStatesResponse\x12/\n\x06states\x18\x01 \x03(\x0b\x32\x1f.aquifer.metadata.v1.ShareState\x12\x10\n\x08has_more\x18\x02 \x01(\x08\"\x98\x01\n\x17ResetShareStatesRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12/\n\x06states\x18\x02 \x03(\x0b\x32\x1f.aquifer.metadata.v1.ShareState\x12:\n\x0b\x63oordinator\x18\x03 \x01(\x0b\x32%.aquifer.metadata.v1.GroupCoordinator\"\x1a\n\x18ResetShareStatesResponse\"t\n\x16\x43laimShareStateRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\r\n\x05token\x18\x05 \x01(\x03\"I\n\x17\x43laimShareStateResponse\x12.\n\x05state\x18\x01 \x01(\x0b\x32\x1f.aquifer.metadata.v1.ShareState\"{\n\x16WriteShareStateRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12.\n\x05state\x18\x02 \x01(\x0b\x32\x1f.aquifer.metadata.v1.ShareState\x12\r\n\x05token\x18\x03 \x01(\x03\x12\x10\n\x08sequence\x18\x04 \x01(\x03\"\x19\n\x17WriteShareStateResponse2\x8c\x06\n\x11GroupStateService\x12l\n\x0fListGroupStates\x12+.aquifer.metadata.v1.ListGroupStatesRequest\x1a,.aquifer.metadata.v1.ListGroupStatesResponse\x12\x66\n\rGetGroupState\x12).aquifer.metadata.v1.GetGroupStateRequest\x1a*.aquifer.metadata.v1.GetGroupStateResponse\x12\x66\n\rPutGroupState\x12).aquifer.metadata.v1.PutGroupStateRequest\x1a*.aquifer.metadata.v1.PutGroupStateResponse\x12l\n\x0fListShareStates\x12+.aquifer.metadata.v1.ListShareStatesRequest\x1a,.aquifer.metadata.v1.ListShareStatesResponse\x12o\n\x10ResetShareStates\x12,.aquifer.metadata.v1.ResetShareStatesRequest\x1a-.aquifer.metadata.v1.ResetShareStatesResponse\x12l\n\x0f\x43laimShareState\x12+.aquifer.metadata.v1.ClaimShareStateRequest\x1a,.aquifer.metadata.v1.ClaimShareStateResponse\x12l\n\x0fWriteShareState\x12+.aquifer.metadata.v1.WriteShareStateRequest\x1a,.aquifer.metadata.v1.WriteShareStateResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-aquifer/metadata/v1/group_state_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x32\x61quifer/metadata/v1/cluster_metadata_service.proto\"d\n\rDeliveryRange\x12\x14\n\x0c\x66irst_offset\x18\x01 \x01(\x03\x12\x13\n\x0blast_offset\x18\x02 \x01(\x03\x12\x16\n\x0e\x64\x65livery_count\x18\x03 \x01(\x05\x12\x10\n\x08\x63omplete\x18\x04 \x01(\x08\"{\n\nShareState\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x32\n\x06ranges\x18\x04 \x03(\x0b\x32\".aquifer.metadata.v1.DeliveryRange\"R\n\x16ListGroupStatesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\t\x12\x16\n\x0eshare_topic_id\x18\x03 \x01(\t\">\n\x17ListGroupStatesResponse\x12\x11\n\tgroup_ids\x18\x01 \x03(\t\x12\x10\n\x08has_more\x18\x02 \x01(\x08\"(\n\x14GetGroupStateRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\":\n\x15GetGroupStateResponse\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\x10\n\x08\x64ocument\x18\x02 \x01(\t\"\xa1\x01\n\x14PutGroupStateRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x10\n\x08\x64ocument\x18\x03 \x01(\t\x12\x18\n\x10\x65xpected_version\x18\x04 \x01(\x03\x12:\n\x0b\x63oordinator\x18\x05 \x01(\x0b\x32%.aquifer.metadata.v1.GroupCoordinator\"\x17\n\x15PutGroupStateResponse\"|\n\x16ListShareStatesRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x33\n\x05\x61\x66ter\x18\x03 \x01(\x0b\x32\x1f.aquifer.metadata.v1.ShareStateH\x00\x88\x01\x01\x42\x08\n\x06_after\"\\\n\x17ListShareStatesResponse\x12/\n\x06states\x18\x01 \x03(\x0b\x32\x1f.aquifer.metadata.v1.ShareState\x12\x10\n\x08has_more\x18\x02 \x01(\x08\"\x98\x01\n\x17ResetShareStatesRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12/\n\x06states\x18\x02 \x03(\x0b\x32\x1f.aquifer.metadata.v1.ShareState\x12:\n\x0b\x63oordinator\x18\x03 \x01(\x0b\x32%.aquifer.metadata.v1.GroupCoordinator\"\x1a\n\x18ResetShareStatesResponse\"t\n\x16\x43laimShareStateRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\r\n\x05token\x18\x05 \x01(\x03\"I\n\x17\x43laimShareStateResponse\x12.\n\x05state\x18\x01 \x01(\x0b\x32\x1f.aquifer.metadata.v1.ShareState\"{\n\x16WriteShareStateRequest\x12\x10\n\x08group_id\x18\x01 \x01(\t\x12.\n\x05state\x18\x02 \x01(\x0b\x32\x1f.aquifer.metadata.v1.ShareState\x12\r\n\x05token\x18\x03 \x01(\x03\x12\x10\n\x08sequence\x18\x04 \x01(\x03\"\x19\n\x17WriteShareStateResponse2\x8c\x06\n\x11GroupStateService\x12l\n\x0fListGroupStates\x12+.aquifer.metadata.v1.ListGroupStatesRequest\x1a,.aquifer.metadata.v1.ListGroupStatesResponse\x12\x66\n\rGetGroupState\x12).aquifer.metadata.v1.GetGroupStateRequest\x1a*.aquifer.metadata.v1.GetGroupStateResponse\x12\x66\n\rPutGroupState\x12).aquifer.metadata.v1.PutGroupStateRequest\x1a*.aquifer.metadata.v1.PutGroupStateResponse\x12l\n\x0fListShareStates\x12+.aquifer.metadata.v1.ListShareStatesRequest\x1a,.aquifer.metadata.v1.ListShareStatesResponse\x12o\n\x10ResetShareStates\x12,.aquifer.metadata.v1.ResetShareStatesRequest\x1a-.aquifer.metadata.v1.ResetShareStatesResponse\x12l\n\x0f\x43laimShareState\x12+.aquifer.metadata.v1.ClaimShareStateRequest\x1a,.aquifer.metadata.v1.ClaimShareStateResponse\x12l\n\x0fWriteShareState\x12+.aquifer.metadata.v1.WriteShareStateRequest\x1a,.aquifer.metadata.v1.WriteShareStateResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,33 +37,33 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SHARESTATE']._serialized_start=224
   _globals['_SHARESTATE']._serialized_end=347
   _globals['_LISTGROUPSTATESREQUEST']._serialized_start=349
-  _globals['_LISTGROUPSTATESREQUEST']._serialized_end=407
-  _globals['_LISTGROUPSTATESRESPONSE']._serialized_start=409
-  _globals['_LISTGROUPSTATESRESPONSE']._serialized_end=471
-  _globals['_GETGROUPSTATEREQUEST']._serialized_start=473
-  _globals['_GETGROUPSTATEREQUEST']._serialized_end=513
-  _globals['_GETGROUPSTATERESPONSE']._serialized_start=515
-  _globals['_GETGROUPSTATERESPONSE']._serialized_end=573
-  _globals['_PUTGROUPSTATEREQUEST']._serialized_start=576
-  _globals['_PUTGROUPSTATEREQUEST']._serialized_end=737
-  _globals['_PUTGROUPSTATERESPONSE']._serialized_start=739
-  _globals['_PUTGROUPSTATERESPONSE']._serialized_end=762
-  _globals['_LISTSHARESTATESREQUEST']._serialized_start=764
-  _globals['_LISTSHARESTATESREQUEST']._serialized_end=888
-  _globals['_LISTSHARESTATESRESPONSE']._serialized_start=890
-  _globals['_LISTSHARESTATESRESPONSE']._serialized_end=982
-  _globals['_RESETSHARESTATESREQUEST']._serialized_start=985
-  _globals['_RESETSHARESTATESREQUEST']._serialized_end=1137
-  _globals['_RESETSHARESTATESRESPONSE']._serialized_start=1139
-  _globals['_RESETSHARESTATESRESPONSE']._serialized_end=1165
-  _globals['_CLAIMSHARESTATEREQUEST']._serialized_start=1167
-  _globals['_CLAIMSHARESTATEREQUEST']._serialized_end=1283
-  _globals['_CLAIMSHARESTATERESPONSE']._serialized_start=1285
-  _globals['_CLAIMSHARESTATERESPONSE']._serialized_end=1358
-  _globals['_WRITESHARESTATEREQUEST']._serialized_start=1360
-  _globals['_WRITESHARESTATEREQUEST']._serialized_end=1483
-  _globals['_WRITESHARESTATERESPONSE']._serialized_start=1485
-  _globals['_WRITESHARESTATERESPONSE']._serialized_end=1510
-  _globals['_GROUPSTATESERVICE']._serialized_start=1513
-  _globals['_GROUPSTATESERVICE']._serialized_end=2293
+  _globals['_LISTGROUPSTATESREQUEST']._serialized_end=431
+  _globals['_LISTGROUPSTATESRESPONSE']._serialized_start=433
+  _globals['_LISTGROUPSTATESRESPONSE']._serialized_end=495
+  _globals['_GETGROUPSTATEREQUEST']._serialized_start=497
+  _globals['_GETGROUPSTATEREQUEST']._serialized_end=537
+  _globals['_GETGROUPSTATERESPONSE']._serialized_start=539
+  _globals['_GETGROUPSTATERESPONSE']._serialized_end=597
+  _globals['_PUTGROUPSTATEREQUEST']._serialized_start=600
+  _globals['_PUTGROUPSTATEREQUEST']._serialized_end=761
+  _globals['_PUTGROUPSTATERESPONSE']._serialized_start=763
+  _globals['_PUTGROUPSTATERESPONSE']._serialized_end=786
+  _globals['_LISTSHARESTATESREQUEST']._serialized_start=788
+  _globals['_LISTSHARESTATESREQUEST']._serialized_end=912
+  _globals['_LISTSHARESTATESRESPONSE']._serialized_start=914
+  _globals['_LISTSHARESTATESRESPONSE']._serialized_end=1006
+  _globals['_RESETSHARESTATESREQUEST']._serialized_start=1009
+  _globals['_RESETSHARESTATESREQUEST']._serialized_end=1161
+  _globals['_RESETSHARESTATESRESPONSE']._serialized_start=1163
+  _globals['_RESETSHARESTATESRESPONSE']._serialized_end=1189
+  _globals['_CLAIMSHARESTATEREQUEST']._serialized_start=1191
+  _globals['_CLAIMSHARESTATEREQUEST']._serialized_end=1307
+  _globals['_CLAIMSHARESTATERESPONSE']._serialized_start=1309
+  _globals['_CLAIMSHARESTATERESPONSE']._serialized_end=1382
+  _globals['_WRITESHARESTATEREQUEST']._serialized_start=1384
+  _globals['_WRITESHARESTATEREQUEST']._serialized_end=1507
+  _globals['_WRITESHARESTATERESPONSE']._serialized_start=1509
+  _globals['_WRITESHARESTATERESPONSE']._serialized_end=1534
+  _globals['_GROUPSTATESERVICE']._serialized_start=1537
+  _globals['_GROUPSTATESERVICE']._serialized_end=2317
 # @@protoc_insertion_point(module_scope)

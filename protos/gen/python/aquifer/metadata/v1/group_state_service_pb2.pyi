@@ -97,19 +97,23 @@ class ListGroupStatesRequest(_message.Message):
 
     PAGE_SIZE_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
+    SHARE_TOPIC_ID_FIELD_NUMBER: _builtins.int
     page_size: _builtins.int
     """The most items to return; the server may return fewer. 0 asks for all in one response, which fails if it is too large."""
     after: _builtins.str
     """The last group id of the previous page."""
+    share_topic_id: _builtins.str
+    """If not empty, only groups with share state in this topic are listed. A service before 0.5.0 lists all."""
     def __init__(
         self,
         *,
         page_size: _builtins.int = ...,
         after: _builtins.str = ...,
+        share_topic_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "page_size", b"page_size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "page_size", b"page_size", "share_topic_id", b"share_topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -35,9 +35,13 @@ class SqlGroupStateStore:
             "stored.token = given.token AND stored.sequence <= given.sequence",
         )
 
-    async def group_ids(self, after: str = "", limit: int | None = None) -> list[str]:
-        group_id = group_state.c.group_id
+    async def group_ids(
+        self, after: str = "", limit: int | None = None, sharing: KafkaUuid | None = None
+    ) -> list[str]:
+        group_id = _SHARE.group_id if sharing else group_state.c.group_id
         query = select(group_id).order_by(group_id).limit(limit)
+        if sharing:
+            query = query.distinct().where(_SHARE.topic_id == UUID(bytes=sharing.raw))
         if after:
             query = query.where(group_id > after)
 

@@ -145,11 +145,15 @@ class SqlGroupStore:
 
         return await self._database.write(work)
 
-    async def group_ids(self, after: str = "", limit: int | None = None) -> Sequence[str]:
+    async def group_ids(
+        self, after: str = "", limit: int | None = None, topic: str = ""
+    ) -> Sequence[str]:
         group_id = group_offset.c.group_id
         query = select(group_id).distinct().order_by(group_id).limit(limit)
         if after:
             query = query.where(group_id > after)
+        if topic:
+            query = query.where(group_offset.c.topic == topic)
 
         return [row.group_id for row in await self._database.rows(query)]
 
