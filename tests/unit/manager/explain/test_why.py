@@ -270,7 +270,7 @@ async def test_an_unknown_newest_record_is_not_decades_old(world: TaskWorld) -> 
     await world.clock.sleep(60)
     [answer] = await why(world, REMOTE, 10)
     assert answer.reason is WhyReason.RETENTION_NOT_REACHED
-    assert " 60000 ms" in answer.text
+    assert " 1m0s ago" in answer.text
 
 
 async def test_segments_beyond_plan_limit_are_also_due(world: TaskWorld) -> None:

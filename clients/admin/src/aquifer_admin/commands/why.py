@@ -4,12 +4,13 @@ from dataclasses import asdict
 from typing import Annotated
 
 import typer
-from aquifer_core.config.topic import is_coordinated
+from aquifer_core.config.topic import diskless_mode, is_coordinated
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import in_parallel, partitions_of
 from aquifer_admin.output.documents import Document
+from aquifer_admin.segments.explanations import Explanation, as_diskless
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT64
 from aquifer_admin.terminal.columns import END, PARTITION, SEGMENT_ID, START
@@ -71,14 +72,16 @@ async def why(
     with stages() as progress:
         advance = progress("explaining", len(partitions))
 
-        async def explain(where: TopicIdPartition) -> list[Document]:
+        async def explain(where: TopicIdPartition) -> list[Explanation]:
             explanations = await view.explain(where, offset, segment)
             advance(1)
-            return list(map(asdict, explanations))
+            return explanations
 
         rows = [row for rows in await in_parallel(map(explain, partitions)) for row in rows]
-    document: Document = {"topic": topic, "explanations": rows}
-    body = table(f"Explanations for {topic}", _EXPLANATION, rows)
+    document: Document = {"topic": topic, "explanations": list(map(asdict, rows))}
+    # Programs written for 0.4.0 look for `still_local` in the document.
+    shown = map(as_diskless, rows) if diskless_mode(found.configs) else rows
+    body = table(f"Explanations for {topic}", _EXPLANATION, list(map(asdict, shown)))
     advice = list(filter(None, [await view.advice(found)]))
     if view.kafka_cluster_id is not None:
         notices = [*advice, *clusters.apache.failure_notices, *clusters.unconfirmed_notices]

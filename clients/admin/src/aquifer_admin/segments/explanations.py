@@ -1,6 +1,6 @@
 """The answers of `aquifer why`: why segments are still local, not yet deleted, or unreadable."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
@@ -17,6 +17,7 @@ _READ_FINDINGS: Final = {
     "BROKER_UNREACHABLE": "not_checked",
 }
 """Answers to the question `unreadable` that find no fault with the data."""
+_COPIED: Final = ("BROKER_NOT_TOLD", "LOCAL_RETENTION_DUE", "LOCAL_RETENTION_NOT_REACHED")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,3 +54,10 @@ def explanation(partition: int, answer: manager_pb2.Explanation) -> Explanation:
         last_error_reason=answer.last_error_reason or None,
         last_error=answer.last_error or None,
     )
+
+
+def as_diskless(row: Explanation) -> Explanation:
+    """Rewords a finding for a diskless topic, whose records are in WAL files and not on disks until they are tiered."""
+    if row.finding != "still_local":
+        return row
+    return replace(row, finding="tiered" if row.reason in _COPIED else "not_yet_tiered")

@@ -83,7 +83,9 @@ def _unfinished_copy(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> E
     work, segment_id = evidence.work, segment.segment_id.id
     age_ms = max(0, evidence.now_ms - segment.event_timestamp_ms)
     if work is not None and segment_id in work.in_progress - work.failed.keys():
-        return _explanation(segment, WhyReason.COPYING, f"started {age_ms} ms ago", for_ms=age_ms)
+        return _explanation(
+            segment, WhyReason.COPYING, f"its copy started {as_duration(age_ms)} ago", for_ms=age_ms
+        )
     if work is not None and segment_id in work.failed:
         text = "the copy failed; the next run rolls it back"
         pending = _explanation(
@@ -92,8 +94,8 @@ def _unfinished_copy(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> E
         return _held_up(evidence, segment) or pending
     if age_ms < evidence.copy_abandoned_after_ms:
         text = (
-            f"no active copy is known; it started {age_ms} ms ago and counts as abandoned after"
-            f" {evidence.copy_abandoned_after_ms} ms"
+            f"no active copy is known; it started {as_duration(age_ms)} ago and counts as abandoned after"
+            f" {as_duration(evidence.copy_abandoned_after_ms)}"
         )
         return _explanation(segment, WhyReason.COPY_DANGLING_YOUNG, text, for_ms=age_ms)
     return _held_up(evidence, segment) or _due(evidence, segment, "COPY_ABANDONED")
@@ -190,7 +192,7 @@ def _stays_first(
 def _age(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> str:
     age_ms = evidence.now_ms - segment.age_mark_ms
     if segment.max_timestamp_ms < 0:
-        return f"its newest timestamp is unknown; it was copied {age_ms} ms ago"
+        return f"its newest timestamp is unknown; it was copied {as_duration(age_ms)} ago"
     if age_ms < 0:
         return f"its newest record is {-age_ms} ms in the future"
     return f"its newest record is {as_duration(age_ms)} old"
