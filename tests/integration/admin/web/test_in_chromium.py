@@ -68,7 +68,7 @@ async def test_from_the_overview_to_a_segment_a_group_and_a_trace(page, coordina
         async with page.expect_navigation():
             await page.get_by_role("button", name="Find").click()
         await page.get_by_role("link", name="billing").click()
-        await page.locator("#members").get_by_text(SHOWN_MARKUP).wait_for()
+        await page.locator("#members").get_by_text(SHOWN_MARKUP, exact=True).wait_for()
         assert await page.locator("main img").count() == 0
         row = await page.locator("#partitions tbody tr").inner_text()
         assert row.split() == ["orders-0", "5", "25"]

@@ -53,6 +53,14 @@ async def test_a_slow_query_is_repeated_behind_the_page(readings):
 
 
 @with_readings
+async def test_a_page_waits_a_little_longer_instead_of_withholding_a_result(readings):
+    query = Query(1)
+    await readings.read("a", query)
+    await asyncio.sleep(60)
+    assert (await readings.read("a", query)).current.value == 2
+
+
+@with_readings
 async def test_a_hanging_query_delays_only_the_first_page(readings):
     query = Query(3600)
     for _ in range(3):

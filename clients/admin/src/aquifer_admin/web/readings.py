@@ -19,6 +19,8 @@ FRESH_S: Final = 1.0
 """A result this young is used without asking again."""
 SLOW_S: Final = 0.4
 """A page does not wait for a query that took longer than this the last time."""
+_SLOW_IF_OUTDATED_S: Final = 1.5
+"""The same, if the page would otherwise have only an outdated result."""
 WAIT_S: Final = 4.0
 """The longest that a page waits for a query."""
 _REST_FACTOR: Final = 4
@@ -86,7 +88,8 @@ class Readings:
         if entry.running is None and (entry.last is None or now() - entry.ended_s >= rest_s):
             entry.started_s = now()
             entry.running = self._tasks.start(self._run(entry, query))
-        if entry.running is not None and entry.took_s <= SLOW_S:
+        slow_s = _SLOW_IF_OUTDATED_S if now() - entry.ended_s > OUTDATED_S else SLOW_S
+        if entry.running is not None and entry.took_s <= slow_s:
             await asyncio.wait([entry.running], timeout=max(0, entry.started_s + wait_s - now()))
         if entry.last is None:
             return Reading(is_pending=True)

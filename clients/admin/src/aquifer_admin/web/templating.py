@@ -69,6 +69,8 @@ def _rate(per_s: float) -> str:
 def _in_units(value: str | None, name: str) -> str:
     """Restates a config in milliseconds or bytes, such as `7d0h`; empty if that would not help."""
     text = (value or "").strip()
+    if text == "-1" and name.endswith(("retention.ms", "retention.bytes")):
+        return "unlimited"
     if not (text.isascii() and text.isdecimal() and 4 <= len(text) <= 16):
         return ""
     if name.endswith(".ms"):
