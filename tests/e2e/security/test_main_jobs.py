@@ -73,10 +73,10 @@ async def test_each_kind_of_topic(secure_suite):
     security = dict(line.split("=", 1) for line in lines)
     bootstrap, store = security.pop("bootstrap.servers"), stack.s3.target.client(timeout_s=60)
     async with asyncio.TaskGroup() as jobs:
-        for topic, replicas, config in (
-            ("main-classic", 2, {}),
-            ("main-diskless", 2, {"diskless.enable": "true"}),
-            ("main-coordinated", 1, COORDINATED),
+        for topic, config in (
+            ("main-classic", {}),
+            ("main-diskless", {"diskless.enable": "true"}),
+            ("main-coordinated", COORDINATED),
         ):
             jobs.create_task(
                 run_main_job(
@@ -85,7 +85,7 @@ async def test_each_kind_of_topic(secure_suite):
                     store,
                     BUCKET,
                     topic=topic,
-                    replicas=replicas,
+                    replicas=2,
                     config=config,
                     security=security,
                 )
