@@ -7,6 +7,7 @@ from aquifer_admin.traces.values import Activity
 from aquifer_standalone.trace_collector import Trace
 from fixtures.apache_kafka.cluster import KAFKA_GROUP, KafkaSuite, MakeKafkaTopic
 from fixtures.clients.kafka_traffic import consume, records_of
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 
@@ -34,7 +35,7 @@ async def test_segments_of_a_kafka_topic_are_listed_and_verified(
         await topic.until_offsets(partition, local_start=2, tiered=1)
     stack = kafka_suite.stack
     admin = AdminCommand(
-        metadata=stack.address("metadata"), manager="127.0.0.1:1", storage=stack.address("storage")
+        metadata=stack.address("metadata"), manager=CLOSED_ADDRESS, storage=stack.address("storage")
     )
     listed = await admin.json("segments", "list", topic.name)
     found = {(each["partition"], each["start_offset"]): each for each in listed["segments"]}

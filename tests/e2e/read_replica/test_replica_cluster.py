@@ -24,6 +24,7 @@ from fixtures.clients.kafka_traffic import (
     records_of,
 )
 from fixtures.clients.tokens import SigningKey, key_set
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.http_stub import http_stub
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
@@ -243,7 +244,7 @@ async def test_status_and_the_console_show_the_lag_and_an_outage_of_the_source(
     assert "Behind the source" in (await command.run("status")).out
     assert topic.topic in (await command.run("topics", "list")).out
     assert len((await command.json("brokers", "list"))["brokers"]) == 2
-    endpoints = {"metadata": replica.metadata, "manager": "127.0.0.1:1", "storage": "127.0.0.1:1"}
+    endpoints = {"metadata": replica.metadata, "manager": CLOSED_ADDRESS, "storage": CLOSED_ADDRESS}
     async with running_console(endpoints) as visitor:
         await visitor.until("/", "Read replica", "Everything is up", topic.topic)
         assert "Something is down" not in (await visitor.until("/groups/kept", "Lag 193")).text

@@ -19,6 +19,7 @@ from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.manager.service import INCARNATION, BrokerLogServicer
 from fixtures.manager.world import SimulatedBroker, SimulatedLog, partition
 from fixtures.metadata.process import free_addresses
@@ -68,7 +69,7 @@ async def test_it_serves_while_metadata_and_storage_are_down_and_stops_cleanly(
         stub = RemoteLogManagerServiceStub(channel)
         await stub.RegisterBroker(
             pb.RegisterBrokerRequest(
-                broker_id=1, incarnation=INCARNATION, broker_log_address="127.0.0.1:1"
+                broker_id=1, incarnation=INCARNATION, broker_log_address=CLOSED_ADDRESS
             )
         )
         await announce(stub)

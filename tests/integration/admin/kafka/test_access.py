@@ -14,6 +14,7 @@ from fixtures.clients.kafka_security import (
     password_of,
     secure_properties,
 )
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 
 SCRAM = "SCRAM-SHA-256"
@@ -90,7 +91,7 @@ async def test_a_delete_shows_its_acls_as_text_and_asks(admin, piped_command):
 
 async def test_without_an_authorizer_only_acls_fail(broker, piped_command):
     aquifer = piped_command
-    assert "unreachable" in await aquifer.error("users", "list", "--bootstrap=127.0.0.1:1")
+    assert "unreachable" in await aquifer.error("users", "list", f"--bootstrap={CLOSED_ADDRESS}")
     aquifer.environment["AQUIFER_ADMIN_BOOTSTRAP"] = bootstrap(broker)
     grant = "--principal=a", "--cluster", "--operation=alter"
     for error in await asyncio.gather(
