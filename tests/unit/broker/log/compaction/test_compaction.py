@@ -268,6 +268,23 @@ async def test_markers_and_uncommitted_records_do_not_follow_the_last_record(wor
     assert await settle(workshop, log) == "d=open e=hidden"
 
 
+async def test_an_unreadable_batch_after_the_round_only_keeps_the_last_tombstone(workshop):
+    log = await workshop.open(CONFIG)
+    await write(log, "a=1")
+    await write(log, "a=")
+    await write(log, "b=1", roll=False)
+    path = max(log.directory.glob("*.log"))
+    intact = path.read_bytes()
+    path.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
+    for _ in range(2):
+        assert await log.compact(SETTINGS)
+        workshop.clock.now += 1000
+    path.write_bytes(intact)
+    assert await contents(log) == "a= b=1"
+    await log.roll_active()
+    assert await settle(workshop, log) == "b=1"
+
+
 async def test_the_last_committed_record_stays_before_an_aborted_transaction(workshop):
     log = await workshop.open(CONFIG)
     await write(log, "a=")

@@ -4,7 +4,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Generator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Annotated, Final
 
@@ -244,7 +244,8 @@ class LogCompactor:
         self, later: Sequence[LogSegment], stable_offset: int, batches: BatchFilter
     ) -> None:
         """Shows the filter the first committed records after the round, if there are any. Runs in the worker thread."""
-        with closing(self._read(later, LONG_MAX)) as following:
+        # These segments can be truncated meanwhile. Real damage is reported by the round that covers it.
+        with suppress(CorruptRecordError), closing(self._read(later, LONG_MAX)) as following:
             for batch in following:
                 if (
                     batch.base_offset >= stable_offset
