@@ -100,8 +100,6 @@ async def test_defaults_are_kafkas_and_a_copy_of_them_reads_back(probes, topic, 
     kafka, ours = probes
     defaults, found = await values(kafka, topic), await values(ours, topic)
     different = {key: found.get(key) for key in defaults if found.get(key) != defaults[key]}
-    # These two have no effect, and no default.
-    different = {key: text for key, text in different.items() if "remote.copy.lag" not in key}
     assert different == ({} if kind == "classic" else {TIERING: "true"})
 
     copy = {key: text for key, text in defaults.items() if text is not None} | KINDS.get(kind, {})

@@ -117,7 +117,7 @@ async def test_config_values(compare, probes):
             "resource_name": await probe.topic(
                 configs={"segment.ms": " 05000", "preallocate": "FALSE"}
             ),
-            "configuration_keys": [key for key in keys if not key.startswith("remote.copy.lag.")],
+            "configuration_keys": list(keys),
         }
         await probe.ask(
             "described", ApiKey.DESCRIBE_CONFIGS, 4, resources=[own], ignore=["config_source"]

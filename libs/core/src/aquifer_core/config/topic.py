@@ -282,8 +282,8 @@ _TABLE: Final = (
         synonyms=("min.insync.replicas",),
     ),
     define("preallocate", _B, False, "No effect: segment files grow as they are written."),
-    define("remote.copy.lag.bytes", _L, None, _NO_COPY_LAG, validator=at_least(-1)),
-    define("remote.copy.lag.ms", _L, None, _NO_COPY_LAG, validator=at_least(-1)),
+    define("remote.copy.lag.bytes", _L, -1, _NO_COPY_LAG, validator=at_least(-1)),
+    define("remote.copy.lag.ms", _L, 0, _NO_COPY_LAG, validator=at_least(-1)),
     define("remote.log.copy.disable", _B, False, "Stops copying; remote data stays readable."),
     define(
         "remote.log.delete.on.disable",
