@@ -18,6 +18,7 @@ from aquifer_broker.diskless import telemetry, upkeep
 from aquifer_broker.diskless.coordinated import followed_logs
 from aquifer_broker.log.diskless.batches import WalBatches
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_broker.replication import selector
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.errors import NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches
@@ -559,7 +560,7 @@ async def test_metadata_spreads_a_zones_clients_over_its_brokers(topic):
 
 
 async def test_the_declared_replication_factor_reads_back_and_decides_where_consumers_go(
-    cluster, topic
+    cluster, topic, monkeypatch
 ):
     home, _ = await topic.create(factor=1, min_insync_replicas="2")
     await write(home)
@@ -580,8 +581,23 @@ async def test_the_declared_replication_factor_reads_back_and_decides_where_cons
         response = await home.wire.ask(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, request)
         return response.responses[0].partitions[0]
 
+    async def warnings():
+        findings = (await command.run("status", "--json")).document["findings"]
+        return [each["remedy"] for each in findings if each["subject"] == f"topic {topic.name}"]
+
     assert await has_replicas(1)
+    await home.wire.ask(ApiKey.API_VERSIONS, 0, {})
+    for _ in range(3):
+        assert ZONES[(await fetch(home, 0, rack_id=rack)).preferred_read_replica] == rack
+    assert not await warnings()
+    # Java's consumer comes back from a broker that is not listed.
     assert (await fetch(home, 0, rack_id=rack)).records
+    [remedy] = await warnings()
+    assert f"--topic {topic.name} --replication-factor 2 --apply" in remedy
+    with monkeypatch.context() as patch:
+        patch.setattr(selector, "REFERRAL_INTERVAL_S", 0)
+        assert ZONES[(await fetch(home, 0, rack_id=rack)).preferred_read_replica] == rack
+
     refused = await reassign([topic.home, topic.guest])
     assert refused.error_code is ErrorCode.invalid_replica_assignment
     assert "aquifer rebalance --topic TOPIC --replication-factor" in refused.error_message
@@ -594,7 +610,6 @@ async def test_the_declared_replication_factor_reads_back_and_decides_where_cons
         listed = (await command.json("topics", "describe", topic.name))["topic"]
         assert listed["replication_factor"] == factor
         assert not any("factor" in key for key in listed["configs"])
-    await home.wire.ask(ApiKey.API_VERSIONS, 0, {})
     redirected = await fetch(home, 0, rack_id=rack)
     assert redirected.preferred_read_replica == (await shown())[0][1]
     for replicas in await shown():
@@ -651,10 +666,14 @@ async def test_a_copy_that_leaves_during_a_download_is_no_failure_of_the_store(
     assert not errors
 
 
-@pytest.mark.parametrize("setting", ["client_id", "client_rack"])
-async def test_a_consumer_gets_all_records_from_its_zone(cluster, topic, setting, monkeypatch):
+@pytest.mark.parametrize(
+    ("setting", "factor"), [("client_id", 3), ("client_rack", 3), ("client_rack", 1)]
+)
+async def test_a_consumer_gets_all_records_from_its_zone(
+    cluster, topic, setting, factor, monkeypatch
+):
     """DL-57, DL-62."""
-    await topic.create()
+    await topic.create(factor=factor)
     zone, values = ZONES[topic.guest], [b"%d" % each for each in range(20)]
     served = []
 

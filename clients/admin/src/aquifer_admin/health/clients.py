@@ -48,12 +48,12 @@ async def sign_in_findings(session: Session, brokers: Sequence[BrokerState]) -> 
 
 
 async def read_findings(session: Session, brokers: Sequence[BrokerState]) -> list[Finding]:
-    """Returns what keeps the brokers of a read replica from reading its source."""
+    """Returns what keeps a read replica's brokers from reading its source, or consumers from reading in their zone."""
 
     async def ask(broker: Broker, _: int) -> Iterable[Finding]:
         return map(finding_from_pb, (await broker.list_read_findings()).findings)
 
-    return await _ask_all(session, brokers, ask, "check its reads of the source")
+    return await _ask_all(session, brokers, ask, "check its reads")
 
 
 def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:

@@ -236,8 +236,10 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
             read_moves(session, snapshot),
             read_wal_findings(session),
         )
-        producers, sign_in = await asyncio.gather(
-            producer_findings(session, brokers), sign_in_findings(session, brokers)
+        producers, consumers, sign_in = await asyncio.gather(
+            producer_findings(session, brokers),
+            read_findings(session, brokers),
+            sign_in_findings(session, brokers),
         )
     health.brokers, health.throttle = brokers, throttle_of(snapshot)
     health.unhealthy = unhealthy_partitions(snapshot)
@@ -253,6 +255,7 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
         move_findings(health.moves),
         wal,
         producers,
+        consumers,
         sign_in,
     )
     return managed

@@ -15,6 +15,7 @@ from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.cluster_metadata.topology import (
     COMPACTION_FEATURE,
     CONVERSION_FEATURE,
+    DECLARED_FACTOR_FEATURE,
     LEADER_RECOVERY_FEATURE,
     REPLICATION_FEATURE,
     STATELESS_FEATURE,
@@ -409,6 +410,7 @@ class BrokerNode:
                 DEPARTURE_FEATURE,
                 COMPACTION_FEATURE,
                 DECLARED_STARTS_FEATURE,
+                DECLARED_FACTOR_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(
                     (COORDINATED_FEATURE, CONVERSION_FEATURE, VERIFIED_CONVERSION_FEATURE)

@@ -34,6 +34,7 @@ from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.replication.replica import Replica
+from aquifer_broker.replication.zone_crossings import zone_crossings
 from aquifer_broker.tiering.conversion import Conversions
 from aquifer_broker.tiering.copy.verification import VerificationPorts
 from aquifer_broker.tiering.led_partitions import LedPartitions
@@ -86,6 +87,7 @@ class RemoteStorage:
         await running.enter_async_context(diskless)
         self.tiering.broker_logs.wal_reports = diskless.reports
         self.tiering.broker_logs.producers_behind = diskless.windows.behind
+        self.tiering.broker_logs.read_findings = partial(zone_crossings, base.view, base.partitions)
         for kind, handler in diskless.peer_handlers.items():
             peer_requests.register(kind, handler)
         node_id, view = base.config.node_id, base.view

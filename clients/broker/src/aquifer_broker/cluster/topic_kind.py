@@ -11,7 +11,13 @@ from enum import Enum, auto
 from typing import Final
 
 from aquifer_core.cluster_metadata.read_replica import is_replica_topic
-from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import (
+    DECLARED_FACTOR_FEATURE,
+    NO_LEADER,
+    BrokerInfo,
+    PartitionInfo,
+    TopicInfo,
+)
 from aquifer_core.cluster_metadata.zones import (
     ZoneChange,
     by_zone,
@@ -237,13 +243,14 @@ class _Coordinated(TopicKind):
     ) -> Placement:
         """The leader is a broker in the client's zone, or else the home.
 
-        Metadata does not carry `client.rack`, and consumers follow a preferred read replica only if
+        Metadata does not carry `client.rack`, and Java's consumer follows a preferred read replica only if
         it is listed. So a client without a zone gets every zone's broker as a replica, as far as a declared
         replication factor allows. Further brokers make up that factor, because tools act on a difference.
         """
         zones = tail_brokers(view, listener)
         nearby = zones.get(client_rack(view, client_id) or "")
-        spares, factor = _Spares(view.brokers, topic.configs), declared_factor(topic.configs)
+        brokers = view.brokers
+        spares, factor = _Spares(brokers, topic.configs), declared_factor(topic.configs)
 
         def place(info: PartitionInfo) -> PartitionInfo:
             if info.leader == NO_LEADER or (not zones and spares.count <= 1):
@@ -253,9 +260,12 @@ class _Coordinated(TopicKind):
                 leader = zone_broker(topic.name, info, nearby)
                 info, listed = replace(info, leader=leader, offline_replicas=()), [leader]
             else:
-                others = (zone_broker(topic.name, info, brokers) for brokers in zones.values())
+                others = (zone_broker(topic.name, info, ids) for ids in zones.values())
                 listed = [*dict.fromkeys((info.leader, *sorted(others)))]
-            count = spares.count if factor else max(len(listed), spares.count)
+            # A home of 0.4.0 would redirect a consumer forever to a broker that is not listed.
+            home = brokers.get(info.leader)
+            is_exact = factor and home and DECLARED_FACTOR_FEATURE in home.features
+            count = spares.count if is_exact else max(len(listed), spares.count)
             replicas = (*dict.fromkeys((*listed, *spare)),)[:count]
             return replace(info, replicas=replicas, isr=replicas)
 

@@ -50,6 +50,14 @@ class Route(NamedTuple):
     refused_until_s: float = 0.0
 
 
+class Referral(NamedTuple):
+    """The last fetch that sent a consumer to a read replica which Metadata omits, its monotonic time, and how many did in a row."""
+
+    correlation_id: int
+    time_s: float
+    attempts: int
+
+
 class Client:
     """The client of a connection.
 
@@ -62,6 +70,7 @@ class Client:
         asked_versions: it has sent ApiVersions on this connection.
         may_pause: a throttle time would delay nothing but diskless batches, and cause no warning.
         redirected: the partitions for which its last fetch without a leader epoch got another read replica.
+        referrals: when it was last sent to a read replica that is not listed, by partition.
         positions: what it has asked of the partitions of a read replica.
         routes: how its producer was routed, by coordinated partition.
         principal: None until the client has authenticated.
@@ -89,6 +98,7 @@ class Client:
         "positions",
         "principal",
         "redirected",
+        "referrals",
         "remote_until_s",
         "routes",
         "sasl",
@@ -108,6 +118,7 @@ class Client:
         self.asked_versions = False
         self.may_pause = True
         self.redirected: set[object] = set()
+        self.referrals: dict[object, Referral] = {}
         self.positions: dict[object, Any] = {}
         self.routes: dict[tuple[bytes, int], Route] = {}
         self.long_polls_ended = False

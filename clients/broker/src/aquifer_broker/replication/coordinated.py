@@ -1,5 +1,8 @@
 """A coordinated partition on one broker, which is its home or only serves its consumers."""
 
+import math
+import time
+
 from aquifer_core.cluster_metadata.topology import PartitionInfo
 from aquifer_core.cluster_metadata.zones import zone_broker
 from kio.schema.errors import ErrorCode
@@ -15,6 +18,7 @@ class CoordinatedPartition(Partition):
     Attributes:
         is_ready: The tail has reached the journal's end once.
         joined_epoch: The leader epoch that the journal has recorded and the tail has reached.
+        crossed_zones_s: The monotonic time at which it last served a consumer that would not go to the broker in its rack.
     """
 
     log: Tail
@@ -23,6 +27,7 @@ class CoordinatedPartition(Partition):
         super().__init__(log, info, context, log.waiters)
         self.is_ready = False
         self.joined_epoch = -1
+        self.crossed_zones_s = -math.inf
 
     def start(self, *, may_lead: bool) -> None:
         """Takes the role that is due. The home leads once the journal has its epoch, which later batches then carry."""
@@ -48,7 +53,10 @@ class CoordinatedPartition(Partition):
     def select_read_replica(
         self, consumer: RackConsumer, offset: int, *, has_epoch: bool
     ) -> int | ErrorCode | None:
-        """The home chooses the broker that serves the partition in the consumer's rack."""
+        """The home chooses the broker that serves the partition in the consumer's rack.
+
+        A low replication factor can keep that broker out of Metadata. librdkafka goes there anyway; Java's consumer comes back, and is served here.
+        """
         if consumer.is_like_kafkajs and not has_epoch:
             return None  # It would wait five minutes for a read replica that has left the cluster.
         # A consumer that is out of range elsewhere returns here, and must be told so.
@@ -56,14 +64,19 @@ class CoordinatedPartition(Partition):
             return None
         topic = self.topic_id_partition.topic
         chosen = zone_broker(topic, self.info, consumer.tail_brokers)
-        # Java's consumer would come back forever from a broker that is not listed as a replica.
-        if chosen == self.info.leader or chosen not in consumer.shown_replicas(topic, self.info):
+        if chosen == self.info.leader:
+            return None
+        is_listed = chosen in consumer.shown_replicas(topic, self.info)
+        if not is_listed and consumer.has_declined(self.topic_id_partition):
+            self.crossed_zones_s = time.monotonic()
             return None
         if not has_epoch:
             # One that returns may not know the broker yet, and only an error makes it refresh its metadata.
             consumer.client.redirected ^= {self.topic_id_partition}
             if self.topic_id_partition not in consumer.client.redirected:
                 return ErrorCode.not_leader_or_follower
+        if not is_listed:
+            consumer.note_referral(self.topic_id_partition)
         return chosen
 
     def _adopt(self, info: PartitionInfo) -> None:

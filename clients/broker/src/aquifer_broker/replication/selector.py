@@ -1,14 +1,22 @@
 """What a partition needs to know to choose a consumer's preferred read replica (KIP-392)."""
 
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Final
 
 from aquifer_core.cluster_metadata.topology import PartitionInfo
+from aquifer_core.ids import TopicIdPartition
 
 from aquifer_broker.cluster.topic_kind import Placement, kind_of, tail_brokers
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.protocol.client import Client
+from aquifer_broker.protocol.client import Client, Referral
+
+REFERRAL_INTERVAL_S: Final = 60.0
+"""How long a consumer is served here after it has declined referrals. One that has followed returns after five minutes."""
+_MAX_REFERRALS: Final = 3
+"""Any consumer comes back now and then, as after an error or a rebalance."""
 
 
 @dataclass(kw_only=True)
@@ -23,6 +31,7 @@ class RackConsumer:
     view: ClusterView
     rack: str
     client: Client
+    correlation_id: int
     has_zone: bool
     has_selector: bool
     is_like_kafkajs: bool
@@ -41,6 +50,22 @@ class RackConsumer:
             kind = kind_of(topic.configs)
             self._placements[topic_name] = kind.placement(self.view, topic, self.client.listener)
         return self._placements[topic_name](info).replicas
+
+    def has_declined(self, partition: TopicIdPartition) -> bool:
+        """Whether it keeps coming straight back from a read replica that is not listed."""
+        return self._earlier_referrals(partition) >= _MAX_REFERRALS
+
+    def note_referral(self, partition: TopicIdPartition) -> None:
+        """Records that this fetch sends it to a read replica that is not listed."""
+        attempts = self._earlier_referrals(partition) + 1
+        self.client.referrals[partition] = Referral(self.correlation_id, time.monotonic(), attempts)
+
+    def _earlier_referrals(self, partition: TopicIdPartition) -> int:
+        """Counts the recent referrals by other fetches. One fetch can read a partition several times."""
+        last = self.client.referrals.get(partition)
+        if last is None or time.monotonic() >= last.time_s + REFERRAL_INTERVAL_S:
+            return 0
+        return last.attempts - (last.correlation_id == self.correlation_id)
 
     def is_near(self, broker_id: int) -> bool:
         """Whether a broker is in its rack, and serves."""

@@ -67,6 +67,7 @@ class FindingCode(StrEnum):
     MOVE_BLOCKED = "move_blocked", "warning", "A reassignment cannot finish. Start its broker, or plan again."
     CONVERSION_STUCK = "conversion_stuck", "warning", "The conversion of a topic to a coordinated one makes no progress. Ask `aquifer why TOPIC`."
     PRODUCER_BEHIND = "producer_behind", "warning", "A producer of a diskless topic waits for uploads. The finding names the settings."
+    READS_CROSS_ZONES = "reads_cross_zones", "warning", "A coordinated topic's replication factor keeps a consumer with `client.rack` from reading in its zone. Raise it, or set `diskless_az`."
     TOPIC_OBSOLETE = "topic_obsolete", "warning", "An earlier release created one of Kafka's internal topics. Delete it."
     PLUGIN_SILENT = "plugin_silent", "error", "A running broker of Apache Kafka does not report to this metadata service. Run `aquifer kafka check`. A warning if it never has."
     BROKER_CANNOT_TIER = "broker_cannot_tier", "error", "A broker of Apache Kafka has tiering off, or other managers than the rest. Stop it before it leads. A warning if it has no tiered replica."

@@ -163,6 +163,7 @@ class _ConsumerFetch:
                 view=services.view,
                 rack=call.body.rack_id,
                 client=client,
+                correlation_id=call.request.correlation_id,
                 has_zone=has_zone,
                 has_selector=bool(services.config.replica_selector),
                 is_like_kafkajs=call.version == RACK_SINCE and not client.asked_versions,

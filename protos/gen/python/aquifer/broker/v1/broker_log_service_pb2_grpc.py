@@ -211,8 +211,8 @@ class BrokerLogServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListReadFindings(self, request, context):
-        """Lists what keeps a read replica's broker from reading its source; other brokers list nothing. If its last probe of the source
-        failed, it first repeats that, for up to 2 s.
+        """Lists what keeps a read replica's broker from reading its source; if its last probe of the source failed, it first repeats
+        that, for up to 2 s. Other brokers list the coordinated topics that consumers with a rack read from another zone.
 
         Errors: only the common ones.
         """

@@ -95,8 +95,8 @@ class BrokerLogServiceStub:
     Errors: only the common ones.
     """
     ListReadFindings: _grpc.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListReadFindingsRequest, _broker_log_service_pb2.ListReadFindingsResponse]
-    """Lists what keeps a read replica's broker from reading its source; other brokers list nothing. If its last probe of the source
-    failed, it first repeats that, for up to 2 s.
+    """Lists what keeps a read replica's broker from reading its source; if its last probe of the source failed, it first repeats
+    that, for up to 2 s. Other brokers list the coordinated topics that consumers with a rack read from another zone.
 
     Errors: only the common ones.
     """
@@ -185,8 +185,8 @@ class BrokerLogServiceAsyncStub(BrokerLogServiceStub):
     Errors: only the common ones.
     """
     ListReadFindings: _aio.UnaryUnaryMultiCallable[_broker_log_service_pb2.ListReadFindingsRequest, _broker_log_service_pb2.ListReadFindingsResponse]  # type: ignore[assignment]
-    """Lists what keeps a read replica's broker from reading its source; other brokers list nothing. If its last probe of the source
-    failed, it first repeats that, for up to 2 s.
+    """Lists what keeps a read replica's broker from reading its source; if its last probe of the source failed, it first repeats
+    that, for up to 2 s. Other brokers list the coordinated topics that consumers with a rack read from another zone.
 
     Errors: only the common ones.
     """
@@ -332,8 +332,8 @@ class BrokerLogServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_log_service_pb2.ListReadFindingsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_broker_log_service_pb2.ListReadFindingsResponse, _abc.Awaitable[_broker_log_service_pb2.ListReadFindingsResponse]]:
-        """Lists what keeps a read replica's broker from reading its source; other brokers list nothing. If its last probe of the source
-        failed, it first repeats that, for up to 2 s.
+        """Lists what keeps a read replica's broker from reading its source; if its last probe of the source failed, it first repeats
+        that, for up to 2 s. Other brokers list the coordinated topics that consumers with a rack read from another zone.
 
         Errors: only the common ones.
         """
