@@ -43,7 +43,7 @@ async def test_acknowledged_records_outlive_the_database_the_coordinator_and_eve
     """DL-66: tiered, mirrored and unmirrored records, through a lost and then a restored database."""
     async with Cluster(tmp_path, metadata_dsn) as cluster:
         await cluster.start(1)
-        await cluster.json(f"{CREATE} --config segment.ms=200")
+        await cluster.json(f"{CREATE} --config segment.ms=200 --replication-factor 3")
         await cluster.produce("t", VALUES[:10])
         await eventually(lambda: any(cluster.store.glob("t-*/0/*.manifest")))
         await cluster.json("aquifer topics alter t --set segment.ms=600000")
@@ -65,6 +65,8 @@ async def test_acknowledged_records_outlive_the_database_the_coordinator_and_eve
         assert 0 < row["untiered_from"] <= row["reordered_from"] < row["next_offset"] == 30
         await cluster.start(2)
         assert await cluster.records(30) == list(enumerate(VALUES[:30]))
+        [listed] = (await cluster.json("aquifer topics list"))["topics"]
+        assert listed["replication_factor"] == 3
 
         # The backup is of the generation before. The broker keeps a copy whose offsets then change.
         with pytest.MonkeyPatch.context() as patch:
