@@ -14,7 +14,7 @@ from aquifer_rpc.settings import (
     TlsServerSettings,
 )
 from fixtures.storage.scripted_storage import ScriptedStorage, talking
-from fixtures.tls_authority import Authority, TlsFolder
+from fixtures.tls_authority import Authority, Pair, TlsFolder
 
 Issue = Callable[[str], TlsFolder]
 
@@ -75,6 +75,23 @@ async def test_clients_must_show_a_certificate_when_the_server_asks_for_one(
     async with talking(servicer, settings=settings, client=_client(ca_file=root)) as (stub, _):
         with pytest.raises(RemoteStorageUnavailableError):
             await call_unary(stub.DescribeSegment, request, deadline_s=20)
+
+    assert servicer.calls == 1
+
+
+async def test_both_ends_trust_an_issuing_ca_without_its_root(tmp_path: Path) -> None:
+    issuing = Authority("issuing", parent=Authority("root"))
+    pair = issuing.issue()
+    chain = Pair(pair.certificate + issuing.certificate, pair.key)
+    own = TlsFolder(tmp_path).write(issuing, pair=chain)
+    settings = _server(own, own.ca_file)
+    client = _client(
+        ca_file=own.ca_file, certificate_file=own.certificate_file, key_file=own.key_file
+    )
+
+    servicer = ScriptedStorage(describe=_describe)
+    async with talking(servicer, settings=settings, client=client) as (stub, _):
+        await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest(), deadline_s=20)
 
     assert servicer.calls == 1
 

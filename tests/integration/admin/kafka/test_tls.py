@@ -11,7 +11,7 @@ from fixtures.clients.kafka_clients import create_topic, in_thread
 from fixtures.clients.key_stores import PASSWORD, encrypted_key, key_store, trust_store
 from fixtures.polling import eventually
 from fixtures.programs import require_program
-from fixtures.tls_authority import Authority
+from fixtures.tls_authority import Authority, Pair, TlsFolder
 
 
 def keytool(folder, line):
@@ -81,24 +81,45 @@ async def test_mutual_tls_with_each_kind_of_store(piped_command, start_broker, t
     )
 
 
-@pytest.mark.parametrize("enabled", ["TLSv1.2,TLSv1.3", "TLSv1.3"])
-async def test_neither_client_falls_back_to_a_disabled_version(tls_authority, enabled):
-    tls_authority.server.maximum_version = ssl.TLSVersion.TLSv1_2
-    trust = {"ssl.truststore.location": str(tls_authority.ca_file)}
-    security = Security(trust | {"ssl.enabled.protocols": enabled}, None)
+async def is_accepted_by_librdkafka(security, context):
+    """Whether it completes a handshake with a server that has the context."""
     accepted, errors = [], []
 
     def accept(_, writer):
         accepted.append(writer)
         writer.close()
 
-    async with await asyncio.start_server(
-        accept, "127.0.0.1", 0, ssl=tls_authority.server
-    ) as server:
+    async with await asyncio.start_server(accept, "127.0.0.1", 0, ssl=context) as server:
         host, port = server.sockets[0].getsockname()
         own = {"bootstrap.servers": f"{host}:{port}", "error_cb": errors.append, "log_level": 0}
         with Producer(security.librdkafka() | own) as producer:
             await eventually(lambda: producer.poll(0) or accepted or errors)
-        assert bool(accepted) == ("TLSv1.2" in enabled)
+    return bool(accepted)
+
+
+@pytest.mark.parametrize("enabled", ["TLSv1.2,TLSv1.3", "TLSv1.3"])
+async def test_neither_client_falls_back_to_a_disabled_version(tls_authority, enabled):
+    tls_authority.server.maximum_version = ssl.TLSVersion.TLSv1_2
+    trust = {"ssl.truststore.location": str(tls_authority.ca_file)}
+    security = Security(trust | {"ssl.enabled.protocols": enabled}, None)
+    assert await is_accepted_by_librdkafka(security, tls_authority.server) == ("TLSv1.2" in enabled)
     context = security.aiokafka["ssl_context"]
     assert (context.minimum_version <= ssl.TLSVersion.TLSv1_2) == ("TLSv1.2" in enabled)
+
+
+@pytest.mark.parametrize("form", ["location", "certificates"])
+@pytest.mark.parametrize("trusted", ["root", "issuing", "sibling", "impostor", "stranger root"])
+async def test_librdkafka_ends_a_chain_at_any_trusted_ca_but_no_other(tmp_path, form, trusted):
+    root = Authority("root")
+    cas = {name: Authority(name, parent=root) for name in ("issuing", "sibling")}
+    cas |= {"root": root, "impostor": Authority("issuing", parent=Authority("root"))}
+    cas["stranger"] = Authority("stranger", parent=Authority("other"))
+    pair = cas["issuing"].issue()
+    chain = Pair(pair.certificate + cas["issuing"].certificate, pair.key)
+    folder = TlsFolder(tmp_path).write(*(cas[name] for name in trusted.split()), pair=chain)
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(folder.certificate_file, folder.key_file)
+    store = str(folder.ca_file) if form == "location" else folder.ca_file.read_text()
+    security = Security({f"ssl.truststore.{form}": store}, None)
+    is_trusted = trusted not in ("sibling", "impostor")
+    assert await is_accepted_by_librdkafka(security, server) == is_trusted

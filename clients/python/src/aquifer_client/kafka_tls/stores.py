@@ -3,14 +3,16 @@
 PEM files are left to OpenSSL. `conversion` is imported on use, because `cryptography` would slow down every start.
 """
 
+import base64
 import os
 import secrets
 import shlex
 import ssl
 import tempfile
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
-from typing import Final, Self
+from typing import IO, Final, Self
 
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.tls.contexts import new_context
@@ -26,6 +28,11 @@ KEY_FILE: Final = "ssl.key.location"
 
 _JCEKS_MAGIC: Final = bytes.fromhex("cececece")
 _MAX_STORE_BYTES: Final = 16 << 20
+_TRUSTED_CERTIFICATE: Final = (
+    b"-----BEGIN TRUSTED CERTIFICATE-----\n%b-----END TRUSTED CERTIFICATE-----\n"
+)
+# OpenSSL's X509_CERT_AUX, with serverAuth as the one trusted use.
+_TRUSTED_FOR_SERVERS: Final = bytes.fromhex("300c300a06082b06010505070301")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,8 +70,27 @@ class Trust:
             ) from error
 
     def librdkafka(self) -> dict[str, str]:
-        """The CAs as librdkafka's properties."""
+        """The CAs as librdkafka's properties. They may name a temporary file, which lasts as long as the process."""
+        if anchors := self._anchors():
+            own = self.pem.encode() or _read(TRUSTSTORE, self.location)
+            return {"ssl.ca.location": _temporary_file(anchors + own).name}
         return _given({"ssl.ca.location": self.location, "ssl.ca.pem": self.pem})
+
+    def _anchors(self) -> bytes:
+        """The CAs whose issuers are not trusted, marked as trusted for servers like `openssl x509 -addtrust` does.
+
+        librdkafka cannot allow partial chains, so only this mark lets a chain end at such a CA. It reads the mark only from a file.
+        """
+        if not (self.pem or os.path.isfile(self.location)):
+            return b""
+        context = self.new_context()
+        cas = context.get_ca_certs()
+        subjects = {ca["subject"] for ca in cas}
+        return b"".join(
+            _TRUSTED_CERTIFICATE % base64.encodebytes(der + _TRUSTED_FOR_SERVERS)
+            for ca, der in zip(cas, context.get_ca_certs(binary_form=True), strict=True)
+            if ca["issuer"] not in subjects
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,6 +202,21 @@ def _read(name: str, location: str) -> bytes:
         raise invalid(
             name, f"cannot be loaded ({quotable(location)}: {cause}); set it to a readable file"
         ) from None
+
+
+@cache
+def _temporary_file(content: bytes) -> IO[bytes]:
+    """Writes a file that only its owner can change. The cache keeps it open, and it is deleted at exit."""
+    try:
+        file = tempfile.NamedTemporaryFile(suffix=".pem")  # noqa: SIM115
+        file.write(content)
+        file.flush()
+    except OSError as error:
+        raise invalid(
+            TRUSTSTORE,
+            f"has a CA without its root, which needs a temporary file ({error}); set TMPDIR to a writable folder",
+        ) from error
+    return file
 
 
 def _given(properties: dict[str, str]) -> dict[str, str]:
