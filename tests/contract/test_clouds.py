@@ -76,11 +76,13 @@ class TestObjects(ObjectStoreContract):
         assert await objects.replace("a", b"second", found=b"first")
         assert not await objects.create("a", b"second")
 
-    async def test_one_request_deletes_many_objects(self, objects):
+    async def test_one_request_deletes_many_objects(self, objects, emulator):
         written = [f"wal/v1/c/{number}/1-1-1" for number in range(4)]
         for key in written:
             await objects.put(key, b"1")
-        assert set(await objects.delete_in_bulk([*written[1:], "missing"])) >= set(written[1:])
+        gone = set(await objects.delete_in_bulk([*written[1:], "missing"]))
+        assert gone >= set(written[1:])
+        assert "missing" in gone or isinstance(emulator, FakeGcsServer)
         assert await keys(objects) == written[:1]
 
     async def test_the_store_check_passes(self, objects, emulator):
