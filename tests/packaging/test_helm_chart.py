@@ -328,6 +328,8 @@ def test_the_longest_release_names_stay_valid_and_distinct():
         ({"security": {"enabled": False}, "tls": {"existingSecret": "a"}}, "security.enabled"),
         ({"security": {"identities": ["a admin cert:a"]}}, "identities"),
         ({"security": {"identities": ["a viewer cert:a"]}}, "tls.clientAuth"),
+        ({"security": {"identities": ["a viewer cert:CN=a"]}}, "not match pattern"),
+        ({"security": {"identities": ["a viewer cert:*.*.a"]}}, "not match pattern"),
         ({"tls": {"clientAuth": True}}, "tls.existingSecret"),
         ({"external": {"type": "NodePort"}, "security": OFF}, "security.enabled"),
         ({"external": {"type": "NodePort", "sourceRanges": ["192.0.2.0/24"]}}, "sourceRanges"),

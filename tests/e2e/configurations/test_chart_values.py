@@ -41,7 +41,7 @@ RELEASES = {
         "s3": {"endpoint": _S3, "bucket": "kafka", "region": "us-east-1", "existingSecret": "s3"},
         "zones": {"names": ["eu-west-1a"], "storageReplicas": 2, "source": "node"},
         "security": {
-            "identities": ["dashboard viewer cert:CN=dashboard"],
+            "identities": ["dashboard viewer cert:dashboard-*.example.com"],
             "oauth": {
                 "jwksUrl": f"https://{OUTSIDE}/certs",
                 "issuer": f"https://{OUTSIDE}",
