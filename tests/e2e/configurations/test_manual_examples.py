@@ -44,11 +44,11 @@ _node_ids = itertools.count(1)
 _started_kinds = set()
 
 
-def every(*kinds):
+def every(*kinds, marks=()):
     """Parametrizes a test with the examples of these kinds."""
     _started_kinds.update(kinds)
     chosen = [example for example in own_examples() if example.kind in kinds]
-    cases = [pytest.param(example, id=str(example), marks=pytest.mark.wide) for example in chosen]
+    cases = [pytest.param(example, id=str(example), marks=marks) for example in chosen]
     return pytest.mark.parametrize("example", cases)
 
 
@@ -98,8 +98,7 @@ def broker(site, properties, *arguments):
     return site.process("broker", "broker", file, *arguments, env={}, readiness=is_serving)
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory, s3_server, new_bucket, postgres_dsn):
+def started_cluster(tmp_path_factory, s3_server, new_bucket, postgres_dsn):
     """The services that examples name, and a broker with every login of its page."""
     folder = tmp_path_factory.mktemp("cluster")
     with Site(folder, s3_server, new_bucket, postgres_dsn) as site, ExitStack() as processes:
@@ -118,10 +117,15 @@ def cluster(tmp_path_factory, s3_server, new_bucket, postgres_dsn):
         yield site
 
 
+# Clients have a cluster of their own, because the brokers of finished examples stay in the other's metadata for a while.
+cluster = pytest.fixture(started_cluster, scope="module", name="cluster")
+joined_cluster = pytest.fixture(started_cluster, scope="module", name="joined_cluster")
+
+
 @pytest.fixture
-def member(site, cluster):
+def member(site, joined_cluster):
     """A site that finds the cluster's services at their usual ports."""
-    site.shared = dict(cluster.shared)
+    site.shared = dict(joined_cluster.shared)
     return site
 
 
@@ -167,7 +171,7 @@ async def test_the_command_signs_in(cluster, example):
     await cluster.run(cluster.process(host, "admin", "quotas", "list", env=env, readiness=None))
 
 
-@every("plugin")
+@every("plugin", marks=pytest.mark.wide)
 async def test_apache_kafka_starts(member, kafka_installation, kafka_plugin, example):
     member.write("kafka", "/opt/aquifer/aquifer-kafka-plugin.jar", kafka_plugin.read_bytes())
     properties = {key: member.translate(value, "kafka") for key, value in example.settings.items()}
@@ -176,7 +180,7 @@ async def test_apache_kafka_starts(member, kafka_installation, kafka_plugin, exa
         pass
 
 
-@every("chart")
+@every("chart", marks=pytest.mark.wide)
 async def test_the_chart_starts(site, example):
     values = example.settings
     if {"broker", "statelessBroker"} & values.keys():
@@ -187,7 +191,7 @@ async def test_the_chart_starts(site, example):
         pass
 
 
-@every("docker", "compose override")
+@every("docker", "compose override", marks=pytest.mark.wide)
 async def test_compose_starts(site, example):
     if example.kind == "docker":
         assert example.command[1] == "compose"
@@ -200,7 +204,7 @@ async def test_compose_starts(site, example):
     await start_compose(site, services, names)
 
 
-@every("aquifer-standalone")
+@every("aquifer-standalone", marks=pytest.mark.wide)
 async def test_the_standalone_stack_starts(site, example):
     env = site.variables(example.settings, "standalone")
     spec = site.confined(site.process("standalone", "standalone", env=env, readiness=None))
