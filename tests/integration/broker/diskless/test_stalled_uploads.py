@@ -5,10 +5,12 @@ import re
 import uuid
 from contextlib import asynccontextmanager
 from dataclasses import asdict
+from functools import partial
 
 import pytest
 from aquifer_broker.diskless.uploads import WalUploads
 from aquifer_client.wal import GrpcWalStore
+from aquifer_coordinator.settings import CoordinatorSettings
 from aquifer_core._concurrency import write_repeater
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalSection
@@ -127,7 +129,8 @@ async def test_records_of_both_kinds_are_committed_once_from_the_repeat(
 
     monkeypatch.setattr(WalFiles, "put", put)
     monkeypatch.setattr(JournalMirrors, "put", put_rounds)
-    monkeypatch.setenv("AQUIFER_COORDINATOR_AWAIT_MIRROR", "true")
+    awaiting = partial(CoordinatorSettings, await_mirror=True)
+    monkeypatch.setattr("fixtures.broker.coordinated_cluster.CoordinatorSettings", awaiting)
     # A producer may retry several times while its topic is new.
     monkeypatch.setattr(write_repeater, "_TOKENS_PER_OBJECT", 1)
     monkeypatch.setattr("aquifer_broker.diskless.writer._PUT_TIMEOUT_S", TIMEOUT_S)
