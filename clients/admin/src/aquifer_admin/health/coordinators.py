@@ -110,7 +110,7 @@ def _of_coordinator(row: CoordinatorState, impediment: str) -> Iterator[Finding]
             name, f"the standby {name} is {row.state}", "start it, or check its log"
         )
     elif impediment:
-        remedy = "it leaves the lease to any other; check AQUIFER_COORDINATOR_STORAGE__ENDPOINTS and its log"
+        remedy = "it leaves the lease to any other. If storage and its store are up, check `AQUIFER_COORDINATOR_STORAGE__ENDPOINTS` and the coordinator's log"
         yield FindingCode.COORDINATOR_IMPAIRED.found(
             name, f"the {row.role} {name} is impaired: {impediment}", remedy
         )
