@@ -1,6 +1,5 @@
 """A coordinated partition on one broker, which is its home or only serves its consumers."""
 
-import math
 import time
 
 from aquifer_core.cluster_metadata.topology import PartitionInfo
@@ -18,7 +17,6 @@ class CoordinatedPartition(Partition):
     Attributes:
         is_ready: The tail has reached the journal's end once.
         joined_epoch: The leader epoch that the journal has recorded and the tail has reached.
-        crossed_zones_s: The monotonic time at which it last served a consumer that would not go to the broker in its rack.
     """
 
     log: Tail
@@ -27,7 +25,6 @@ class CoordinatedPartition(Partition):
         super().__init__(log, info, context, log.waiters)
         self.is_ready = False
         self.joined_epoch = -1
-        self.crossed_zones_s = -math.inf
 
     def start(self, *, may_lead: bool) -> None:
         """Takes the role that is due. The home leads once the journal has its epoch, which later batches then carry."""

@@ -1,5 +1,6 @@
 """What handlers know of a partition on this broker, whichever kind it is."""
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -55,9 +56,11 @@ class Partition(ABC):
     Attributes:
         was_read: A consumer has asked for it since this was last cleared.
         writes_batches: New batches carry `leader_epoch`. False in a read replica.
+        crossed_zones_s: The monotonic time at which it last served a consumer that would not go to the broker in its rack.
     """
 
     writes_batches = True
+    crossed_zones_s = -math.inf
 
     def __init__(
         self, log: Log, info: PartitionInfo, context: PartitionContext, waiters: LogWaiters

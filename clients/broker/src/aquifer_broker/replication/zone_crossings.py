@@ -8,7 +8,6 @@ from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.text.escaping import shell_word
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.selector import REFERRAL_INTERVAL_S
 
@@ -21,7 +20,7 @@ async def zone_crossings(view: ClusterView, partitions: HostedPartitions) -> lis
     topics = {
         partition.topic_id_partition.topic
         for partition in partitions.hosted()
-        if isinstance(partition, CoordinatedPartition) and partition.crossed_zones_s > since_s
+        if partition.crossed_zones_s > since_s
     }
     zones = len({broker.rack for broker in serving(view.brokers.values(), coordinated=True)})
     return [
