@@ -210,7 +210,7 @@ class CreatePartitionsHandler(ApiHandler):
         shown = kind.shown_factor(view, factor)
         sizes = {len(assignment.broker_ids) for assignment in requested.assignments}
         if wrong := sizes - {factor, shown}:
-            return f"a new partition is assigned {min(wrong)} replicas, but the topic has {shown}; assign as many"
+            return f"a new partition has {min(wrong)} replicas, but the replication factor is {shown}; assign as many brokers"
         return None
 
     def _grown(self, name: str, count: int) -> TopicInfo | None:
