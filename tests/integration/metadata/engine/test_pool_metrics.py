@@ -82,7 +82,7 @@ async def test_connections_in_use_and_idle_are_counted_separately(database_dsn: 
         assert (values["count.used"], values["count.idle"]) == (0, POOL_SIZE)
         assert values["max"] == POOL_SIZE
         assert values["create_time"] == values["wait_time"] == values["use_time"] == POOL_SIZE
-        assert "timeouts" not in values
+        assert values["timeouts"] == values["aquifer.db.connection.invalidations"] == 0
     assert "count.used" not in pool.values(), "a closed pool is not shown"
 
 
