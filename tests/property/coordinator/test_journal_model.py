@@ -1,6 +1,7 @@
 """The rules of the coordinator's journal hold in every state of their model, and each is needed."""
 
 import pytest
+from fixtures.coordinator import shards_model
 from fixtures.journal_model import Bounds, Model, Mutant
 
 
@@ -18,3 +19,18 @@ def test_a_weakened_rule_loses_or_repeats_an_entry(mutant):
     bounds = Bounds(1, 2) if mutant is Mutant.ONE_GENERATION else Bounds(1, 1)
 
     assert Model(bounds, mutant).explore()[1]
+
+
+def test_the_rules_hold_on_two_shards_and_let_their_shared_file_go():
+    reached, violation = shards_model.Model().explore()
+
+    assert violation is None
+    assert any(
+        each.has_manifest and not each.has_file and all(x.is_acknowledged for x in each.shards)
+        for each in reached
+    )
+
+
+@pytest.mark.parametrize("mutant", shards_model.Mutant)
+def test_each_rule_between_shards_is_needed(mutant):
+    assert shards_model.Model(mutant).explore()[1]
