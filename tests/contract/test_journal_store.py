@@ -18,15 +18,16 @@ from aquifer_core.formats.log_dir._producer_rows import join_snapshots
 from aquifer_core.formats.log_dir.producer_snapshot import decode_producers
 from aquifer_core.journal._stubs import stub, stub_size
 from aquifer_core.journal.entries import Bounds
+from aquifer_core.journal.generations import start_of
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.rounds import Head, Round
-from aquifer_core.journal.store import Checkpoint, Chunk, Lease, StoredLog
+from aquifer_core.journal.store import Checkpoint, Chunk, Lease, ShardClaim, ShardReport, StoredLog
 from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4
 from aquifer_metadata.adapters.postgres.journal import store as sql_store
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from fixtures.coordinator.commits import KEYS, TOPIC_ID, snapshot_with
-from fixtures.coordinator.journals import MemoryJournal, now_s
+from fixtures.coordinator.journals import MemoryJournal, MemoryShards, now_s
 from fixtures.coordinator.services import start_logs
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.metadata.postgres import new_database
@@ -48,8 +49,10 @@ class Postgres(GrpcJournalStore):
         with psycopg.connect(self.dsn) as connection:
             connection.execute(statements)
 
-    def set_lease(self, left_s):
-        self.sql(f"UPDATE journal_shard SET lease_expires_at = now() + interval '{left_s} s'")
+    def set_lease(self, left_s, where="true"):
+        self.sql(
+            f"UPDATE journal_shard SET lease_expires_at = now() + interval '{left_s} s' WHERE {where}"
+        )
 
     def keep_coordinators(self):
         self.sql("UPDATE coordinator SET seen_at = now() + interval '1 hour'")
@@ -130,6 +133,68 @@ async def test_a_lease_is_exclusive_and_continues_in_a_new_term_once_it_has_ende
     with pytest.raises(NotLeaderError):
         await write(store, first, 1)
     assert (await claim(store, "a")).term > first.term
+
+
+@pytest.mark.parametrize("kind", ["postgres", "memory"])
+async def test_a_claim_takes_only_wanted_shards_and_reports_on_each(kind, postgres):
+    postgres.sql(_RESET)
+    start_logs(postgres.dsn, len(KEYS), shards=3)
+    store = postgres if kind == "postgres" else MemoryShards(3)
+
+    async def claim_of(owner, wanted, reports=()):
+        await store.claim(owner, owner, "all", "", ShardClaim(frozenset(wanted), dict(reports)))
+        postgres.set_lease(3600, "owner <> ''")
+        postgres.keep_coordinators()
+        return await store.describe()
+
+    await claim_of("a", [0, 2])
+    await claim_of("b", [2])
+    await claim_of("c", [])
+    shards = await claim_of("a", [], {2: ShardReport("it hurts", 0.5, 100)})
+
+    assert [
+        (each.owner, each.problem, each.load, each.batches_per_s) for each in shards.shards
+    ] == [
+        ("a", "", 0, 0),
+        ("", "", 0, 0),
+        ("a", "it hurts", 0.5, 100),
+    ]
+    assert shards.candidates == {"a": set(), "b": {2}, "c": set()}
+    await store.release(Lease(2, shards.shards[2].term))
+    assert [each.address for each in (await store.describe()).shards] == ["a", "", "b"]
+
+
+async def test_a_missing_shard_marks_the_database_unless_a_rebuild_has_left_it_out(postgres):
+    rebuilt = start_of(1).sequence
+    postgres.sql(f"UPDATE journal_shard SET head_sequence = {rebuilt + 1}")
+    await postgres.require_round(1, 5)
+    await postgres.require_round(1, rebuilt)
+
+    with pytest.raises(UnavailableError, match="shard 1 ends at round 0") as raised:
+        await postgres.require_round(1, rebuilt + 1)
+    assert raised.value.reason is ErrorReason.DATABASE_OUTDATED
+
+
+async def test_the_lowest_floor_and_every_shards_chunks_keep_an_epoch(postgres):
+    postgres.sql(_RESET)
+    start_logs(postgres.dsn, len(KEYS), shards=2)
+    shards = (await postgres.claim("a", "a:1")).shards
+    postgres.set_lease(3600)
+    for info, floor in zip(shards, (9, 5), strict=True):
+        lease, epoch = Lease(info.shard, info.term), info.shard + 1
+        await postgres.append(lease, Head(), Round.after(Head(), info.term, 10, b""))
+        chunks = [Chunk(key, 0, 1, epoch, epoch, b"x") for key in KEYS[:2]]
+        await postgres.checkpoint(lease, saved(1, chunks=chunks, floor=floor))
+
+    use = await postgres.epoch_use()
+    assert (use.floor, use.used) == (5, {(1, 1), (2, 2)})
+    assert (await postgres.epoch_use(1)).used == {(2, 2)}
+
+
+@pytest.mark.parametrize("load", [-1, float("nan"), float("inf")])
+async def test_an_impossible_load_is_refused(postgres, load):
+    with pytest.raises(InvalidRequestError, match="finite"):
+        await postgres.claim("a", "a:1", shards=ShardClaim(frozenset(), {0: ShardReport("", load)}))
 
 
 async def test_one_of_many_claims_wins(store):

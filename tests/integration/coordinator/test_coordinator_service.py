@@ -157,7 +157,7 @@ async def test_the_process_reports_its_work_and_hands_over_on_sigterm(
         assert await ordered(services, await new_commit(services)) == (0, 0)
         assert await check((await services.shard()).address, deadline_s=30) is None
         wanted = {
-            ("aquifer.coordinator.batches", "accepted"),
+            ("aquifer.coordinator.batches", "accepted", "0"),
             ("aquifer.coordinator.shards", "owner"),
             ("aquifer.coordinator.partitions",),
             ("aquifer.coordinator.remembered_results",),

@@ -12,11 +12,13 @@ from aquifer_admin.recovery.journal import writer
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.errors import PreconditionError, UnavailableError
-from aquifer_core.journal.entries import Bounds, encode_floor, split_entries
+from aquifer_core.journal.entries import Bounds, Kind, Marker, encode_floor, split_entries
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, StoredLog
 from aquifer_core.producers.state import ProducerState
+from aquifer_core.runtime.clock import SystemClock
+from aquifer_manager.adapters import manifest_writer
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import register
 from fixtures.metadata.postgres import new_database
@@ -26,6 +28,7 @@ from fixtures.stored_journal import (
     LostCluster,
     client_batch,
     key_of,
+    marker,
     placed,
     producers_after,
 )
@@ -381,3 +384,72 @@ async def test_a_topic_created_with_a_known_id_continues_its_log(cluster, lost):
     assert "diskless.mode=coordinator" in await create({})
     assert not await create(COORDINATED)
     assert (await cluster.log()).end_offset == 15
+
+
+async def test_each_shard_keeps_its_logs_and_its_own_floor(cluster, lost):
+    """The owner of shard 1 has died with unmirrored batches, and the floor of shard 0 has passed their files."""
+    u, unknown, gone = map(builders.topic_id_partition, ("u", "unknown", "gone"))
+    second, third = lost.with_shard(1), lost.with_shard(2)
+    lost.write_manifest(T, u, shards={"u": 1}, deleted=[gone])
+    await second.mirrored(None, encode_floor(4))
+    await third.mirrored(gone, Bounds().encode())
+    await third.mirrored(None, encode_floor(4))
+    [mirrored, _never_committed] = await lost.upload(T, client_batch(), client_batch())
+    await lost.mirrored(T, placed(mirrored, 0))
+    [acknowledged] = await second.upload(u, client_batch())
+    [of_new_topic] = await second.upload(unknown, client_batch())
+    lost.wal_epoch = 6
+    await lost.mirrored(None, encode_floor(5))
+
+    for loses_database in (False, True, False):
+        assert (await cluster.json(APPLY))["journal"]["damage"] == []
+        assert await cluster.entries() == [placed(mirrored, 0)]
+        assert await cluster.entries(u) == [placed(acknowledged, 0, NEW_EPOCH)]
+        assert await cluster.entries(unknown) == [placed(of_new_topic, 0, NEW_EPOCH)]
+        topics = await cluster.topics()
+        assert [topics[name].partitions[0].shard for name in "tu"] == [0, 1]
+        assert await cluster.journal.logs(1, [key_of(u)])
+        names = await lost.mirror.objects()
+        for info in (await cluster.journal.describe()).shards:
+            last = max(each.last_sequence for each in names if each.shard == info.shard)
+            assert last == info.head.sequence == info.checkpoint_sequence
+        await cluster.journal.require_round(2, third.head.sequence)
+        if loses_database:
+            await cluster.lose_database()
+
+
+async def test_a_commit_in_one_shard_ends_the_transaction_in_another_if_it_is_certain(
+    cluster, lost
+):
+    """The producers 7 and 9 take a new epoch for each transaction; 8 does not. An earlier transaction of 9 is undecided."""
+    u, second = builders.topic_id_partition("u"), lost.with_shard(1)
+    lost.write_manifest(T, u, shards={"u": 1})
+
+    def batch(producer, epoch=0):
+        return client_batch(producer=producer, epoch=epoch, transactional=True)
+
+    stored = await lost.upload(T, batch(7), batch(8), batch(9, 1), batch(7, 1))
+    ends = [marker(3, 7, commit=True, epoch=1), marker(4, 8, commit=True)]
+    ends.append(marker(5, 9, commit=True, epoch=2))
+    ends += [placed(stored[3], 6), marker(7, 7, commit=True, epoch=2)]
+    await lost.mirrored(T, *map(placed, stored, range(3)), *ends)
+    first, *_ = await second.upload(u, batch(7), batch(8), batch(9), batch(9, 1), batch(7, 1))
+    await second.mirrored(u, placed(first, 0))
+
+    rows = (await cluster.json(APPLY))["journal"]["partitions"]
+
+    assert [each["open_transactions"] for each in rows] == [0, 2]
+    markers = [Marker.decode(x) for x in await cluster.entries(u) if x[0] == Kind.MARKER]
+    assert [(x.offset, x.producer_id, x.commit) for x in markers] == [(4, 7, True), (6, 7, True)]
+
+
+async def test_the_manifest_waits_for_the_mirror_of_each_shard(cluster, lost, monkeypatch):
+    monkeypatch.setattr(manifest_writer, "_MIRROR_WAITS_S", (0,))
+    await three_rounds(lost)
+    async with cluster.session() as session:
+        channels = cluster.channel, session.storage.connection
+        manifests = manifest_writer.ManifestWriter(*channels, clock=SystemClock(), interval_s=30)
+        with pytest.raises(UnavailableError, match=r"round 1 .* in shard 1"):
+            await manifests._await_mirror("lost", {0: 3, 1: 1})
+        await lost.with_shard(1).mirrored(None, encode_floor(4))
+        await manifests._await_mirror("lost", {0: 3, 1: 1})

@@ -6,11 +6,11 @@ from aquifer_coordinator.adapters import lease_keeper
 from aquifer_coordinator.adapters.lease_keeper import STUCK_S, Claim, LeaseKeeper
 from aquifer_coordinator.adapters.ownership import Ownership
 from aquifer_coordinator.domain.shard import ShardOptions, ShardPorts
-from aquifer_core.journal.store import LEASE_S
+from aquifer_core.journal.store import LEASE_S, ShardClaim
 from fixtures.coordinator.commits import KEYS
 from fixtures.coordinator.journals import LoopClock, MemoryJournal, MemoryMirror
 
-CLAIM = Claim("a", "a:1", "", "")
+CLAIM = Claim("a", "a:1", "", "", ShardClaim(frozenset(), {}))
 
 
 def renewals(seconds, note):
@@ -55,4 +55,6 @@ async def test_an_owners_claim_is_repeated_while_its_event_loop_is_blocked(monke
         times_s.append(LEASE_S / 2)
 
         assert is_renewed.wait(60)
-        assert claims == [Claim(journal.info.owner, "a:1", "", "")]
+        [claim] = claims
+        assert claim[:4] == (journal.info.owner, "a:1", "", "")
+        assert not claim.shards.wanted

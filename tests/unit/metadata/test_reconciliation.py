@@ -181,8 +181,8 @@ def test_a_topic_from_segments_alone_has_unlimited_retention():
 
 def test_a_manifest_may_have_unknown_fields_but_not_a_newer_format():
     assert decode(gzip.compress(json.dumps(MANIFEST | {"later": []}).encode())).version == 3
-    with pytest.raises(InvalidRequestError, match="format 2"):
-        decode(gzip.compress(b'{"format": 2}'))
+    with pytest.raises(InvalidRequestError, match="format 3"):
+        decode(gzip.compress(b'{"format": 3}'))
 
 
 def test_a_truncated_or_altered_manifest_is_detected():

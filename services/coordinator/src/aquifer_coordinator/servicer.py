@@ -38,7 +38,7 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
         commits = decode_commits(request.commits)
         shard = await self._shard_for(request.shard, commits)
         results = await shard.commit(commits, request.transactional_ids)
-        _count(results)
+        _count(results, request.shard)
         return pb.CommitBatchesResponse(results=encode_results(results))
 
     async def WriteMarkers(
@@ -75,6 +75,10 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
         return await self._shard(number)
 
 
-def _count(results: Iterable[Result]) -> None:
+def _count(results: Iterable[Result], shard: int) -> None:
     for code, count in Counter([result.error_code for result in results]).items():
-        _BATCHES.add(count, {semconv.COORDINATOR_DECISION.key: _DECISIONS.get(code, "refused")})
+        decision = _DECISIONS.get(code, "refused")
+        _BATCHES.add(
+            count,
+            {semconv.COORDINATOR_DECISION.key: decision, semconv.COORDINATOR_SHARD.key: str(shard)},
+        )

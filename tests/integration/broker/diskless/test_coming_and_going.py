@@ -89,7 +89,7 @@ async def until_written(topic):
 
 def cut_from_coordinator(monkeypatch, node):
     client, call = (
-        node.services.wal_writers[Sequencer.BATCH_COORDINATOR]._committer._client,
+        node.services.wal_writers[Sequencer.BATCH_COORDINATOR]._committer._clients.of(0),
         CoordinatorClient._call,
     )
 

@@ -260,10 +260,10 @@ async def test_a_delayed_marker_does_not_end_the_next_transaction(cluster, monke
     delayed = []
 
     def delay_first(send):
-        async def end_transaction(keys, request):
+        async def end_transaction(*request):
             if delayed:
-                return await send(keys, request)
-            delayed.append(lambda: send(keys, request))
+                return await send(*request)
+            delayed.append(lambda: send(*request))
             raise UnavailableError("no response")
 
         return end_transaction
@@ -300,22 +300,15 @@ async def test_an_outage_causes_retriable_errors_and_neither_uploads_nor_duplica
 
     monkeypatch.setattr(CoordinatorClient, "commit", lose_response)
     in_doubt = asyncio.create_task(probe.produce(None, "t", batch(b"once")))
-    await eventually(
-        lambda: (
-            cluster.nodes[1].services.wal_writers[Sequencer.BATCH_COORDINATOR]._committer.is_failing
-        )
+    committer = (
+        cluster.nodes[1]
+        .services.wal_writers[Sequencer.BATCH_COORDINATOR]
+        ._committer.of(0)
+        .committer
     )
+    await eventually(lambda: committer.is_failing)
     held = asyncio.create_task(probe.produce(None, "t", batch(b"held", 0, producer_id=8)))
-    await eventually(
-        lambda: (
-            len(
-                cluster.nodes[1]
-                .services.wal_writers[Sequencer.BATCH_COORDINATOR]
-                ._committer._pending
-            )
-            == 2
-        )
-    )
+    await eventually(lambda: len(committer._pending) == 2)
     monkeypatch.setattr(committer, "_PATIENCE_S", 0)
     assert (await probe.produce(None, "t", batch(b"no", 0))).error_code.retriable
     files = set(cluster.wal_files())

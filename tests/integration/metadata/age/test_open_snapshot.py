@@ -11,7 +11,7 @@ from aquifer_core.journal.rounds import Round
 from aquifer_core.journal.store import Lease
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
-from aquifer_metadata.adapters.postgres.journal.new_logs import start_shard
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_shards
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from fixtures.metadata.database_work import counted_database, work_of
@@ -64,7 +64,7 @@ async def test_an_open_snapshot_adds_no_pages_to_an_acknowledgement(metadata_dsn
                     assert (await positions.history({WRITER, OLD_WRITER})).newest == position
                     await log.put(await log.get("sink") or STATE)
 
-            await database.write(start_shard)
+            await database.write(start_shards)
             return (await work_of(database, acknowledge)).pages / 12
 
     plain = await pages()
@@ -104,13 +104,13 @@ async def test_an_older_service_shares_the_head(metadata_database):
     """DL-57: rule J1."""
     await initialize_cluster(metadata_database)
     journal = SqlJournalStore(metadata_database)
-    await metadata_database.write(start_shard)
+    await metadata_database.write(start_shards)
     lease, added = await next_round(journal)
     rival = Round.after(added.previous, lease.term, 2, b"")
 
     values = {"previous": rival.previous.hash, "hash": rival.head.hash}
     assert await metadata_database.execute(OLD_APPEND, values) == 1
-    await metadata_database.write(start_shard)
+    await metadata_database.write(start_shards)
 
     with pytest.raises(NotLeaderError):
         await journal.append(lease, added.previous, added)

@@ -18,7 +18,7 @@ from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.entries import Bounds
-from aquifer_core.journal.logs import ONLY_SHARD, log_key
+from aquifer_core.journal.logs import log_key
 from aquifer_core.journal.store import StoredLog
 from aquifer_metadata.adapters.postgres.conversion.store import SqlConversionStore
 from aquifer_metadata.domain.conversion import phases
@@ -90,7 +90,7 @@ async def test_only_the_present_leader_seeds_the_journal(
         return is_coordinated((await topic()).configs)
 
     await eventually(is_converted)
-    assert await journal.logs(ONLY_SHARD, [key]) == [final.log]
+    assert await journal.logs(0, [key]) == [final.log]
     [home] = (await topic()).partitions
     assert (list(home.replicas), home.leader, home.leader_epoch) == ([second], second, 2)
 

@@ -26,10 +26,10 @@ class Journal:
         return MirrorObject(EPOCHS[sequence], 0, 10, sequence)
 
     async def describe(self):
-        shard = SimpleNamespace(head=self.head, checkpoint_sequence=self.checkpoint)
+        shard = SimpleNamespace(shard=0, head=self.head, checkpoint_sequence=self.checkpoint)
         return SimpleNamespace(cluster_id="c", wal_floor=4, shards=(shard,))
 
-    async def epoch_use(self):
+    async def epoch_use(self, shard=None):
         return self.use
 
     async def objects(self):

@@ -195,6 +195,7 @@ async def plan_own_restore(
     restore.read_only = listing.read_only
     if restore.result.cluster_id in listing.hand_over_cluster_ids:
         await _read_hand_overs(storage, restore)
+    restore.options.restores_shards = True
     restore.options.restores_journal = (
         bool(restore.result.known_logs or restore.damage)
         or restore.result.cluster_id in listing.journal_cluster_ids

@@ -27,6 +27,7 @@ from aquifer_core.errors import AquiferError, InvalidConfigurationError, Unavail
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
 from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal._shards import SHARDS_FEATURE
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
@@ -409,6 +410,7 @@ class BrokerNode:
                 THROTTLE_FEATURE,
                 DEPARTURE_FEATURE,
                 COMPACTION_FEATURE,
+                SHARDS_FEATURE,
                 DECLARED_STARTS_FEATURE,
                 DECLARED_FACTOR_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),

@@ -6,7 +6,6 @@ from contextvars import copy_context
 from dataclasses import dataclass, replace
 from functools import cache, partial
 
-from aquifer_core.journal.logs import ONLY_SHARD
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.known_bounds import declare_log_starts
@@ -166,12 +165,14 @@ def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> Coordinat
     @cache
     def connect() -> Journal:
         # Imported on use: a broker without remote storage rarely needs the clients.
-        from aquifer_client.journal.coordinator import CoordinatorClient  # noqa: PLC0415
+        from aquifer_client.journal._shard_clients import ShardClients  # noqa: PLC0415
         from aquifer_client.journal.store import GrpcJournalStore  # noqa: PLC0415
 
-        store = GrpcJournalStore(channel)
-        client = CoordinatorClient(ONLY_SHARD, store, client_settings(base.config.values))
-        return Journal(store, connections.push_async_exit(client).end_transaction)
+        clients = ShardClients(GrpcJournalStore(channel), client_settings(base.config.values))
+        connections.push_async_exit(clients)
+        return Journal(
+            clients.store, lambda shard, keys, end: clients.of(shard).end_transaction(keys, end)
+        )
 
     # The context of the start-up has the cluster's identity.
     return CoordinatedMarkers(base.view, partial(copy_context().run, connect))

@@ -5,14 +5,15 @@ from dataclasses import dataclass
 from functools import partial
 
 from aquifer_client import RemoteRoleConfig
-from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_client.journal._shard_clients import ShardClients
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, find_metadata_topic
 from aquifer_core.cluster_metadata.wal import WalStore
 from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import UnavailableError
-from aquifer_core.journal.logs import ONLY_SHARD, wal_namespace
+from aquifer_core.journal._shards import MAX_SHARDS, name_in_shard
+from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.channel import Channel, connect
 
 from aquifer_broker.app.parts import Foundation
@@ -65,7 +66,7 @@ class RemoteStorage:
         """Enables diskless topics if the broker has the storage service; `running` stops them."""
         if self.wal_store is None:
             return None, None
-        client, coordinated_store = await _connect_coordinator(running, base)
+        clients, coordinated_store = await _connect_coordinator(running, base)
         store = PatientStore(self.wal_store)
         diskless = DisklessComponents(
             base.config.read(DisklessSettings),
@@ -80,7 +81,7 @@ class RemoteStorage:
             metadata=self.tiering.metadata,
             register=self.tiering.manager.register_wal_file,
             coordinated=CoordinatedPorts(
-                client=client, store=coordinated_store, bootstrap=self.tiering.bootstrap
+                clients=clients, store=coordinated_store, bootstrap=self.tiering.bootstrap
             ),
         )
         self.tiering.log_usages.cache = diskless.cache
@@ -110,11 +111,10 @@ class RemoteStorage:
             lambda: store.is_troubled or coordinated_store.is_troubled,
             partial(probe_storage, node_id, view, stores),
         )
-        coordinator = Dependency(diskless.misses_coordinator, partial(client.commit, (), {}))
         withdrawal = Withdrawal(
             {
                 "storage service": storage,
-                "batch coordinator": coordinator,
+                **_coordinators(diskless, clients),
                 "log directories": _log_dirs(base),
             },
             node_id=node_id,
@@ -124,6 +124,20 @@ class RemoteStorage:
         )
         peer_requests.register(RequestKind.PROBE_NEED, withdrawal.probe_for)
         return diskless, withdrawal
+
+
+def _coordinators(diskless: DisklessComponents, clients: ShardClients) -> dict[str, Dependency]:
+    """The dependency on the owner of each shard. Brokers compare them one by one, so a shard that is down for all moves nothing."""
+
+    async def probe(shard: int) -> None:
+        await clients.of(shard).commit((), {})
+
+    return {
+        name_in_shard("batch coordinator", shard): Dependency(
+            partial(diskless.misses_coordinator, shard), partial(probe, shard)
+        )
+        for shard in range(MAX_SHARDS)
+    }
 
 
 def _log_dirs(base: Foundation) -> Dependency:
@@ -142,11 +156,11 @@ def _log_dirs(base: Foundation) -> Dependency:
 
 async def _connect_coordinator(
     running: AsyncExitStack, base: Foundation
-) -> tuple[CoordinatorClient, PatientStore]:
-    """Connects to the batch coordinator, and to the store of the coordinated topics' WAL files."""
+) -> tuple[ShardClients, PatientStore]:
+    """Connects to the batch coordinators, and to the store of the coordinated topics' WAL files."""
     config, cluster_id = base.config, base.view.cluster_id or ""
     journal = GrpcJournalStore(await _connect_metadata(running, base))
-    client = CoordinatorClient(ONLY_SHARD, journal, client_settings(config.values))
+    clients = ShardClients(journal, client_settings(config.values))
     store = await connect_store(
         running,
         wal_namespace(cluster_id),
@@ -154,7 +168,7 @@ async def _connect_coordinator(
         config.read(DisklessSettings).storage_endpoints,
     )
     assert store is not None
-    return await running.enter_async_context(client), PatientStore(store)
+    return await running.enter_async_context(clients), PatientStore(store)
 
 
 async def _connect_hand_overs(running: AsyncExitStack, base: Foundation) -> HandOverClient:

@@ -27,6 +27,8 @@ from aquifer_core.cluster_metadata.zones import (
 )
 from aquifer_core.config.declared import declared_factor
 from aquifer_core.config.topic import diskless_mode, is_coordinated
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.leader_epoch import LeaderEpochEntry
 
@@ -341,6 +343,13 @@ def kind_of_log(log: Log) -> TopicKind:
 def has_coordinated_topics(view: ClusterView) -> bool:
     """Whether the cluster has a coordinated topic."""
     return any(is_coordinated(topic.configs) for topic in view.topics.values())
+
+
+def shard_of(view: ClusterView, partition: TopicIdPartition) -> int:
+    """The shard of a coordinated partition. The first stands in for that of a deleted one, and knows no other shard's logs."""
+    topic = view.topic_by_id(partition.topic_id)
+    info = topic and topic.partition(partition.partition)
+    return info.shard if info else FIRST_SHARD
 
 
 def tail_brokers(view: ClusterView, listener: str) -> dict[str, tuple[int, ...]]:

@@ -1,7 +1,7 @@
 """The interface between the WAL writer and the sequencer that gives its batches their offsets."""
 
 import asyncio
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
@@ -67,8 +67,8 @@ class Committer(Protocol):
     adds_to_transactions: bool
     """Whether the sequencer adds a batch's partition to its transaction (KIP-890). If not, the uploader must."""
 
-    def refusal(self) -> CommitResult | None:
-        """Returns the error for new batches while nothing can be committed, so that they are not uploaded in vain."""
+    def refusal(self, partitions: Iterable[TopicIdPartition]) -> CommitResult | None:
+        """Returns the error for new batches while one of their partitions can commit nothing, so that they are not uploaded in vain."""
 
     def commit(self, batches: Sequence[StoredBatch]) -> None:
         """Commits each batch at most once, after its predecessor, and calls back later."""

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, Self
 
 import structlog
-from aquifer_client.journal.coordinator import CoordinatorClient
+from aquifer_client.journal._shard_clients import ShardClients
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.wal import WalFileId, WalReport, WalSection, WalStore
 from aquifer_core.errors import AquiferError
@@ -21,8 +21,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import release, telemetry
-from aquifer_broker.diskless.coordinated.committer import CoordinatorCommitter
-from aquifer_broker.diskless.coordinated.followed_logs import FollowedLogs
+from aquifer_broker.diskless.coordinated.shards import ShardLinks
 from aquifer_broker.diskless.leader_based import reports
 from aquifer_broker.diskless.leader_based.components import LeaderBasedComponents, Register
 from aquifer_broker.diskless.leader_based.leader import Append
@@ -34,7 +33,7 @@ from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.sweeps import Sweeps
 from aquifer_broker.diskless.upkeep import SegmentUpkeep
 from aquifer_broker.diskless.windows import ProducerWindows
-from aquifer_broker.diskless.writer import WalWriter
+from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.manager import LogManager
@@ -58,7 +57,7 @@ _MAX_REFRESHES: Final = 8
 class CoordinatedPorts:
     """What coordinated topics need. Their WAL files have a `store` of their own."""
 
-    client: CoordinatorClient
+    clients: ShardClients
     store: WalStore
     bootstrap: RemoteBootstrap
 
@@ -116,20 +115,21 @@ class DisklessComponents:
                 store=store, committer=self._leader_based.committer, on_stored=self._register
             )
         }
-        self._followed: FollowedLogs | None = None
-        self._committer: CoordinatorCommitter | None = None
+        self._shards: ShardLinks | None = None
         if coordinated is not None:
-            client, downloads = (
-                coordinated.client,
-                WalDownloads(coordinated.store, self.cache, tasks),
+            downloads = WalDownloads(coordinated.store, self.cache, tasks)
+            self._shards = ShardLinks(
+                coordinated.clients,
+                view=view,
+                partitions=partitions,
+                bootstrap=coordinated.bootstrap,
+                tasks=tasks,
+                downloads=downloads,
+                max_stalled_batches=settings.buffer_bytes // 2 // ENTRY_BYTES,
             )
-            self._followed = FollowedLogs(
-                client, partitions, coordinated.bootstrap, tasks, downloads
-            )
-            self._committer = CoordinatorCommitter(client, tasks, self._followed.note_acknowledged)
             self._downloads[Sequencer.BATCH_COORDINATOR] = downloads
             self.writers[Sequencer.BATCH_COORDINATOR] = new_writer(
-                store=coordinated.store, committer=self._committer, on_stored=self._remember
+                store=coordinated.store, committer=self._shards, on_stored=self._remember
             )
         budget = RollBudget(
             settings.segment_ms,
@@ -160,16 +160,16 @@ class DisklessComponents:
             await self._running.enter_async_context(
                 SupervisedLoop(name, run, interval_s=_INTERVAL_S)
             )
-        for loop in self._followed.loops if self._followed else ():
-            await self._running.enter_async_context(loop)
+        if self._shards is not None:
+            self._shards.may_start.set()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._running.aclose()
 
-    def misses_coordinator(self) -> bool:
-        """Whether the latest request to the batch coordinator, to commit or to follow logs, has failed."""
-        return any(part and part.is_failing for part in (self._committer, self._followed))
+    def misses_coordinator(self, shard: int) -> bool:
+        """Whether the latest request to a shard's batch coordinator has failed."""
+        return self._shards is not None and self._shards.is_failing(shard)
 
     def give_up(self, cause: str) -> None:
         """Fails all batches without a result, so that their producers turn to another broker."""

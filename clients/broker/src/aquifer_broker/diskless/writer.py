@@ -41,7 +41,7 @@ logger = structlog.get_logger(__name__)
 
 _PUT_TIMEOUT_S: Final = 10.0
 # Bookkeeping per batch, charged to the buffer until the batch has a result.
-_ENTRY_BYTES: Final = 2048
+ENTRY_BYTES: Final = 2048
 _MAX_FILE_BATCHES: Final = 4096
 _EARLY_SHARE: Final = 0.9
 _IRREGULAR_S: Final = 5.0
@@ -211,9 +211,9 @@ class WalWriter:
         """Buffers a validated batch, waiting for room."""
         header, data = batch.header, _detached(batch)
         write = Write(partition, _key(partition, header, request.connection), request, header)
-        refusal, size_bytes = self._committer.refusal(), len(data)
-        if refusal is None and not self.buffer.try_acquire(size_bytes + _ENTRY_BYTES):
-            refusal = await self._await_room(size_bytes + _ENTRY_BYTES, request.deadline_s)
+        refusal, size_bytes = self._committer.refusal((partition,)), len(data)
+        if refusal is None and not self.buffer.try_acquire(size_bytes + ENTRY_BYTES):
+            refusal = await self._await_room(size_bytes + ENTRY_BYTES, request.deadline_s)
         if refusal is None:
             self._gather([write], [data], request)
         else:
@@ -224,9 +224,9 @@ class WalWriter:
     async def add_all(self, batches: Sequence[NewBatch], request: WriteRequest) -> list[Write]:
         """Like `add` for each of one or more batches, but in one step if there is room for all."""
         contents = [data for _, _, data in batches]
-        weight = sum(map(len, contents)) + _ENTRY_BYTES * len(contents)
+        weight = sum(map(len, contents)) + ENTRY_BYTES * len(contents)
         if (
-            self._committer.refusal() is not None
+            self._committer.refusal(partition for partition, _, _ in batches) is not None
             or weight > self.buffer.capacity
             or not self.buffer.try_acquire(weight)
         ):
@@ -519,7 +519,7 @@ class WalWriter:
             self.round_trip_s = now_s - file.closed_s
             telemetry.record_stage("commit", now_s - file.stored_s)
         write.file = write.stored = None
-        self.buffer.release(_ENTRY_BYTES)
+        self.buffer.release(ENTRY_BYTES)
         _set_result(write, result)
         write.request.untrack(write)
 

@@ -20,6 +20,7 @@ from aquifer_core.journal.store import (
     Chunk,
     EpochUse,
     Lease,
+    ShardClaim,
     Shards,
     StoredLog,
 )
@@ -49,19 +50,22 @@ class GrpcJournalStore:
         return convert.shards_from_pb(response.shards)
 
     async def claim(
-        self, owner: str, address: str, problem: str = "", impediment: str = ""
+        self,
+        owner: str,
+        address: str,
+        problem: str = "",
+        impediment: str = "",
+        shards: ShardClaim | None = None,
     ) -> Shards:
-        request = pb.ClaimShardsRequest(
-            owner=owner, address=address, problem=problem, impediment=impediment
-        )
+        request = _claim_request(owner, address, problem, impediment, shards)
         response = await call_unary(self._stub.ClaimShards, request, deadline_s=_CLAIM_DEADLINE_S)
         return convert.shards_from_pb(response.shards)
 
-    def claim_blocking(self, owner: str, address: str, problem: str, impediment: str) -> None:
+    def claim_blocking(
+        self, owner: str, address: str, problem: str, impediment: str, shards: ShardClaim
+    ) -> None:
         """As `claim`, for a thread that must not depend on the event loop."""
-        request = pb.ClaimShardsRequest(
-            owner=owner, address=address, problem=problem, impediment=impediment
-        )
+        request = _claim_request(owner, address, problem, impediment, shards)
         self._channel.call_blocking(
             _CLAIM_METHOD, request.SerializeToString(), _BLOCKING_DEADLINE_S
         )
@@ -130,8 +134,9 @@ class GrpcJournalStore:
             whole = replace(checkpoint, logs=logs, amended=())
             await self._put(lease, whole, _released_parts(whole))
 
-    async def epoch_use(self) -> EpochUse | None:
-        response = await call_unary(self._stub.DescribeEpochUse, pb.DescribeEpochUseRequest())
+    async def epoch_use(self, shard: int | None = None) -> EpochUse | None:
+        request = pb.DescribeEpochUseRequest(shard=shard)
+        response = await call_unary(self._stub.DescribeEpochUse, request)
         if not response.cluster_id:
             return None
         used = frozenset((span.first, span.last) for span in response.used)
@@ -174,6 +179,18 @@ class GrpcJournalStore:
 
         async with aclosing(completed()) as messages:
             await call_upload(self._stub.PutCheckpoint, messages, deadline_s=_BULK_DEADLINE_S)
+
+
+def _claim_request(
+    owner: str, address: str, problem: str, impediment: str, shards: ShardClaim | None
+) -> pb.ClaimShardsRequest:
+    return pb.ClaimShardsRequest(
+        owner=owner,
+        address=address,
+        problem=problem,
+        impediment=impediment,
+        shards=None if shards is None else convert.shard_claim_to_pb(shards),
+    )
 
 
 def _packed_parts(checkpoint: Checkpoint) -> Iterator[pb.PutCheckpointRequest]:

@@ -135,6 +135,9 @@ COORDINATOR_RESULTS: Final = Bound(
 COORDINATOR_SESSIONS: Final = Bound(
     "Brokers that follow a coordinator", 2_000, "sessions", "Retry in a minute."
 )
+JOURNAL_SHARDS: Final = Bound(
+    "Shards of the journal", 64, "shards", "Further coordinators only stand by."
+)
 COORDINATOR_TEXT: Final = Bound(
     "Length of a coordinator's id, address or problem", 600, "characters", _SHORTEN
 )

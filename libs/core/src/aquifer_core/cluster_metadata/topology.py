@@ -121,6 +121,7 @@ class PartitionInfo:
         log_ends: Reported by live replicas while there is no leader, by broker id.
         leader_recovering: The log may have lost committed records, and takes no writes until its
             leader has reported where it resumes (KIP-704's leader recovery state).
+        shard: The shard of the journal that orders a coordinated partition. It never changes.
     """
 
     partition: int
@@ -135,6 +136,7 @@ class PartitionInfo:
     last_known_isr: tuple[int, ...] = ()
     log_ends: Mapping[int, LogEnd] = field(default_factory=dict, hash=False)
     leader_recovering: bool = False
+    shard: int = 0
 
     @property
     def adding_replicas(self) -> tuple[int, ...]:

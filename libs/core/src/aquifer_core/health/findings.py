@@ -55,6 +55,7 @@ class FindingCode(StrEnum):
     DEFAULTS_CHANGING = "defaults_changing", "warning", "Every broker states a new default, which takes effect within 30 s."
     COORDINATOR_DOWN = "coordinator_down", "error", "No batch coordinator serves a shard. Start one, or see its log."
     COORDINATOR_IMPAIRED = "coordinator_impaired", "warning", "A coordinator is down or cannot write the mirror. Repair it before a failover needs it."
+    COORDINATOR_BUSY = "coordinator_busy", "warning", "A coordinator's shards use over 70 % of its core. The finding says whether another coordinator would help."
     SHARD_NOT_SERVED = "shard_not_served", "error", "The coordinator with the lease cannot serve all partitions. The finding has its reason."
     JOURNAL_DAMAGED = "journal_damaged", "error", "The database lacks a part of the journal. Rebuild into an empty database."
     CHECKPOINT_BEHIND = "checkpoint_behind", "warning", "A coordinator stores no checkpoints, so WAL files accumulate. See its log."

@@ -14,9 +14,6 @@ LogKey = NewType("LogKey", bytes)
 
 NO_LOG: Final = LogKey(bytes(KEY_BYTES))
 
-ONLY_SHARD: Final = 0
-"""Tables and RPCs name a shard, but every partition is in this one."""
-
 
 def log_key(topic_id: KafkaUuid, partition: int) -> LogKey:
     """The key of a partition."""

@@ -1,7 +1,7 @@
 """The interfaces to a journal in the database and to its mirror in the bucket. The services' `.proto` files list the errors."""
 
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
 from aquifer_core.journal.entries import Bounds
@@ -29,6 +29,7 @@ class ShardInfo:
         checkpoint_sequence: The checkpoint and the mirror cover the rounds up to this one.
         floor: The newest WAL epoch whose files could get no more commits at the checkpoint.
         problem: Why the owner cannot serve the shard, or a part of it; usually empty.
+        load, batches_per_s: From the owner's `ShardReport`; 0 without an owner.
     """
 
     shard: int
@@ -39,16 +40,43 @@ class ShardInfo:
     checkpoint_sequence: int
     floor: int
     problem: str = ""
+    load: float = 0.0
+    batches_per_s: float = 0.0
+
+
+class ShardReport(NamedTuple):
+    """What an owner says of a shard. `load` is the share of a core that the shard has used in the last minute."""
+
+    problem: str = ""
+    load: float = 0.0
+    batches_per_s: float = 0.0
+
+
+class ShardClaim(NamedTuple):
+    """The part of a claim that concerns single shards.
+
+    Attributes:
+        wanted: The shards that the process takes as soon as they have no owner.
+        reports: Those of the shards that it owns.
+    """
+
+    wanted: frozenset[int]
+    reports: Mapping[int, ShardReport]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shards:
-    """All shards, with the cluster's WAL epoch and floor."""
+    """All shards, with the cluster's WAL epoch and floor.
+
+    Attributes:
+        candidates: By address, the shards wanted by each coordinator that has just made a `ShardClaim` without an impediment.
+    """
 
     cluster_id: str
     wal_epoch: int
     wal_floor: int
     shards: tuple[ShardInfo, ...]
+    candidates: Mapping[str, frozenset[int]] = field(default_factory=dict, hash=False)
 
 
 class StoredLog(NamedTuple):
@@ -113,9 +141,17 @@ class JournalStore(Protocol):
         """Reads the shards."""
 
     async def claim(
-        self, owner: str, address: str, problem: str = "", impediment: str = ""
+        self,
+        owner: str,
+        address: str,
+        problem: str = "",
+        impediment: str = "",
+        shards: ShardClaim | None = None,
     ) -> Shards:
-        """Renews a process's leases, and gives it the shards without an owner, unless it has an impediment and another process has none."""
+        """Renews a process's leases, and gives it the shards without an owner, unless it has an impediment and another process has none.
+
+        With `shards`, it gets only those that it wants, and each report's problem replaces `problem`.
+        """
 
     async def release(self, lease: Lease) -> None:
         """Ends a lease."""
@@ -124,7 +160,7 @@ class JournalStore(Protocol):
         """Adds a round if the head is `previous`. Without a round, it only checks the head."""
 
     async def require_round(self, shard: int, sequence: int) -> None:
-        """Marks the database as outdated if its head is before a round that it once had, and raises DATABASE_OUTDATED."""
+        """Marks the database as outdated if it lacks a round that it once had, or that round's shard, and raises DATABASE_OUTDATED."""
 
     def rounds(self, shard: int, after: int = 0) -> AsyncGenerator[Round, None]:
         """The rounds after a sequence that are not checkpointed, or whose files can still be committed, in order."""
@@ -147,8 +183,11 @@ class JournalStore(Protocol):
     async def checkpoint(self, lease: Lease, checkpoint: Checkpoint) -> None:
         """Stores a checkpoint, and drops the rounds and chunks that it makes needless."""
 
-    async def epoch_use(self) -> EpochUse | None:
-        """Returns which WAL epochs are still needed, or None while nothing may be deleted."""
+    async def epoch_use(self, shard: int | None = None) -> EpochUse | None:
+        """Returns which WAL epochs are still needed, or None while nothing may be deleted.
+
+        With a `shard`, only its chunks count as `used`. Such an answer allows no deletion.
+        """
 
 
 class MirrorObject(NamedTuple):

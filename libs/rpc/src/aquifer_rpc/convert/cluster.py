@@ -94,6 +94,7 @@ def partition_to_pb(value: PartitionInfo) -> pb.Partition:
         last_known_isr=value.last_known_isr,
         log_ends={broker_id: pb.LogEnd(**asdict(end)) for broker_id, end in value.log_ends.items()},
         leader_recovering=value.leader_recovering,
+        shard=value.shard,
     )
 
 
@@ -113,6 +114,7 @@ def partition_from_pb(message: pb.Partition) -> PartitionInfo:
         last_known_isr=tuple(message.last_known_isr[:]),
         log_ends={broker_id: _log_end(end) for broker_id, end in ends.items()} if ends else {},
         leader_recovering=message.leader_recovering,
+        shard=message.shard,
     )
 
 

@@ -11,7 +11,16 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.logs import KEY_BYTES, LogKey
 from aquifer_core.journal.rounds import Head
-from aquifer_core.journal.store import Chunk, Lease, MirrorObject, ShardInfo, Shards, StoredLog
+from aquifer_core.journal.store import (
+    Chunk,
+    Lease,
+    MirrorObject,
+    ShardClaim,
+    ShardInfo,
+    ShardReport,
+    Shards,
+    StoredLog,
+)
 
 _SNAPSHOT_PART_BYTES: Final = 1 << 20
 
@@ -63,8 +72,14 @@ def shards_to_pb(shards: Shards) -> pb.JournalShards:
                 checkpoint_sequence=shard.checkpoint_sequence,
                 floor=shard.floor,
                 problem=shard.problem,
+                load=shard.load,
+                batches_per_s=shard.batches_per_s,
             )
             for shard in shards.shards
+        ),
+        candidates=(
+            pb.ShardCandidate(address=address, wanted=wanted)
+            for address, wanted in shards.candidates.items()
         ),
     )
 
@@ -84,10 +99,28 @@ def shards_from_pb(message: pb.JournalShards) -> Shards:
                 checkpoint_sequence=shard.checkpoint_sequence,
                 floor=shard.floor,
                 problem=shard.problem,
+                load=shard.load,
+                batches_per_s=shard.batches_per_s,
             )
             for shard in message.shards
         ),
+        candidates={
+            candidate.address: frozenset(candidate.wanted) for candidate in message.candidates
+        },
     )
+
+
+def shard_claim_to_pb(claim: ShardClaim) -> pb.ShardClaim:
+    reports = {shard: pb.ShardReport(**report._asdict()) for shard, report in claim.reports.items()}
+    return pb.ShardClaim(wanted=claim.wanted, reports=reports)
+
+
+def shard_claim_from_pb(message: pb.ShardClaim) -> ShardClaim:
+    reports = {
+        shard: ShardReport(report.problem, report.load, report.batches_per_s)
+        for shard, report in message.reports.items()
+    }
+    return ShardClaim(frozenset(message.wanted), reports)
 
 
 def log_to_pb(log: StoredLog) -> pb.CoordinatedLog:

@@ -630,12 +630,13 @@ COORDINATOR_DECISION: Final = Attribute(
     doc="`accepted`, `refused`, or `deferred` until an earlier batch has arrived.",
 )
 COORDINATOR_ROLE: Final = Attribute(key="aquifer.coordinator.role", doc="`owner` or `standby`.")
+COORDINATOR_SHARD: Final = Attribute(key="aquifer.coordinator.shard", doc="A shard's number.")
 COORDINATOR_BATCHES: Final = Metric(
     name="aquifer.coordinator.batches",
     unit="{batch}",
     kind=InstrumentKind.COUNTER,
     doc="Batches in the commit requests that a coordinator answered, resends included.",
-    attributes=(COORDINATOR_DECISION,),
+    attributes=(COORDINATOR_DECISION, COORDINATOR_SHARD),
 )
 COORDINATOR_SHARDS: Final = Metric(
     name="aquifer.coordinator.shards",
@@ -643,6 +644,13 @@ COORDINATOR_SHARDS: Final = Metric(
     kind=InstrumentKind.GAUGE,
     doc="Shards that a coordinator serves or follows.",
     attributes=(COORDINATOR_ROLE,),
+)
+SHARD_LOAD: Final = Metric(
+    name="aquifer.coordinator.shard.load",
+    unit="{core}",
+    kind=InstrumentKind.GAUGE,
+    doc="Share of a core that a shard has used in the last minute. Only its owner reports it.",
+    attributes=(COORDINATOR_SHARD,),
 )
 COORDINATOR_LOGS: Final = Metric(
     name="aquifer.coordinator.partitions",
@@ -654,7 +662,7 @@ COORDINATOR_BACKLOG: Final = Metric(
     name="aquifer.coordinator.backlog",
     unit="By",
     kind=InstrumentKind.GAUGE,
-    doc="Journal since the last checkpoint. Batches are refused above 64 MiB.",
+    doc="Journal since the last checkpoint, in the shard that has most. Batches are refused above 64 MiB.",
 )
 COORDINATOR_MIRROR_AGE: Final = Metric(
     name="aquifer.coordinator.unmirrored_age",
@@ -666,7 +674,7 @@ COORDINATOR_RESULTS: Final = Metric(
     name="aquifer.coordinator.remembered_results",
     unit="By",
     kind=InstrumentKind.GAUGE,
-    doc="Memory of the results that a coordinator keeps for resends. Batches are refused above 256 MiB.",
+    doc="Memory of the results that a coordinator keeps for resends, in the shard that has most. Batches are refused above 256 MiB.",
 )
 FINDING_CODE: Final = Attribute(key="aquifer.finding.code", doc="See [findings](findings.md).")
 FINDING_SEVERITY: Final = Attribute(key="aquifer.finding.severity", doc="`error` or `warning`.")

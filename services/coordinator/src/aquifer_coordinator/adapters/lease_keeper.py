@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Self
 
 import structlog
-from aquifer_core.journal.store import LEASE_S
+from aquifer_core.journal.store import LEASE_S, ShardClaim
 
 logger = structlog.get_logger(__name__)
 
@@ -24,6 +24,7 @@ class Claim(NamedTuple):
     address: str
     problem: str
     impediment: str
+    shards: ShardClaim
 
 
 class LeaseKeeper:

@@ -16,9 +16,8 @@ class Gauges:
 
     def __init__(self, ownership: Ownership, meter: metrics.Meter = _METER) -> None:
         self._ownership = ownership
-        self._gauges = {
-            metric: meter.create_gauge(**metric.arguments) for metric, _, _ in self._read()
-        }
+        known = {semconv.SHARD_LOAD, *(metric for metric, _, _ in self._read())}
+        self._gauges = {metric: meter.create_gauge(**metric.arguments) for metric in known}
 
     async def record(self) -> None:
         """Updates the gauges."""
@@ -31,9 +30,16 @@ class Gauges:
         yield semconv.COORDINATOR_SHARDS, len(served), {role: "owner"}
         yield semconv.COORDINATOR_SHARDS, len(followed), {role: "standby"}
         yield semconv.COORDINATOR_LOGS, sum(len(shard.sequencer.logs) for shard in served), {}
-        yield semconv.COORDINATOR_BACKLOG, sum(shard.journal.unsaved_bytes for shard in served), {}
+        yield (
+            semconv.COORDINATOR_BACKLOG,
+            max((shard.journal.unsaved_bytes for shard in served), default=0),
+            {},
+        )
         age_s = max((shard.journal.unmirrored_s for shard in served), default=0)
         yield semconv.COORDINATOR_MIRROR_AGE, age_s, {}
-        results_bytes = sum(shard.sequencer.results.size_bytes for shard in served)
-        results_bytes += sum(tail.results.size_bytes for tail in followed)
-        yield semconv.COORDINATOR_RESULTS, results_bytes, {}
+        results = [shard.sequencer.results for shard in served]
+        results += [tail.results for tail in followed]
+        yield semconv.COORDINATOR_RESULTS, max((kept.size_bytes for kept in results), default=0), {}
+        for number in (shard.lease.shard for shard in served):
+            load = self._ownership.meter.load(number)
+            yield semconv.SHARD_LOAD, load, {semconv.COORDINATOR_SHARD.key: str(number)}

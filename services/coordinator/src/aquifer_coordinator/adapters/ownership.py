@@ -1,19 +1,34 @@
-"""Claims shards, and follows the journals of those that other processes own."""
+"""Claims this process's share of the shards, and follows the journals of those that it would get next."""
 
 import asyncio
-from collections.abc import Callable, Collection
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import AsyncExitStack, suppress
-from typing import Final, Self
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Self
 
+import structlog
 from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, UnavailableError
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal.store import LEASE_S, JournalStore, ShardInfo, Shards
+from aquifer_core.journal._shards import FIRST_SHARD
+from aquifer_core.journal.store import (
+    LEASE_S,
+    JournalStore,
+    ShardClaim,
+    ShardInfo,
+    ShardReport,
+    Shards,
+)
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_coordinator.adapters.lease_keeper import Claim, LeaseKeeper
 from aquifer_coordinator.adapters.term import Term
+from aquifer_coordinator.domain.assignment import Plan, make_plan
+from aquifer_coordinator.domain.load import LoadMeter
 from aquifer_coordinator.domain.shard import Shard, ShardOptions, ShardPorts
 from aquifer_coordinator.domain.tail import JournalTail
+
+logger = structlog.get_logger(__name__)
 
 _CLAIM_S: Final = 1.0
 _CHECKPOINT_S: Final = 30.0
@@ -21,10 +36,29 @@ _TAKEOVER_WAIT_S: Final = 2.0
 # After a failure, a coordinator leaves the lease to others for this long, so that failing ones do not trade it quickly.
 _FAILURE_BACKOFF_S: Final = 30.0
 _PROBLEM_CHARACTERS: Final = 500
+# A move must be planned for longer than a stopped coordinator stays among the candidates.
+_SETTLE_S: Final = 5.0
+
+
+@dataclass(slots=True)
+class _Followed:
+    """A shard that this process would get next. It `is_read` once the tail has caught up."""
+
+    info: ShardInfo
+    tail: JournalTail
+    is_read: bool = False
+
+
+class _Move(NamedTuple):
+    """A planned handover. The successor `is_ready` once it has read the journal."""
+
+    successor: str
+    planned_s: float
+    is_ready: bool
 
 
 class Ownership:
-    """Holds this process's shard leases, and is a standby for the other shards. An async context manager."""
+    """Holds this process's shard leases, and is a standby for some other shards. An async context manager."""
 
     def __init__(
         self,
@@ -47,7 +81,10 @@ class Ownership:
         self._id = str(KafkaUuid.random())
         self._now_s = asyncio.get_running_loop().time
         self._terms: dict[int, Term] = {}
-        self._followed: dict[int, tuple[ShardInfo, JournalTail]] = {}
+        self._followed: dict[int, _Followed] = {}
+        self._moves: dict[int, _Move] = {}
+        self._has_several = False
+        self.meter: Final = LoadMeter(self._now_s, time.process_time)
         self._claimed_s = self._now_s() - LEASE_S
         self._claim_error: AquiferError | None = None
         self._next_claim = asyncio.Event()
@@ -58,12 +95,13 @@ class Ownership:
         self._standby = SupervisedLoop(
             "coordinator standby", self._follow, interval_s=_CLAIM_S, backoff_max_s=5.0
         )
+        self._balance = SupervisedLoop("coordinator balance", self._move, interval_s=_CLAIM_S)
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
         if self._keeper is not None:
             await self._running.enter_async_context(self._keeper)
-        for loop in (self._claims, self._standby):
+        for loop in (self._claims, self._standby, self._balance):
             await self._running.enter_async_context(loop)
         return self
 
@@ -78,16 +116,15 @@ class Ownership:
     @property
     def followed(self) -> Collection[JournalTail]:
         """The journals that this process follows as a standby."""
-        return [tail for _, tail in self._followed.values()]
+        return [followed.tail for followed in self._followed.values()]
 
     async def hand_over(self) -> None:
         """Gives every shard to its standby, and claims none from now on. Idempotent."""
-        for term in tuple(self._terms.values()):
-            await term.prepare_handover()
+        await _all(term.prepare_handover() for term in self._terms.values())
         self._is_leaving = True
         await self._running.aclose()
-        while self._terms:
-            await self._terms.popitem()[1].hand_over()
+        terms, self._terms = self._terms, {}
+        await _all(term.hand_over() for term in terms.values())
 
     async def probe(self) -> None:
         """Raises unless the metadata service responds.
@@ -145,23 +182,15 @@ class Ownership:
             finished.set()
 
     async def _renew(self) -> None:
-        await self._release_ended_terms()
+        await _all(self._release(term) for term in self._terms.values() if term.is_over)
         written = {number: term.written_sequence for number, term in self._terms.items()}
-        problem = max((term.problem for term in self._terms.values()), default="")
-        asked_s = self._now_s()
-        claim = Claim(
-            self._id,
-            self._address(),
-            problem[:_PROBLEM_CHARACTERS],
-            self._impediment()[:_PROBLEM_CHARACTERS],
-        )
+        asked_s, claim = self._now_s(), self._make_claim()
         shards = await self._store.claim(*claim)
         self._claimed_s = asked_s
-        self._keep(claim if any(info.owner == self._id for info in shards.shards) else None)
+        # A process whose event loop is too busy to claim takes no further shard.
+        renewal = claim._replace(shards=claim.shards._replace(wanted=frozenset()))
+        self._keep(renewal if any(info.owner == self._id for info in shards.shards) else None)
         infos = {info.shard: info for info in shards.shards}
-        self._followed = {
-            number: self._followed[number] for number in infos.keys() & self._followed
-        }
         for number, term in self._terms.items():
             info = infos.pop(number, None)
             if info is None or info.term != term.lease.term:
@@ -170,21 +199,83 @@ class Ownership:
                 term.lose("the database lacks rounds that it had")
             elif term.shard is not None and not term.is_over:
                 term.shard.advance(shards.wal_epoch, shards.wal_floor)
-        for info in infos.values():
-            _, tail = self._followed.pop(info.shard, (info, JournalTail(self._store)))
+        self._has_several = len(shards.shards) > 1
+        # Without candidates, every coordinator has an impediment, or the metadata service is of a release before 0.5.0.
+        plan = make_plan(shards.shards, shards.candidates or {claim.address: frozenset()})
+        self._note_moves(plan, shards)
+        earlier, self._followed = self._followed, {}
+        for number, info in infos.items():
+            followed = earlier.get(number) or _Followed(info, JournalTail(self._store))
+            followed.info = info
+            # A restarted process also waits for the lease of its predecessor.
+            is_next = claim.address in (plan.successors.get(number), info.owner and info.address)
             if info.owner == self._id:
-                await self._begin(info, tail, shards)
-            else:
-                self._followed[info.shard] = info, tail
+                await self._begin(info, followed.tail, shards)
+            elif is_next or not self._has_several:
+                self._followed[number] = followed
+                if not info.owner and number not in claim.shards.wanted:
+                    self._claims.wake()
+
+    def _make_claim(self) -> Claim:
+        self.meter.sample({shard.lease.shard: shard.batches for shard in self.served})
+        reports = {
+            number: ShardReport(
+                term.problem[:_PROBLEM_CHARACTERS],
+                self.meter.load(number),
+                self.meter.batches_per_s(number),
+            )
+            for number, term in self._terms.items()
+        }
+        wanted = frozenset(
+            number
+            for number, followed in self._followed.items()
+            if followed.is_read or not followed.info.owner
+        )
+        return Claim(
+            self._id,
+            self._address(),
+            max((report.problem for report in reports.values()), default=""),
+            self._impediment()[:_PROBLEM_CHARACTERS],
+            ShardClaim(wanted if self._has_several else frozenset([FIRST_SHARD]), reports),
+        )
+
+    def _note_moves(self, plan: Plan, shards: Shards) -> None:
+        earlier, self._moves = self._moves, {}
+        for number in plan.moves & self._terms.keys():
+            successor, move = plan.successors[number], earlier.get(number)
+            planned_s = move.planned_s if move and move.successor == successor else self._claimed_s
+            is_ready = number in shards.candidates.get(successor, ())
+            self._moves[number] = _Move(successor, planned_s, is_ready)
+
+    async def _move(self) -> None:
+        """Ends the terms of the shards that are due to move. The loop of claims then releases their leases."""
+        for number, term in tuple(self._terms.items()):
+            if self._is_due(number, term):
+                await term.prepare_handover()
+            if self._is_due(number, term):
+                logger.info("shard_moving", shard=number, to=self._moves[number].successor)
+                await term.step_down()
+                self._claims.wake()
+
+    def _is_due(self, number: int, term: Term) -> bool:
+        if term.is_over or (move := self._moves.get(number)) is None:
+            return False
+        return move.is_ready and self._claimed_s - move.planned_s >= _SETTLE_S
 
     def _keep(self, claim: Claim | None) -> None:
         if self._keeper is not None:
             self._keeper.note(claim)
 
     def _impediment(self) -> str:
-        """Returns why this process should leave the leases to another coordinator; usually empty."""
+        """Returns why this process should leave the leases to another coordinator; usually empty.
+
+        A damaged journal is no reason among several shards: it would cost each coordinator in turn its intact ones.
+        """
         if self._terms:
-            failure = max(term.failure for term in self._terms.values())
+            failure = max(
+                "" if term.is_damaged and self._has_several else term.failure
+                for term in self._terms.values()
+            )
             self._last_failure = failure, self._now_s() + _FAILURE_BACKOFF_S
         failure, until_s = self._last_failure
         return self._storage_problem() or (failure if self._now_s() < until_s else "")
@@ -201,16 +292,25 @@ class Ownership:
         )
         await term.start()
 
-    async def _release_ended_terms(self) -> None:
-        """Releases the leases of ended terms. A term is kept until then, so that it is never resumed with fresh state."""
-        for number, term in tuple(self._terms.items()):
-            if term.is_over:
-                self._keep(None)
-                await self._store.require_round(number, term.written_sequence)
-                await self._store.release(term.lease)
-                await term.stop()
-                del self._terms[number]
+    async def _release(self, term: Term) -> None:
+        """Releases the lease of an ended term. The term is kept until then, so that it is never resumed with fresh state."""
+        if all(other.is_over for other in self._terms.values()):
+            self._keep(None)
+        await self._store.require_round(term.lease.shard, term.written_sequence)
+        await self._store.release(term.lease)
+        await term.stop()
+        del self._terms[term.lease.shard]
 
     async def _follow(self) -> None:
-        for info, tail in tuple(self._followed.values()):
-            await tail.catch_up(info)
+        async def read(followed: _Followed) -> None:
+            await followed.tail.catch_up(followed.info)
+            followed.is_read = True
+
+        await _all(map(read, self._followed.values()))
+
+
+async def _all(steps: Iterable[Awaitable[None]]) -> None:
+    """Runs one step for each of some shards at the same time, and raises the first error once all have ended."""
+    for outcome in await asyncio.gather(*steps, return_exceptions=True):
+        if outcome is not None:
+            raise outcome

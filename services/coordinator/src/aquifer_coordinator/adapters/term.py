@@ -6,7 +6,8 @@ from contextlib import AsyncExitStack, suppress
 from typing import Final
 
 import structlog
-from aquifer_core.errors import AquiferError, NotLeaderError
+from aquifer_core.errors import AquiferError, CorruptDataError, NotLeaderError
+from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.store import Lease, ShardInfo
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.telemetry import semconv
@@ -35,6 +36,7 @@ class Term:
         shard: None until the journal is replayed.
         settled: Set once the shard serves, or has failed to.
         failure: Why the last attempt to take over, or to write the mirror, has failed.
+        is_damaged: That failure lies in the shard's journal, and not in this process.
     """
 
     def __init__(
@@ -53,6 +55,7 @@ class Term:
         self.settled: Final = asyncio.Event()
         self.is_over = False
         self.failure = ""
+        self.is_damaged = False
         self._info = info
         self._wal_epoch = wal_epoch
         self._tail: JournalTail | None = tail
@@ -65,7 +68,10 @@ class Term:
         sweep_s = min(_SWEEP_S, max(_RETRY_S, options.producer_id_expiration_ms / 1000))
         self._expiry = self._loop("producer expiry", self._expire, sweep_s, _SWEEP_S)
         self._mirror = SupervisedLoop(
-            "coordinator mirror", self._write_mirror, interval_s=_MIRROR_S, backoff_max_s=_RETRY_S
+            name_in_shard("coordinator mirror", info.shard),
+            self._write_mirror,
+            interval_s=_MIRROR_S,
+            backoff_max_s=_RETRY_S,
         )
         self._running = AsyncExitStack()
 
@@ -105,11 +111,15 @@ class Term:
         if not self.is_over:
             await _handover_step("checkpoint", self._checkpoint)
 
-    async def hand_over(self) -> None:
-        """Answers the requests that are already ordered, releases the lease and stops."""
+    async def step_down(self) -> None:
+        """Answers the requests that are already ordered, and ends the term."""
         if self.shard is not None and not self.is_over:
             await _handover_step("flush", self.shard.journal.flush)
         self.end()
+
+    async def hand_over(self) -> None:
+        """Steps down, releases the lease and stops."""
+        await self.step_down()
         await _handover_step("release", lambda: self._ports.store.release(self.lease))
         await self.stop()
 
@@ -144,10 +154,11 @@ class Term:
                     raise
         except Exception as error:
             self.failure = f"the takeover has failed: {error}"
+            self.is_damaged = isinstance(error, CorruptDataError)
             raise
         finally:
             self.settled.set()
-        self.shard, self._tail, self.failure = shard, None, ""
+        self.shard, self._tail, self.failure, self.is_damaged = shard, None, "", False
         logger.info("shard_owned", **self.lease._asdict(), replayed_rounds=len(tail.rounds))
         self._on_changed()
 
@@ -185,7 +196,10 @@ class Term:
                 self.lose(error.message)
 
         return SupervisedLoop(
-            f"coordinator {name}", run, interval_s=interval_s, backoff_max_s=retry_s
+            name_in_shard(f"coordinator {name}", self.lease.shard),
+            run,
+            interval_s=interval_s,
+            backoff_max_s=retry_s,
         )
 
 

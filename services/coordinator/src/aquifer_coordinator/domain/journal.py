@@ -70,6 +70,7 @@ class ShardJournal:
         self.written = sequencer.head
         self.awaits_mirror: Final = awaits_mirror
         self.is_closed = False
+        self._awaits_next_mirror = False
         self._lease = lease
         self._sequencer = sequencer
         self._store = store
@@ -107,6 +108,10 @@ class ShardJournal:
         self._unmirrored.append((written, self._now_s()))
         self.unsaved_bytes += len(written.data)
 
+    def await_next_mirror(self) -> None:
+        """Reveals the next round, and so any later one, only once the mirror has it."""
+        self._awaits_next_mirror = True
+
     def flush_soon(self) -> None:
         """Schedules a write of the open round, without waiting for it."""
         self._next_write()
@@ -142,8 +147,9 @@ class ShardJournal:
                 if added is not None and self.written != added.head:
                     self.written = added.head
                     self._unmirrored.append((added, self._now_s()))
-                if added is not None and self.awaits_mirror:
+                if added is not None and (self.awaits_mirror or self._awaits_next_mirror):
                     await self.mirror()
+                    self._awaits_next_mirror = False
             if added is not None:
                 for log, state in published:
                     log.published = state

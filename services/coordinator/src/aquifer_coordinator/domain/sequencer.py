@@ -262,8 +262,11 @@ class Sequencer:
             log.is_due_whole = True
             self._unsaved[log] = None
         if logs:
-            # A checkpoint needs a new round, and this entry changes nothing.
-            self._add_entry(NO_LOG, encode_floor(self.results.floor))
+            self.restate_floor()  # A checkpoint needs a new round.
+
+    def restate_floor(self) -> None:
+        """Adds an entry with the present floor, which changes nothing."""
+        self._add_entry(NO_LOG, encode_floor(self.results.floor))
 
     @property
     def is_saving(self) -> bool:

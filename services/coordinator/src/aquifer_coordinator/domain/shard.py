@@ -14,8 +14,10 @@ from aquifer_core.bounds.services import (
 )
 from aquifer_core.errors import AquiferError, CorruptDataError, NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch
+from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.commits import Commit, EndRequest, Result
 from aquifer_core.journal.following import Position, Update, decode_updates
+from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.logs import LogKey, log_name
 from aquifer_core.journal.placeholder import encoded_coordinates, parse_placeholder
 from aquifer_core.journal.store import JournalMirror, JournalStore, Lease, ShardInfo
@@ -62,6 +64,9 @@ class Shard:
     """Orders batches and markers in the sequencer, and responds once the journal has them.
 
     Requests raise `NotLeaderError` after `close`, and `UnavailableError` under overload or while the database is unavailable.
+
+    Attributes:
+        batches: The number of batches in all commits so far.
     """
 
     def __init__(
@@ -77,6 +82,7 @@ class Shard:
         checkpoint_soon: Callable[[], None],
     ) -> None:
         """Takes a complete tail and the cluster's WAL epoch. Call `take_over` next."""
+        self.batches = 0
         self.lease: Final = Lease(info.shard, info.term)
         self.sequencer: Final = Sequencer(
             info.term,
@@ -99,6 +105,9 @@ class Shard:
             on_published=self.feed.on_published,
             load_producers=partial(self.loader.load_producers, is_urgent=False),
         )
+        if _is_new(info):
+            self.sequencer.restate_floor()
+            self.journal.await_next_mirror()
         self._ports = ports
         self._checkpoint_soon = checkpoint_soon
         self._verifications = Verifications()
@@ -190,6 +199,7 @@ class Shard:
             InvalidRequestError: A placeholder is malformed. No batch was ordered.
         """
         sequencer, keys = self.sequencer, [commit.key for commit in commits]
+        self.batches += len(commits)
         with self._admit(len(commits)), self._holding(keys):
             batches = [parse_placeholder(commit.placeholder) for commit in commits]
             await self._learn_epoch(commits)
@@ -354,8 +364,13 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
         NotLeaderError: The lease has ended.
         CorruptDataError: The rounds do not lead to the head.
     """
-    names = await ports.mirror.objects()
-    mirrored = max((name.last_sequence for name in names if name.shard == info.shard), default=0)
+    last_sequences: dict[int, int] = {}
+    for name in await ports.mirror.objects():
+        last_sequences[name.shard] = max(last_sequences.get(name.shard, 0), name.last_sequence)
+    mirrored = last_sequences.pop(info.shard, 0)
+    # Nobody takes over a shard that the database has lost.
+    for shard, sequence in last_sequences.items():
+        await ports.store.require_round(shard, sequence)
     if mirrored > info.head.sequence:
         await ports.store.require_round(info.shard, mirrored)
         # The database does have that round, so a later owner wrote it.
@@ -366,6 +381,12 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
         # A later owner's rounds cause the same error. This raises `NotLeaderError` in that case.
         await ports.store.append(Lease(info.shard, info.term), info.head, None)
         raise
+
+
+def _is_new(info: ShardInfo) -> bool:
+    """Whether this is a further shard whose floor the mirror may lack, so that a rebuild would not know of it (rule J8)."""
+    start = start_of(generation_of(info.checkpoint_sequence))
+    return info.shard != FIRST_SHARD and info.checkpoint_sequence == start.sequence
 
 
 def _overload(refusal: Exception) -> UnavailableError:

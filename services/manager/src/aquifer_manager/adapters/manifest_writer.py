@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -23,6 +23,7 @@ from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.ports import Clock
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
@@ -147,6 +148,7 @@ class ManifestWriter:
             stored_sequence=stored,
             skip_unchanged=now_s < self._rewrite_due_s,
             accepts_summary=True,
+            accepts_shards=True,
         )
         responses = call_stream(self._recovery.ExportManifest, request, deadline_s=_EXPORT_S)
         async with aclosing(responses):
@@ -182,7 +184,9 @@ class ManifestWriter:
     async def _put(
         self, cluster_id: str, first: recovery_pb2.ExportManifestResponse, data: bytes
     ) -> None:
-        await self._await_mirror(cluster_id, first.journal_sequence)
+        await self._await_mirror(
+            cluster_id, {FIRST_SHARD: first.journal_sequence, **first.other_journal_sequences}
+        )
 
         async def parts() -> AsyncIterator[manifest_pb2.PutManifestRequest]:
             for part in split_manifest(data):
@@ -203,15 +207,19 @@ class ManifestWriter:
                 request = AdmitNewClusterRequest(cluster_id=cluster_id, store_is_used=store_is_used)
                 await call_unary(self._store.AdmitNewCluster, request)
 
-    async def _await_mirror(self, cluster_id: str, sequence: int) -> None:
-        """Waits until the journal is mirrored up to `sequence`, so that no rebuild restores a transaction's group offsets without its markers."""
+    async def _await_mirror(self, cluster_id: str, sequences: Mapping[int, int]) -> None:
+        """Waits until each shard is mirrored up to its sequence, so that no rebuild restores a transaction's group offsets without its markers."""
         mirror = GrpcJournalMirror(self._storage, cluster_id)
+        awaited = {shard: sequence for shard, sequence in sequences.items() if sequence}
         for wait_s in _MIRROR_WAITS_S:
-            if not sequence or any(
-                mirrored.last_sequence >= sequence for mirrored in await mirror.objects()
-            ):
+            for name in await mirror.objects() if awaited else ():
+                if name.last_sequence >= awaited.get(name.shard, math.inf):
+                    del awaited[name.shard]
+            if not awaited:
                 return
             await self._clock.sleep(wait_s)
+        shard, sequence = min(awaited.items())
         raise UnavailableError(
-            f"the cluster manifest waits for round {sequence} of the journal to be mirrored; start a batch coordinator"
+            f"the cluster manifest waits for round {sequence} of the journal to be mirrored, in shard {shard};"
+            " start a batch coordinator"
         )

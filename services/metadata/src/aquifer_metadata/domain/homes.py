@@ -188,6 +188,7 @@ def _at(
         leader_epoch=partition.leader_epoch + (is_new_process or home != partition.leader),
         partition_epoch=partition.partition_epoch,
         offline_replicas=offline,
+        shard=partition.shard,
     )
     if after == partition:
         return partition

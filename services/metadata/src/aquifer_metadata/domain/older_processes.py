@@ -1,9 +1,10 @@
-"""Notices processes of release 0.3.0 or earlier, which do not know rewritten segments, by the calls that they repeat."""
+"""Notices processes of earlier releases by the calls that they repeat. Up to 0.3.0 they know no rewritten segments, and up to 0.4.0 no shards."""
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from aquifer_core.cluster_metadata.identity import USER_AGENT
+from aquifer_core.journal._shards import SHARDS_USER_AGENT
 
 _REPEATED_BY: Final = {
     "Heartbeat": "a broker",
@@ -12,14 +13,17 @@ _REPEATED_BY: Final = {
     "DescribeOwner": "a storage service",
 }
 _MAX_CALLERS: Final = 100
+WITHOUT_REWRITES: Final = "0.3.0"
+_WITHOUT_SHARDS: Final = "0.4.0"
 
 
 class OlderProcesses:
     """Collects older callers in memory, so that recording them does not delay a request."""
 
-    def __init__(self, record: Callable[[Collection[str]], Awaitable[None]]) -> None:
+    def __init__(self, record: Callable[[Mapping[str, str]], Awaitable[None]]) -> None:
+        """`record` takes the latest release that each caller can be of."""
         self._record = record
-        self._seen: set[str] = set()
+        self._seen: dict[str, str] = {}
 
     @staticmethod
     def watches(method: str) -> bool:
@@ -28,13 +32,18 @@ class OlderProcesses:
 
     def note(self, method: str, user_agent: str, peer: str) -> None:
         """Remembers the caller if it is an older Python process. Apache Kafka's plugin never uses segments that are rewritten."""
-        is_older = "grpc-python" in user_agent and USER_AGENT not in user_agent.split()
+        parts = user_agent.split()
+        is_older = "grpc-python" in user_agent and SHARDS_USER_AGENT not in parts
         if is_older and len(self._seen) < _MAX_CALLERS:
             host = peer.partition(":")[2].rpartition(":")[0]
-            self._seen.add(f"{_REPEATED_BY[method]} at {host}")
+            if USER_AGENT in parts:
+                self._seen[f"{_REPEATED_BY[method]} of 0.4.0 at {host}"] = _WITHOUT_SHARDS
+            else:
+                self._seen[f"{_REPEATED_BY[method]} at {host}"] = WITHOUT_REWRITES
 
     async def flush(self) -> None:
         """Records the callers since the last time. Call it every few seconds."""
-        if seen := set(self._seen):
+        if seen := dict(self._seen):
             await self._record(seen)
-            self._seen -= seen
+            for caller in seen:
+                del self._seen[caller]

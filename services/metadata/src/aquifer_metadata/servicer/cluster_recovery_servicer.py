@@ -16,6 +16,7 @@ from aquifer_core.bounds.services import (
 from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import LocalLog, join_manifest, split_manifest
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.journal._shards import MAX_SHARDS
 from aquifer_core.journal.rounds import Head
 from aquifer_rpc.convert import segment_metadata_from_pb, tip_from_pb, uuid_from_pb
 from aquifer_rpc.convert.health import gap_from_pb
@@ -75,6 +76,10 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             raise InvalidRequestError(
                 f"the cluster manifest has {export.used_percent} % of its largest size; delete unused consumer groups"
             )
+        if export.other_journal_sequences and not request.accepts_shards:
+            raise InvalidRequestError(
+                "the journal has several shards, for which this manager cannot wait; upgrade it"
+            )
         if not export.data and (export.is_unchanged or export.used_percent):
             yield pb.ExportManifestResponse(**export._asdict())
         for part in split_manifest(export.data):
@@ -105,6 +110,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             owner_version=first.owner_version,
             caller_claims=first.caller_claims,
             restores_journal=first.restores_journal,
+            restores_shards=first.restores_shards,
             hand_overs=hand_overs,
             unproven_topic_ids=[
                 uuid_from_pb(topic_id, "unproven_topic_ids")
@@ -120,6 +126,8 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         self, request: pb.RestoreJournalRequest, context: object
     ) -> pb.RestoreJournalResponse:
         check_topic_names(*(log.topic for log in request.logs))
+        if not all(0 <= shard < MAX_SHARDS for shard in (request.shard, *request.other_heads)):
+            raise InvalidRequestError(f"shards are numbered from 0 to {MAX_SHARDS - 1}")
         head = request.head
         await self._store.restore_journal(
             JournalPart(
@@ -137,6 +145,11 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
                 ],
                 chunks=list(map(chunk_from_pb, request.chunks)),
                 head=Head(head.sequence, head.hash) if request.HasField("head") else None,
+                shard=request.shard,
+                other_heads={
+                    shard: Head(other.sequence, other.hash)
+                    for shard, other in request.other_heads.items()
+                },
             )
         )
         return pb.RestoreJournalResponse()

@@ -1,14 +1,20 @@
 """gRPC adapter of JournalService."""
 
+import math
 from collections.abc import AsyncIterator
 
 from aquifer.metadata.v1 import journal_service_pb2 as pb
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceServicer
-from aquifer_core.bounds.services import CHECKPOINT, COORDINATOR_REQUEST, COORDINATOR_TEXT
+from aquifer_core.bounds.services import (
+    CHECKPOINT,
+    COORDINATOR_REQUEST,
+    COORDINATOR_TEXT,
+    JOURNAL_SHARDS,
+)
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from aquifer_core.journal._packed_checkpoint import CheckpointUnpacker
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
-from aquifer_core.journal.store import Checkpoint, JournalStore
+from aquifer_core.journal.store import Checkpoint, JournalStore, ShardClaim
 from aquifer_rpc.convert import journal as convert
 from aquifer_rpc.group_pages import pages
 
@@ -31,7 +37,8 @@ class JournalServicer(JournalServiceServicer):
             raise InvalidRequestError("a claim needs an owner and an address")
         texts = (request.owner, request.address, request.problem, request.impediment)
         COORDINATOR_TEXT.check(max(map(len, texts)))
-        shards = await self._store.claim(*texts)
+        claim = _shard_claim(request.shards) if request.HasField("shards") else None
+        shards = await self._store.claim(*texts, claim)
         return pb.ClaimShardsResponse(shards=convert.shards_to_pb(shards))
 
     async def ReleaseShard(
@@ -114,10 +121,20 @@ class JournalServicer(JournalServiceServicer):
     async def DescribeEpochUse(
         self, request: pb.DescribeEpochUseRequest, context: object
     ) -> pb.DescribeEpochUseResponse:
-        if (use := await self._store.epoch_use()) is None:
+        shard = request.shard if request.HasField("shard") else None
+        if (use := await self._store.epoch_use(shard)) is None:
             return pb.DescribeEpochUseResponse()
         used = (pb.EpochRange(first=first, last=last) for first, last in sorted(use.used))
         return pb.DescribeEpochUseResponse(cluster_id=use.cluster_id, floor=use.floor, used=used)
+
+
+def _shard_claim(message: pb.ShardClaim) -> ShardClaim:
+    JOURNAL_SHARDS.check(max(len(message.wanted), len(message.reports)))
+    for report in message.reports.values():
+        COORDINATOR_TEXT.check(len(report.problem))
+        if not (0 <= report.load < math.inf and 0 <= report.batches_per_s < math.inf):
+            raise InvalidRequestError("a shard's load and rate must be finite, and not negative")
+    return convert.shard_claim_from_pb(message)
 
 
 def _one_round(data: bytes) -> Round:

@@ -6,9 +6,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
+from aquifer_core.journal._shards import FIRST_SHARD, name_in_shard
 from aquifer_core.journal.entries import Bounds, Kind, decode_floor
 from aquifer_core.journal.generations import REBUILD_TERM, SEALING_TERM, generation_of, start_of
-from aquifer_core.journal.logs import ONLY_SHARD, LogKey
+from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.rounds import Round, decode_rounds
 from aquifer_core.journal.store import JournalMirror, JournalStore, MirrorObject
 
@@ -18,7 +19,7 @@ from aquifer_admin.recovery.journal.spool import Spool
 
 @dataclass(slots=True)
 class Generation:
-    """What was read of one generation of the journal, besides the entries in the spool.
+    """What was read of one generation of a shard's journal, besides the entries in the spool.
 
     Attributes:
         bounds: The highest value of each bound, for every log that has an entry.
@@ -29,6 +30,7 @@ class Generation:
     """
 
     number: int
+    shard: int
     bounds: dict[LogKey, Bounds] = field(default_factory=dict)
     floor: int = -1
     wal_epoch: int = 0
@@ -91,8 +93,8 @@ class Generation:
 
 async def read_journal(
     mirror: JournalMirror, database: JournalStore | None, spool: Spool, *, may_write: bool
-) -> tuple[Generation, int]:
-    """Fills the spool. Returns the generation that was read, and the number of the next.
+) -> tuple[dict[int, Generation], int]:
+    """Fills the spool. Returns the generation that was read, by shard, and the number of the next. The first shard is always there.
 
     The generation of a rebuild that was interrupted or found damage is passed over until brokers have used it. A repeat
     therefore starts from the same objects, and from any that were restored since.
@@ -110,18 +112,28 @@ async def read_journal(
     numbers = sorted({0, *(objects or [in_database])}, reverse=True)
     for number in numbers:
         spool.clear()
-        generation = Generation(number)
-        await in_parallel(_read_object(mirror, name, generation, spool) for name in objects[number])
-        if database and shards and in_database == number:
-            mirrored = max((name.last_sequence for name in objects[number]), default=0)
-            await _read_database(
-                database, generation, spool, mirror if may_write else None, mirrored
-            )
-        if _is_in_force(generation, {name.term for name in objects[number]}):
+        stored = {info.shard for info in shards if in_database == number}
+        found = {FIRST_SHARD, *stored, *(name.shard for name in objects[number])}
+        generations = {shard: Generation(number, shard) for shard in sorted(found)}
+        await in_parallel(
+            _read_object(mirror, name, generations[name.shard], spool) for name in objects[number]
+        )
+        is_in_force = False
+        for shard, generation in generations.items():
+            names = [name for name in objects[number] if name.shard == shard]
+            if database and shard in stored:
+                mirrored = max((name.last_sequence for name in names), default=0)
+                await _read_database(
+                    database, generation, spool, mirror if may_write else None, mirrored
+                )
+            is_in_force |= _is_in_force(generation, {name.term for name in names})
+        if is_in_force:
             break
-    for missing in generation.missing_rounds(deletable=False):
-        generation.damage.append(f"rounds {missing[0]}-{missing[-1]} are missing from the mirror")
-    return generation, max(numbers[0], in_database) + 1
+    for shard, generation in generations.items():
+        for missing in generation.missing_rounds(deletable=False):
+            cause = f"rounds {missing[0]}-{missing[-1]} are missing from the mirror"
+            generation.damage.append(name_in_shard(cause, shard))
+    return generations, max(numbers[0], in_database) + 1
 
 
 def _is_in_force(generation: Generation, terms: set[int]) -> bool:
@@ -153,7 +165,7 @@ async def _read_database(
 ) -> None:
     readable, missing = generation.last_sequence, generation.missing_rounds(deletable=False)
     try:
-        async with aclosing(database.rounds(ONLY_SHARD)) as rounds:
+        async with aclosing(database.rounds(generation.shard)) as rounds:
             async for round_ in rounds:
                 generation.add([round_], spool)
                 sequence = round_.head.sequence
@@ -161,7 +173,7 @@ async def _read_database(
                 if mirror is not None and is_only_copy:
                     # A corrupt object keeps its name, so the copies of its rounds need others.
                     term = round_.term if sequence > mirrored else REBUILD_TERM
-                    name = MirrorObject(round_.wal_epoch, ONLY_SHARD, term, sequence)
+                    name = MirrorObject(round_.wal_epoch, generation.shard, term, sequence)
                     await mirror.put(name, round_.data)
     except CorruptDataError as error:
         generation.damage.append(f"the journal in the database is corrupt: {error.message}")

@@ -1,5 +1,6 @@
 """Checks that a rebuild could read the journal's mirror, while the cluster adds and deletes objects."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
@@ -9,6 +10,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.rounds import decode_rounds
 from aquifer_core.journal.store import EpochUse, JournalMirror, JournalStore, MirrorObject
@@ -40,33 +42,38 @@ async def scrub_mirror(
     """The damage to objects of the database's generation that are not due for deletion. `shallow` reads only their names."""
     if not (shards := await database.describe()).shards:
         return []
-    [shard] = shards.shards
-    generation, used_before = generation_of(shard.head.sequence), await database.epoch_use()
+    generation = generation_of(shards.shards[0].head.sequence)
+    used_before = [await database.epoch_use(info.shard) for info in shards.shards]
 
-    async def listed() -> list[MirrorObject]:
-        names = await mirror.objects()
-        return [name for name in names if generation_of(name.last_sequence) == generation]
+    async def listed() -> defaultdict[int, list[MirrorObject]]:
+        by_shard = defaultdict(list)
+        for name in await mirror.objects():
+            if generation_of(name.last_sequence) == generation:
+                by_shard[name.shard].append(name)
+        return by_shard
 
     # A listing may skip an object that is written meanwhile, and include a later one.
-    settled = max((name.last_sequence for name in await listed()), default=0)
-    names = await listed()
+    earlier, names = await listed(), await listed()
+    wanted = [name for info in shards.shards for name in names[info.shard]]
     checked = (
-        [_Checked(name) for name in names]
+        [_Checked(name) for name in wanted]
         if shallow
-        else [
-            result for result in await in_parallel(_check(mirror, name) for name in names) if result
-        ]
+        else list(filter(None, await in_parallel(_check(mirror, name) for name in wanted)))
     )
     # Read last, so that whatever was deleted so far counts as free.
     use = await database.epoch_use() or EpochUse(
         cluster_id=shards.cluster_id, floor=shards.wal_floor, used=frozenset()
     )
-    start = start_of(generation).sequence
-    gaps = [gap for gap in _gaps(checked, start, use) if gap.start <= settled]
-    if shard.checkpoint_sequence > max(start, settled):
-        gaps.append(range(max(start, settled) + 1, shard.checkpoint_sequence + 1))
-    details = [f"no object has rounds {gap[0]}-{gap[-1]}" for gap in gaps]
-    details += _lost_epochs(use.used & used_before.used if used_before else (), names)
+    start, details = start_of(generation).sequence, []
+    for info, before in zip(shards.shards, used_before, strict=True):
+        settled = max((name.last_sequence for name in earlier[info.shard]), default=0)
+        own = (result for result in checked if result.name.shard == info.shard)
+        gaps = [gap for gap in _gaps(own, start, use) if gap.start <= settled]
+        if info.checkpoint_sequence > max(start, settled):
+            gaps.append(range(max(start, settled) + 1, info.checkpoint_sequence + 1))
+        lost = [f"no object has rounds {gap[0]}-{gap[-1]}" for gap in gaps]
+        lost += _lost_epochs(use.used & before.used if before else (), names[info.shard])
+        details += [name_in_shard(detail, info.shard) for detail in lost]
     return [
         *_one_per_key(
             result.damage

@@ -6,8 +6,8 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from functools import partial
-from itertools import chain, groupby, takewhile
+from functools import cache, partial
+from itertools import chain, groupby, islice, takewhile
 from typing import Final
 
 from aquifer_core.cluster_metadata._hand_over import latest_logs
@@ -17,6 +17,7 @@ from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, offset_of, split_entries
 from aquifer_core.journal.logs import LogKey, log_key, split_key, wal_namespace
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
@@ -30,6 +31,7 @@ from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
+from aquifer_admin.recovery.journal.shards import LogShards
 from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.stale import StaleBatches, Verdict
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers, with_awaited
@@ -95,8 +97,8 @@ async def rebuild_journal(
     try:
         with closing(Spool()) as spool:
             rebuild = _Rebuild(clients, restore, spool, progress)
-            await rebuild.read(segments, lacking, list_segments)
-            return await rebuild.write(keep_stale=keep_stale)
+            shards = await rebuild.read(segments, lacking, list_segments)
+            return await rebuild.write(shards, keep_stale=keep_stale)
     except sqlite3.OperationalError as error:
         raise PreconditionError(
             f"cannot sort the journal in a temporary file: {error}; point TMPDIR at a directory"
@@ -119,19 +121,19 @@ class _Rebuild:
         self._database: JournalStore | None = None
         self._result = RebuiltJournal()
         self._floor = 0
-        self._lacks_rounds = False
         self._files: dict[WalFileId, WalFile] = {}
         self._logs: defaultdict[LogKey, Evidence] = defaultdict(Evidence)
         self._segments = SpooledLists[LogKey, Segment](
             Segment.SerializeToString, Segment.FromString
         )
         self._lacking: defaultdict[LogKey, list[PlannedSegment]] = defaultdict(list)
-        self._first_epochs: dict[int, int] = {}
+        self._known: dict[LogKey, int] = {}
         ids = list(map(KafkaUuid.parse, restore.result.topic_ids))
         self._names = dict(zip(ids, restore.result.topics, strict=True))
         for log in restore.result.known_logs:
             stamped = log.timestamp_type == "LogAppendTime" if log.timestamp_type else None
-            self._logs[log_key(KafkaUuid.parse(log.topic_id), log.partition)] = Evidence(
+            self._known[key := log_key(KafkaUuid.parse(log.topic_id), log.partition)] = log.shard
+            self._logs[key] = Evidence(
                 manifest_epoch=log.leader_epoch,
                 leader_epoch=log.leader_epoch,
                 start_offset=log.log_start_offset,
@@ -150,7 +152,6 @@ class _Rebuild:
                 accepted=[gap_from_pb(gap).offsets for gap in log.accepted_gaps],
                 is_compacted=log.is_compacted,
             )
-        self._known = frozenset(self._logs)
         self._handed_over: set[LogKey] = set()
         # A topic that is not coordinated in the manifest and appears in the journal has been converted since.
         self._restored = frozenset(ids)
@@ -163,27 +164,26 @@ class _Rebuild:
         segments: Iterable[Segment],
         lacking: Sequence[PlannedSegment],
         list_segments: ListSegments,
-    ) -> None:
+    ) -> LogShards:
         """Collects what is known of each log. The mirror is read first, since a running cluster stores a file before it mirrors its batches."""
         self._progress("reading the journal", None)
-        shards = await self._journal.describe()
-        self._database = self._journal if shards.cluster_id == self._cluster_id else None
+        stored = await self._journal.describe()
+        self._database = self._journal if stored.cluster_id == self._cluster_id else None
         may_write = bool(self._restore.result.version) and not self._restore.read_only
-        generation, self._result.generation = await read_journal(
+        generations, self._result.generation = await read_journal(
             self._mirror, self._database, self._spool, may_write=may_write
         )
-        self._result.damage += generation.damage
-        self._first_epochs = generation.first_epochs
-        self._lacks_rounds = bool(generation.damage)
+        shards = LogShards(generations, self._known)
         self._files = {file.id: file for file in in_order_of_arrival(await self._wal.scan())}
-        self._floor = max(
-            shards.wal_floor, generation.wal_epoch, *(file_id.epoch for file_id in self._files)
-        )
-        self._take_bounds(generation)
-        recent = [file for file in self._files.values() if file.id.epoch > generation.floor]
+        self._floor = max([stored.wal_floor, *(file_id.epoch for file_id in self._files)])
+        for generation in generations.values():
+            self._result.damage += generation.damage
+            self._floor = max(self._floor, generation.wal_epoch)
+            self._take_bounds(generation)
+        recent = [file for file in self._files.values() if file.id.epoch > shards.lowest_floor]
         advance = self._progress("reading WAL files", len(recent))
         for start in range(0, len(recent), _AT_ONCE):
-            await self._read_files(files := recent[start : start + _AT_ONCE])
+            await self._read_files(files := recent[start : start + _AT_ONCE], shards)
             advance(len(files))
         self._take_hand_overs()
         self._take_segments(segments)
@@ -192,14 +192,20 @@ class _Rebuild:
         # A cluster that runs beside a rehearsal has tiered more since the segments were listed.
         for name in sorted({self._name(key) for key in self._logs if self._gaps(key)}):
             self._take_segments(await list_segments(name))
-        if generation.is_empty and self._segments:
-            self._result.damage.append("the mirror is missing, so recent records may appear twice")
+        for shard in sorted(set(map(shards.shard_of, self._segments))):
+            if shards.generation_of(shard).is_empty:
+                mirror = name_in_shard("the mirror", shard)
+                self._result.damage.append(
+                    f"{mirror} is missing, so recent records may appear twice"
+                )
+        if len(generations) > 1:
+            committed = cache(self._spool.committed_epochs)
+            for log in self._logs.values():
+                log.committed_epochs = committed
+        return shards
 
-    async def write(self, *, keep_stale: bool) -> RebuiltJournal:
+    async def write(self, shards: LogShards, *, keep_stale: bool) -> RebuiltJournal:
         """Replays each log, and writes the result unless this is a dry run."""
-        stale = StaleBatches(
-            self._spool, self._first_epochs, self._files, self._wal, lacks_rounds=self._lacks_rounds
-        )
         writer = None
         if version := self._restore.result.version:
             writer = GenerationWriter(
@@ -211,15 +217,22 @@ class _Rebuild:
             )
         keys = sorted(self._logs, key=lambda key: (self._name(key), key))
         advance = self._progress("replaying the journal", len(keys))
-        for start in range(0, len(keys), _AT_ONCE):
-            page = keys[start : start + _AT_ONCE]
-            for key, (tiered, producers) in zip(
-                page, await in_parallel(map(self._read_tiered_state, page)), strict=True
-            ):
-                by_key = self._logs[key].is_compacted and not keep_stale
-                verdicts = await stale.judge(key, is_compacted=by_key)
-                await self._replay(key, tiered, producers, writer, verdicts)
-                advance(1)
+        # The first shard comes last, because its last round seals the generation.
+        for shard, of_shard in groupby(
+            sorted(keys, key=shards.shard_of, reverse=True), shards.shard_of
+        ):
+            if writer is not None:
+                await writer.begin_shard(shard)
+            stale = StaleBatches(self._spool, shards.generation_of(shard), self._files, self._wal)
+            while page := list(islice(of_shard, _AT_ONCE)):
+                for key, (tiered, producers) in zip(
+                    page, await in_parallel(map(self._read_tiered_state, page)), strict=True
+                ):
+                    by_key = self._logs[key].is_compacted and not keep_stale
+                    verdicts = await stale.judge(key, is_compacted=by_key)
+                    await self._replay(key, tiered, producers, writer, verdicts)
+                    advance(1)
+        self._result.partitions.sort(key=lambda log: (log.topic, log.topic_id, log.partition))
         if writer is not None:
             # A repeat must still be able to keep the stale batches.
             has_stale = any(partition.stale_files for partition in self._result.partitions)
@@ -256,15 +269,16 @@ class _Rebuild:
                     " failover, is missing",
                 )
 
-    async def _read_files(self, files: Sequence[WalFile]) -> None:
+    async def _read_files(self, files: Sequence[WalFile], shards: LogShards) -> None:
         read = partial(read_sections, self._storage, self._cluster_id, damage=self._result.damage)
         for file, sections in zip(files, await in_parallel(map(read, files)), strict=True):
             for section in sections:
                 where = section.topic_id_partition
-                if (topic_id := KafkaUuid.parse(where.topic_id)) in self._ignored:
+                key = log_key(topic_id := KafkaUuid.parse(where.topic_id), where.partition)
+                if topic_id in self._ignored or file.id.epoch <= shards.floor_of(key):
                     continue
                 self._names.setdefault(topic_id, where.topic)
-                self._logs.setdefault(key := log_key(topic_id, where.partition), Evidence())
+                self._logs.setdefault(key, Evidence())
                 if not section.placeholders:
                     self._note_damage(key, f"its section of WAL file {file.id} is corrupt")
                 for batch in iter_batches(section.placeholders):
@@ -273,7 +287,7 @@ class _Rebuild:
     def _take_hand_overs(self) -> None:
         """Gives the topics that were converted since the manifest the bounds with which their logs started in the journal."""
         self._result.damage += self._restore.damage
-        converted = set(map(_topic_of, self._logs.keys() - self._known))
+        converted = set(map(_topic_of, self._logs.keys() - self._known.keys()))
         for where, log in latest_logs(self._restore.hand_overs).items():
             if where.topic_id in converted:
                 self._names.setdefault(where.topic_id, where.topic)

@@ -1,6 +1,6 @@
 """Works out one partition's log, without I/O."""
 
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -42,6 +42,7 @@ class Evidence:
         displaced_aborts: By producer id, the offsets of abort markers that a later coordinator assigned again.
         decisions: The transaction outcomes in the manifest. Their markers, if any, are at or after `decided_from`.
         accepted: The offsets whose loss an operator has accepted.
+        committed_epochs: Returns the producer ids and epochs whose only transaction has committed in another shard.
     """
 
     manifest_epoch: int = 0
@@ -54,6 +55,7 @@ class Evidence:
     decided_from: int = 0
     accepted: Sequence[range] = ()
     is_compacted: bool = False
+    committed_epochs: Callable[[], Container[tuple[int, int]]] = frozenset
 
 
 class LogReplay:
@@ -137,7 +139,7 @@ class LogReplay:
     ) -> Iterator[bytes]:
         """Appends the batches that the mirror lacks, in a new leader epoch, so that consumers that have read beyond the mirror notice.
 
-        No marker follows a transactional batch: the outcome of its transaction is unknown. If the mirror is known to
+        No marker follows a transactional batch, unless another shard shows the outcome. If the mirror is known to
         lack entries of this log, any of the batches may have been acknowledged, so only superseded ones are left out.
         """
         is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
@@ -149,9 +151,13 @@ class LogReplay:
             if (committed := self._outcome(producer)) is not None:
                 yield self._end(producer, epoch, now_ms, commit=committed)
         for stored in batches:
+            batch = RecordBatch(stored.placeholder)
+            earlier = self.producers.peek(batch.producer_id)
+            ended = [earlier] if earlier and earlier.epoch < batch.producer_epoch else []
+            yield from self._end_committed(ended, now_ms)
             if not self._is_admitted(stored):
                 continue
-            where = coordinates_of(RecordBatch(stored.placeholder))
+            where = coordinates_of(batch)
             verdict = verdicts.get(where) if verdicts else None
             is_spare = verdict is Verdict.SUPERSEDED or (verdict is Verdict.LEAVE_OUT and is_whole)
             if is_spare and not stored.was_accepted:
@@ -162,6 +168,7 @@ class LogReplay:
             self._check(entry, batch_of(entry))
             self._note_overtaken(range(first, self.end_offset), verdict)
             yield entry
+        yield from self._end_committed(self._open_producers(), now_ms)
         if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
             # A broker's view of the log ends with its last entry, so a final gap needs one.
             yield Marker.padding(self.end_offset - 1, epoch).encode()
@@ -198,6 +205,16 @@ class LogReplay:
                     producer.coordinator_epoch = decision.coordinator_epoch
                     return decision.committed
         return producer.txn_committed
+
+    def _end_committed(self, producers: Iterable[ProducerEntry], now_ms: int) -> Iterator[bytes]:
+        """Commits the open transactions that another shard has committed. Shards are mirrored independently."""
+        for producer in producers:
+            if (
+                producer.txn_first_offset is not None
+                and producer.producer_id not in self._maybe_aborted
+                and (producer.producer_id, producer.epoch) in self._evidence.committed_epochs()
+            ):
+                yield self._end(producer, self._leader_epoch, now_ms, commit=True)
 
     def _end(
         self, producer: ProducerEntry, leader_epoch: int, time_ms: int, *, commit: bool
@@ -255,6 +272,7 @@ class LogReplay:
         except InvalidTxnStateError:
             # The marker between two transactions was not mirrored. They hang as one.
             is_admitted = batch.is_transactional
+            self._maybe_aborted.add(batch.producer_id)
         except ProducerError as error:
             is_admitted = False
             if stored.was_accepted:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal.entries import Kind, Outcome, batch_of
+from aquifer_core.journal.entries import Kind, Marker, Outcome, batch_of
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.placeholder import (
     Coordinates,
@@ -140,6 +140,29 @@ class Spool:
         query = f"SELECT term, data FROM entry WHERE stored IS NOT NULL GROUP BY term, substr(stored, 1, {_FILE_BYTES}) ORDER BY term"
         rows = self._database.execute(query)
         return [(term, coordinates_of(batch_of(entry)).file) for term, entry in rows]
+
+    def committed_epochs(self) -> set[tuple[int, int]]:
+        """The producer ids and epochs whose batches a marker of the next epoch has committed in some log.
+
+        Only a producer that takes a new epoch for each transaction (KIP-890) has such markers, so all batches of that epoch are committed.
+        """
+        query = "SELECT key, data FROM entry WHERE key IN (SELECT key FROM entry WHERE stored IS NULL) ORDER BY key, first_offset"
+        committed = set()
+        epochs: dict[int, int] = {}
+        reached = None
+        for key, entry in self._database.execute(query):
+            batch = batch_of(entry)
+            if reached != (key, batch.base_offset):
+                epochs.clear()  # A gap may hide a marker.
+            reached = key, batch.next_offset
+            if entry[0] == Kind.MARKER:
+                marker = Marker.decode(entry)
+                epoch = epochs.pop(marker.producer_id, None)
+                if marker.commit and epoch == marker.producer_epoch - 1:
+                    committed.add((marker.producer_id, marker.producer_epoch - 1))
+            elif batch.is_transactional:
+                epochs[batch.producer_id] = batch.producer_epoch
+        return committed
 
     def _column(self, query: str, *values: object) -> Iterator[bytes]:
         return (row[0] for row in self._database.execute(query, values))

@@ -21,6 +21,7 @@ from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.placeholder import Coordinates, append_materialised, coordinates_of
 
 from aquifer_admin.recovery.clients import StoredFiles
+from aquifer_admin.recovery.journal.mirror_reader import Generation
 from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.wal_reader import writer_of
 
@@ -53,14 +54,13 @@ class StaleBatches:
     def __init__(
         self,
         spool: Spool,
-        first_epochs: Mapping[int, int],
+        generation: Generation,
         files: Mapping[WalFileId, WalFile],
         wal: StoredFiles,
-        *,
-        lacks_rounds: bool = False,
     ) -> None:
-        """`first_epochs` has the WAL epoch of each term's first mirrored round. If the mirror `lacks_rounds`, any batch may have been committed."""
-        self._lacks_rounds = lacks_rounds
+        """It judges the logs of the generation's shard. If that lacks rounds, any batch may have been committed."""
+        self._lacks_rounds = bool(generation.damage)
+        self._terms = first_epochs = generation.first_epochs
         self._spool = spool
         self._files = files
         self._wal = wal
@@ -174,8 +174,9 @@ class StaleBatches:
 
     @cached_property
     def _last_terms(self) -> dict[tuple[int, int], int]:
-        """The last coordinator term in which each broker process is known to have committed."""
-        return {writer_of(file): term for term, file in self._spool.placed_files()}
+        """The last term of this shard in which each broker process is known to have committed."""
+        placed = self._spool.placed_files()
+        return {writer_of(file): term for term, file in placed if term in self._terms}
 
 
 def _is_restart(later: WalFileId, file: WalFileId) -> bool:

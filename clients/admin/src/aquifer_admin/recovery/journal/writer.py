@@ -6,11 +6,12 @@ from typing import Final
 
 from aquifer.metadata.v1 import cluster_recovery_service_pb2 as pb
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.entries import Kind, batch_of, encode_floor
 from aquifer_core.journal.generations import REBUILD_TERM, SEALING_TERM, start_of
-from aquifer_core.journal.logs import NO_LOG, ONLY_SHARD, LogKey, split_key
+from aquifer_core.journal.logs import NO_LOG, LogKey, split_key
 from aquifer_core.journal.placeholder import coordinates_of
-from aquifer_core.journal.rounds import Round
+from aquifer_core.journal.rounds import Head, Round
 from aquifer_core.journal.store import Chunk, JournalMirror, MirrorObject, StoredLog
 from aquifer_rpc.convert.health import gap_to_pb
 from aquifer_rpc.convert.journal import chunk_to_pb, log_to_pb
@@ -23,7 +24,7 @@ _MIN_TIMEOUT_S: Final = 300.0
 
 
 class GenerationWriter:
-    """Writes a generation in parts. It repeats every entry that is not tiered, so it needs no earlier generation.
+    """Writes a generation in parts, one shard after the other. It repeats every entry that is not tiered, so it needs no earlier generation.
 
     Nothing uses what is written before `finish`, and a later writer replaces it.
     """
@@ -42,7 +43,20 @@ class GenerationWriter:
         self._mirror = mirror
         self._version = version
         self._floor = floor
-        self._head = start_of(generation)
+        self._start = self._head = start_of(generation)
+        self._shard = FIRST_SHARD
+        self._other_heads: dict[int, Head] = {}
+        self._start_part()
+
+    async def begin_shard(self, shard: int) -> None:
+        """Ends the shard before, and directs the next logs to this one. The first shard must come last."""
+        if shard == self._shard:
+            return
+        if self._shard != FIRST_SHARD:
+            self._body += (NO_LOG, encode_floor(self._floor))
+            await self._write(REBUILD_TERM, is_last=False)
+            self._other_heads[self._shard] = self._head
+        self._shard, self._head = shard, self._start
         self._start_part()
 
     async def add_entries(self, key: LogKey, start_offset: int, entries: Iterator[bytes]) -> None:
@@ -76,6 +90,7 @@ class GenerationWriter:
 
     async def finish(self, *, seal: bool) -> None:
         """Hands the journal to the coordinators. Without a `seal`, a repeat of the rebuild may still replace the generation."""
+        await self.begin_shard(FIRST_SHARD)
         self._body += (NO_LOG, encode_floor(self._floor))
         await self._write(SEALING_TERM if seal else REBUILD_TERM, is_last=True)
 
@@ -90,15 +105,20 @@ class GenerationWriter:
         written = Round.after(self._head, term, self._floor + 1, b"".join(self._body))
         self._head = written.head
         if self._mirror is not None:
-            name = MirrorObject(written.wal_epoch, ONLY_SHARD, term, written.head.sequence)
+            name = MirrorObject(written.wal_epoch, self._shard, term, written.head.sequence)
             await self._mirror.put(name, written.data)
         if is_last:
             self._part.head.sequence, self._part.head.hash = written.head
+            for shard, head in self._other_heads.items():
+                other = self._part.other_heads[shard]
+                other.sequence, other.hash = head
         timeout_s = max(self._metadata.timeout_s, _MIN_TIMEOUT_S)
         await self._metadata.restore_journal.within(timeout_s).send(self._part)
         self._start_part()
 
     def _start_part(self) -> None:
-        self._part = pb.RestoreJournalRequest(version=self._version, wal_epoch=self._floor + 1)
+        self._part = pb.RestoreJournalRequest(
+            version=self._version, wal_epoch=self._floor + 1, shard=self._shard
+        )
         self._body: list[bytes] = []
         self._size_bytes = 0

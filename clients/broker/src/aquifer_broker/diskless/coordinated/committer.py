@@ -1,4 +1,4 @@
-"""The uploader's side of a commit through the batch coordinator."""
+"""The uploader's side of a commit through the owner of one shard."""
 
 import asyncio
 from collections import defaultdict
@@ -33,6 +33,11 @@ _OK: Final = ErrorCode.none
 _GAP_WAIT_S: Final = 1.0
 _RESEND_S: Final = 0.05
 _PROBE_S: Final = 0.2
+_STALLED_S: Final = 1.0
+_STALLED: Final = CommitResult(
+    ErrorCode.kafka_storage_error,
+    "too many batches wait for this partition's batch coordinator; see `aquifer status`",
+)
 # Covers a standby's takeover. Some clients retry only a few times, and a retry without a producer id can be a duplicate.
 _PATIENCE_S: Final = 15.0
 # The coordinator may read each one from the database, and they must fit a request.
@@ -101,12 +106,10 @@ class _Pending:
 
 
 class CoordinatorCommitter:
-    """Implements `Committer`. One request is in flight; the batches that arrive meanwhile share the next.
+    """Commits the batches of one shard, as a `Committer` does. One request is in flight; the batches that arrive meanwhile share the next.
 
     After a failure it sends empty requests until one succeeds, so that no more batches get an unknown outcome.
     """
-
-    adds_to_transactions = False
 
     def __init__(
         self,
@@ -115,6 +118,7 @@ class CoordinatorCommitter:
         on_committed: Callable[[LogKey, int], None],
     ) -> None:
         """`on_committed` is called with a log's key and the offset after each committed batch."""
+        self._sent_s = inf
         self._client = client
         self._on_committed = on_committed
         self._tasks = tasks
@@ -132,12 +136,18 @@ class CoordinatorCommitter:
         """Whether the last request got no response."""
         return self._failing_since_s < inf
 
-    def refusal(self) -> CommitResult | None:
-        if self._failing_since_s == inf or self._loop.time() < self._failing_since_s + _PATIENCE_S:
-            return None
-        return CommitResult(ErrorCode.kafka_storage_error, self._failure)
+    def refusal(self, max_stalled: float) -> CommitResult | None:
+        """Returns the error for new batches after a long outage, or while over `max_stalled` wait for an owner that does not respond."""
+        if self._failing_since_s < inf and self._loop.time() >= self._failing_since_s + _PATIENCE_S:
+            return CommitResult(ErrorCode.kafka_storage_error, self._failure)
+        if len(self._pending) > max_stalled and (
+            self.is_failing or self._loop.time() >= self._sent_s + _STALLED_S
+        ):
+            return _STALLED
+        return None
 
     def commit(self, batches: Sequence[StoredBatch]) -> None:
+        """See `Committer`."""
         span = trace.get_current_span()
         for partition, header, placeholder, stored, predecessor, options, on_result in batches:
             commit = _commit(
@@ -163,6 +173,7 @@ class CoordinatorCommitter:
             self._tasks.start(self._send_all())
 
     def abandon(self, stored: Coordinates) -> None:
+        """See `Committer`."""
         if (pending := self._pending.pop(stored, None)) is not None:
             pending.stop_timer()
 
@@ -233,11 +244,14 @@ class CoordinatorCommitter:
             commits.append(
                 pending.commit._replace(is_last_try=True) if is_last_try else pending.commit
             )
+        self._sent_s = now_s
         try:
             results = await self._client.commit(commits, ids)
         except AquiferError as error:
             self._note_failure(due, now_s, error)
             return
+        finally:
+            self._sent_s = inf
         self._failing_since_s = inf
         produced_bytes: defaultdict[str, int] = defaultdict(int)
         has_unverified = bool(self._unverified)

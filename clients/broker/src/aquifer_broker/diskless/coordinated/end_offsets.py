@@ -9,6 +9,7 @@ import structlog
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.errors import AquiferError
+from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.logs import LogKey
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -27,10 +28,12 @@ class _Call:
 class EndOffsets:
     """Batches requests for end offsets: those that arrive during a call share the next one. The owner enters `loop`."""
 
-    def __init__(self, client: CoordinatorClient) -> None:
+    def __init__(self, shard: int, client: CoordinatorClient) -> None:
         self._client = client
         self._next = _Call()
-        self.loop = SupervisedLoop("coordinated end offsets", self._ask, interval_s=_INTERVAL_S)
+        self.loop = SupervisedLoop(
+            name_in_shard("coordinated end offsets", shard), self._ask, interval_s=_INTERVAL_S
+        )
 
     async def of(self, keys: Iterable[LogKey]) -> Mapping[LogKey, int]:
         """Returns end offsets that cover every acknowledged batch. Logs that the coordinator cannot vouch for are left out."""

@@ -12,6 +12,7 @@ from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import LogKey, log_key
@@ -28,8 +29,7 @@ from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.waiters import LogWaiters
 from aquifer_broker.replication.coordinated import CoordinatedPartition
 from aquifer_broker.replication.follower import RemoteBootstrap
-from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
-from aquifer_broker.replication.partition import Partition
+from aquifer_broker.replication.hosted_partitions import HostedPartitions
 
 logger = structlog.get_logger(__name__)
 
@@ -37,22 +37,25 @@ _CATCH_UP_S: Final = 5.0
 _ACKNOWLEDGED_S: Final = 1.0
 _IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.5
-_RESTARTS: Final = 32
 _MIRRORED_TOGETHER: Final = 256
 _STEP_BYTES: Final = 256 << 10
 
 
 class FollowedLogs:
-    """Follows the journal for all coordinated partitions on this broker. The owner enters `loops`."""
+    """Follows the journal of one shard for its partitions on this broker. The owner enters `loops`."""
 
     def __init__(
         self,
+        shard: int,
         client: CoordinatorClient,
+        *,
         partitions: HostedPartitions,
         bootstrap: RemoteBootstrap,
         tasks: TaskOwner,
         downloads: WalDownloads,
+        restarts: asyncio.Semaphore,
     ) -> None:
+        """`restarts` limits the tails that start from remote storage at once."""
         self.reader = EntryReader(client)
         self._downloads = downloads
         self._partitions = partitions
@@ -61,12 +64,12 @@ class FollowedLogs:
         self._logs: dict[LogKey, FollowedLog] = {}
         self._paused: set[FollowedLog] = set()
         self._behind: set[FollowedLog] = set()
-        self._restarts = asyncio.Semaphore(_RESTARTS)
+        self._restarts = restarts
         self._progress = LogWaiters()
         self._sweeps = Sweeps()
         self._unsettled: ChangedLogs[FollowedLog] = ChangedLogs()
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
-        self._ends = EndOffsets(client)
+        self._ends = EndOffsets(shard, client)
         self._mirrored_ends: RequestBatcher[LogKey, int] = RequestBatcher(
             lambda keys: client.sync(keys, mirrored=True),
             most_at_once=1,
@@ -74,15 +77,18 @@ class FollowedLogs:
             is_of_one=lambda _: False,
         )
         self._follower = SupervisedLoop(
-            "coordinated copies", self._follow, interval_s=MAX_WAIT_S, backoff_max_s=_RETRY_S
+            name_in_shard("coordinated copies", shard),
+            self._follow,
+            interval_s=MAX_WAIT_S,
+            backoff_max_s=_RETRY_S,
         )
         self.loops = (
             self._follower,
             self._ends.loop,
-            SupervisedLoop("coordinated bounds", self._evict_idle, interval_s=1.0),
+            SupervisedLoop(
+                name_in_shard("coordinated bounds", shard), self._evict_idle, interval_s=1.0
+            ),
         )
-        partitions.add_listener(LeadershipListener(on_hosted=self._add, on_stopped=self._remove))
-        partitions.catch_up_tails = self.catch_up
 
     @property
     def is_failing(self) -> bool:
@@ -165,20 +171,20 @@ class FollowedLogs:
         followed = self._logs.get(key)
         return followed is not None and followed.has_reached(end_offset, request)
 
-    def _add(self, partition: Partition) -> None:
-        if not isinstance(partition, CoordinatedPartition):
-            return
+    def add(self, partition: CoordinatedPartition) -> None:
+        """Follows a partition that is new, or has changed."""
         key = log_key(partition.topic_id_partition.topic_id, partition.info.partition)
         followed = self._logs.get(key)
         if followed is None or followed.partition is not partition:
-            self._remove(partition.topic_id_partition, False)
+            self.remove(partition.topic_id_partition)
             followed = self._logs[key] = FollowedLog(partition, self._downloads)
             partition.log.journal = _Link(self, followed)
         self._unsettled.watch(followed, partition.log.waiters)
         if followed.journal_bounds is None or followed.proposal() is not None:
             self._mark_dirty(key)
 
-    def _remove(self, partition: TopicIdPartition, _is_deleted: bool) -> None:
+    def remove(self, partition: TopicIdPartition) -> None:
+        """Stops following a partition. Idempotent."""
         followed = self._logs.pop(log_key(partition.topic_id, partition.partition), None)
         if followed is not None:
             followed.is_closed = True
@@ -188,7 +194,7 @@ class FollowedLogs:
             self._progress.wake()
 
     def _discard(self, followed: FollowedLog, *, reopen: bool) -> None:
-        self._remove(followed.log.topic_id_partition, False)
+        self.remove(followed.log.topic_id_partition)
         self._partitions.discard_tail(followed.partition, reopen=reopen)
 
     def _mark_dirty(self, key: LogKey) -> None:

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates
 from kio.schema.errors import ErrorCode
 
@@ -57,7 +58,7 @@ class LeaderCommitter:
         self._pending: dict[Coordinates, _Pending] = {}
         view.on_change(self._follow_leaders)
 
-    def refusal(self) -> CommitResult | None:
+    def refusal(self, partitions: Iterable[TopicIdPartition]) -> CommitResult | None:
         """Never refuses, because leaders fail one at a time."""
         return None
 

@@ -62,7 +62,7 @@ class FetchHandler:
         body, version = call.body, call.version
         if (replica_id := replica_id_of(body, version)) < 0:
             session = self._sessions.session_of(call.client)
-            with closing(FetchCatchUp(self._services.partitions)) as catch_up:
+            with closing(FetchCatchUp(self._services.view, self._services.partitions)) as catch_up:
                 return await _ConsumerFetch(self._services, call, session).run(catch_up)
         # A replica id moves the high watermark and reveals uncommitted records, so only that broker may use it.
         if version >= FETCH_VERSION and self._services.sender_of(call) == replica_id:
@@ -128,10 +128,10 @@ class _ConsumerFetch:
                     deadline_s = min(deadline_s, loop.time() + download_wait_s)
                     is_enough, until_s = False, deadline_s
                 catching_up = (
-                    catch_up.check(fetch_pass.maybe_stale) if fetch_pass.maybe_stale else None
+                    catch_up.check(fetch_pass.maybe_stale) if fetch_pass.maybe_stale else ()
                 )
                 # Tails that are behind get the time of a remote read, or more while nothing else is there.
-                awaits_tails = catching_up is not None and not (
+                awaits_tails = bool(catching_up) and not (
                     client.long_polls_ended
                     or (
                         loop.time() >= download_deadline_s and (size_bytes or fetch_pass.has_remote)
@@ -147,8 +147,10 @@ class _ConsumerFetch:
                     or loop.time() >= until_s
                 ):
                     return await self._respond(fetch_pass, entries, reads)
-            if catching_up is not None:
-                await asyncio.wait([catching_up], timeout=_DOWNLOAD_POLL_S)
+            if catching_up:
+                await asyncio.wait(
+                    catching_up, timeout=_DOWNLOAD_POLL_S, return_when=asyncio.FIRST_COMPLETED
+                )
             elif fetch_pass.downloads:
                 timeout_s = min(_DOWNLOAD_POLL_S, until_s - loop.time())
                 await asyncio.wait(fetch_pass.downloads, timeout=timeout_s)

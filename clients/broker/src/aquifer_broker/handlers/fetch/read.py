@@ -160,7 +160,7 @@ class FetchPass:
         self.downloads: list[asyncio.Future[None]] = []
         self.lacks_downloads = False
         self.maybe_stale: list[PartitionRead] = []
-        self._has_waited = False
+        self._awaited_shards: set[int] = set()
         self._has_zone = has_zone
         self._consumer = consumer
         self._positions = {} if positions is None else positions
@@ -180,8 +180,9 @@ class FetchPass:
         read = PartitionRead(target=target)
         if (hosted := self._find(read)) is None:
             return read
-        if not self._has_waited and hosted.log.acknowledged_end > hosted.log.high_watermark:
-            self._has_waited = True
+        is_behind = hosted.log.acknowledged_end > hosted.log.high_watermark
+        if is_behind and hosted.info.shard not in self._awaited_shards:
+            self._awaited_shards.add(hosted.info.shard)
             await hosted.log.await_acknowledged()
         try:
             read.leader_epoch = hosted.leader_epoch

@@ -50,7 +50,7 @@ class Journal(Protocol):
     """A tail's link to the coordinator that orders its batches. A method that cannot complete raises `UnavailableError`."""
 
     async def await_acknowledged(self) -> None:
-        """Waits, but only briefly, for all tails of this broker to reach their present `acknowledged_end`."""
+        """Waits, but only briefly, for all of this broker's tails in the same shard to reach their present `acknowledged_end`."""
 
     async def catch_up(self) -> None:
         """Returns once the tail has every record that was acknowledged before the call."""

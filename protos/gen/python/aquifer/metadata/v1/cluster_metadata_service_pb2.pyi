@@ -211,6 +211,7 @@ class Partition(_message.Message):
     LAST_KNOWN_ISR_FIELD_NUMBER: _builtins.int
     LOG_ENDS_FIELD_NUMBER: _builtins.int
     LEADER_RECOVERING_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
     """Partition number."""
     leader: _builtins.int
@@ -221,6 +222,8 @@ class Partition(_message.Message):
     """Increases with every change of the partition."""
     leader_recovering: _builtins.bool
     """The log may have lost committed records, and takes no writes until its leader has reported `resume_offset`."""
+    shard: _builtins.int
+    """The shard of the journal that orders a coordinated partition. It never changes."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Broker ids of the replicas, the preferred one first."""
@@ -264,10 +267,11 @@ class Partition(_message.Message):
         last_known_isr: _abc.Iterable[_builtins.int] | None = ...,
         log_ends: _abc.Mapping[_builtins.int, Global___LogEnd] | None = ...,
         leader_recovering: _builtins.bool = ...,
+        shard: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["isr", b"isr", "last_known_isr", b"last_known_isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_recovering", b"leader_recovering", "log_ends", b"log_ends", "offline_replicas", b"offline_replicas", "original_replicas", b"original_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "target_replicas", b"target_replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["isr", b"isr", "last_known_isr", b"last_known_isr", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_recovering", b"leader_recovering", "log_ends", b"log_ends", "offline_replicas", b"offline_replicas", "original_replicas", b"original_replicas", "partition", b"partition", "partition_epoch", b"partition_epoch", "replicas", b"replicas", "shard", b"shard", "target_replicas", b"target_replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -28,59 +28,67 @@ from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segme
 from aquifer.metadata.v1 import journal_service_pb2 as aquifer_dot_metadata_dot_v1_dot_journal__service__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n2aquifer/metadata/v1/cluster_recovery_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\x1a)aquifer/metadata/v1/journal_service.proto\"\x19\n\x17\x44\x65scribeRecoveryRequest\"\xad\x01\n\x18\x44\x65scribeRecoveryResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x19\n\x11manifest_sequence\x18\x03 \x01(\x03\x12\x10\n\x08outdated\x18\x04 \x01(\x08\x12\x17\n\x0f\x61waited_brokers\x18\x05 \x03(\x05\x12\x14\n\x0clive_brokers\x18\x06 \x03(\x05\x12\x10\n\x08revision\x18\x07 \x01(\x03\"u\n\x15\x45xportManifestRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x17\n\x0fstored_sequence\x18\x02 \x01(\x03\x12\x16\n\x0eskip_unchanged\x18\x03 \x01(\x08\x12\x17\n\x0f\x61\x63\x63\x65pts_summary\x18\x04 \x01(\x08\"\x97\x01\n\x16\x45xportManifestResponse\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x18\n\x10journal_sequence\x18\x03 \x01(\x03\x12\x17\n\x0fsettled_version\x18\x04 \x01(\x03\x12\x14\n\x0cused_percent\x18\x05 \x01(\x05\x12\x14\n\x0cis_unchanged\x18\x06 \x01(\x08\"\xc8\x02\n\x15RestoreClusterRequest\x12\x0f\n\x07\x64ry_run\x18\x01 \x01(\x08\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x17\n\x0fstored_sequence\x18\x03 \x01(\x03\x12\x0f\n\x07\x62rokers\x18\x04 \x03(\x05\x12\x17\n\x0fsegment_brokers\x18\x05 \x03(\x05\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\x12\x1a\n\x12\x64\x65\x66\x61ult_cluster_id\x18\x07 \x01(\t\x12\x15\n\rowner_version\x18\x08 \x01(\x03\x12\x1a\n\x12unproven_topic_ids\x18\t \x03(\t\x12\x15\n\rcaller_claims\x18\n \x01(\x08\x12\x18\n\x0b\x66irst_topic\x18\x0b \x01(\rH\x00\x88\x01\x01\x12\x18\n\x10restores_journal\x18\x0c \x01(\x08\x12\x11\n\thand_over\x18\r \x01(\x0c\x42\x0e\n\x0c_first_topic\"\x9b\x03\n\x16RestoreClusterResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x0f\n\x07\x62rokers\x18\x03 \x03(\x05\x12\x0e\n\x06topics\x18\x04 \x03(\t\x12\x16\n\x0e\x64ropped_topics\x18\x05 \x03(\t\x12\x15\n\rgroup_offsets\x18\x06 \x01(\x03\x12R\n\x0cretention_ms\x18\x07 \x03(\x0b\x32<.aquifer.metadata.v1.RestoreClusterResponse.RetentionMsEntry\x12\x11\n\ttopic_ids\x18\x08 \x03(\t\x12\x0f\n\x07version\x18\t \x01(\x03\x12\x12\n\nnext_topic\x18\n \x01(\r\x12\x31\n\nknown_logs\x18\x0b \x03(\x0b\x32\x1d.aquifer.metadata.v1.KnownLog\x12\x1a\n\x12\x65xcluded_topic_ids\x18\x0c \x03(\t\x1a\x32\n\x10RetentionMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\x82\x02\n\x08KnownLog\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\x12\x16\n\x0etimestamp_type\x18\x06 \x01(\t\x12-\n\raccepted_gaps\x18\x07 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12\x30\n\tdecisions\x18\x08 \x03(\x0b\x32\x1d.aquifer.metadata.v1.Decision\x12\x14\n\x0cis_compacted\x18\t \x01(\x08\"\xce\x01\n\x15RestoreJournalRequest\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\x11\n\twal_epoch\x18\x02 \x01(\x03\x12.\n\x04logs\x18\x03 \x03(\x0b\x32 .aquifer.metadata.v1.RestoredLog\x12\x31\n\x06\x63hunks\x18\x04 \x03(\x0b\x32!.aquifer.metadata.v1.JournalChunk\x12.\n\x04head\x18\x05 \x01(\x0b\x32 .aquifer.metadata.v1.JournalHead\"\xa7\x01\n\x0bRestoredLog\x12\x30\n\x03log\x18\x01 \x01(\x0b\x32#.aquifer.metadata.v1.CoordinatedLog\x12\r\n\x05topic\x18\x02 \x01(\t\x12\x15\n\rrewind_offset\x18\x03 \x01(\x03\x12\x1a\n\x12producers_position\x18\x04 \x01(\r\x12$\n\x04gaps\x18\x05 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\"\x18\n\x16RestoreJournalResponse\"\xbc\x01\n\x08LocalLog\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x05 \x01(\x03\x12\x13\n\x0bmodified_ms\x18\x06 \x01(\x03\x12\r\n\x05\x65mpty\x18\x07 \x01(\x08\x12\x10\n\x08\x64iskless\x18\x08 \x01(\x08\x12\x1a\n\x12\x61\x63tive_base_offset\x18\t \x01(\x03\"\x9b\x01\n\x16ReportLocalLogsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12+\n\x04logs\x18\x03 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\x12-\n\x06strays\x18\x04 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\"|\n\x17ReportLocalLogsResponse\x12\x17\n\x0f\x61waited_brokers\x18\x01 \x03(\x05\x12\x11\n\trecovered\x18\x02 \x01(\x08\x12\x35\n\x0e\x61\x64opted_strays\x18\x03 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\"Z\n\x1dReportLocalLogsInPartsRequest\x12\x39\n\x04part\x18\x01 \x01(\x0b\x32+.aquifer.metadata.v1.ReportLocalLogsRequest\"^\n\x1eReportLocalLogsInPartsResponse\x12<\n\x06result\x18\x01 \x01(\x0b\x32,.aquifer.metadata.v1.ReportLocalLogsResponse\"e\n\x08\x44\x65\x63ision\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x03\x12\x16\n\x0eproducer_epoch\x18\x02 \x01(\x05\x12\x19\n\x11\x63oordinator_epoch\x18\x03 \x01(\x05\x12\x11\n\tcommitted\x18\x04 \x01(\x08\"X\n\x1d\x46indRecordedPartitionsRequest\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"1\n\x1e\x46indRecordedPartitionsResponse\x12\x0f\n\x07indexes\x18\x01 \x03(\r\"K\n\nSegmentRun\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"M\n\x1c\x41ppendRebuiltSegmentsRequest\x12-\n\x04runs\x18\x01 \x03(\x0b\x32\x1f.aquifer.metadata.v1.SegmentRun\"6\n\x1d\x41ppendRebuiltSegmentsResponse\x12\x15\n\rappended_runs\x18\x01 \x03(\r2\xc6\x07\n\x16\x43lusterRecoveryService\x12o\n\x10\x44\x65scribeRecovery\x12,.aquifer.metadata.v1.DescribeRecoveryRequest\x1a-.aquifer.metadata.v1.DescribeRecoveryResponse\x12k\n\x0e\x45xportManifest\x12*.aquifer.metadata.v1.ExportManifestRequest\x1a+.aquifer.metadata.v1.ExportManifestResponse0\x01\x12k\n\x0eRestoreCluster\x12*.aquifer.metadata.v1.RestoreClusterRequest\x1a+.aquifer.metadata.v1.RestoreClusterResponse(\x01\x12i\n\x0eRestoreJournal\x12*.aquifer.metadata.v1.RestoreJournalRequest\x1a+.aquifer.metadata.v1.RestoreJournalResponse\x12l\n\x0fReportLocalLogs\x12+.aquifer.metadata.v1.ReportLocalLogsRequest\x1a,.aquifer.metadata.v1.ReportLocalLogsResponse\x12\x83\x01\n\x16ReportLocalLogsInParts\x12\x32.aquifer.metadata.v1.ReportLocalLogsInPartsRequest\x1a\x33.aquifer.metadata.v1.ReportLocalLogsInPartsResponse(\x01\x12\x81\x01\n\x16\x46indRecordedPartitions\x12\x32.aquifer.metadata.v1.FindRecordedPartitionsRequest\x1a\x33.aquifer.metadata.v1.FindRecordedPartitionsResponse\x12~\n\x15\x41ppendRebuiltSegments\x12\x31.aquifer.metadata.v1.AppendRebuiltSegmentsRequest\x1a\x32.aquifer.metadata.v1.AppendRebuiltSegmentsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n2aquifer/metadata/v1/cluster_recovery_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\x1a)aquifer/metadata/v1/journal_service.proto\"\x19\n\x17\x44\x65scribeRecoveryRequest\"\xad\x01\n\x18\x44\x65scribeRecoveryResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x19\n\x11manifest_sequence\x18\x03 \x01(\x03\x12\x10\n\x08outdated\x18\x04 \x01(\x08\x12\x17\n\x0f\x61waited_brokers\x18\x05 \x03(\x05\x12\x14\n\x0clive_brokers\x18\x06 \x03(\x05\x12\x10\n\x08revision\x18\x07 \x01(\x03\"\x8d\x01\n\x15\x45xportManifestRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x17\n\x0fstored_sequence\x18\x02 \x01(\x03\x12\x16\n\x0eskip_unchanged\x18\x03 \x01(\x08\x12\x17\n\x0f\x61\x63\x63\x65pts_summary\x18\x04 \x01(\x08\x12\x16\n\x0e\x61\x63\x63\x65pts_shards\x18\x05 \x01(\x08\"\xbe\x02\n\x16\x45xportManifestResponse\x12\x10\n\x08sequence\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x18\n\x10journal_sequence\x18\x03 \x01(\x03\x12\x17\n\x0fsettled_version\x18\x04 \x01(\x03\x12\x14\n\x0cused_percent\x18\x05 \x01(\x05\x12\x14\n\x0cis_unchanged\x18\x06 \x01(\x08\x12g\n\x17other_journal_sequences\x18\x07 \x03(\x0b\x32\x46.aquifer.metadata.v1.ExportManifestResponse.OtherJournalSequencesEntry\x1a<\n\x1aOtherJournalSequencesEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\xe1\x02\n\x15RestoreClusterRequest\x12\x0f\n\x07\x64ry_run\x18\x01 \x01(\x08\x12\x10\n\x08sequence\x18\x02 \x01(\x03\x12\x17\n\x0fstored_sequence\x18\x03 \x01(\x03\x12\x0f\n\x07\x62rokers\x18\x04 \x03(\x05\x12\x17\n\x0fsegment_brokers\x18\x05 \x03(\x05\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\x12\x1a\n\x12\x64\x65\x66\x61ult_cluster_id\x18\x07 \x01(\t\x12\x15\n\rowner_version\x18\x08 \x01(\x03\x12\x1a\n\x12unproven_topic_ids\x18\t \x03(\t\x12\x15\n\rcaller_claims\x18\n \x01(\x08\x12\x18\n\x0b\x66irst_topic\x18\x0b \x01(\rH\x00\x88\x01\x01\x12\x18\n\x10restores_journal\x18\x0c \x01(\x08\x12\x11\n\thand_over\x18\r \x01(\x0c\x12\x17\n\x0frestores_shards\x18\x0e \x01(\x08\x42\x0e\n\x0c_first_topic\"\x9b\x03\n\x16RestoreClusterResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x0f\n\x07\x62rokers\x18\x03 \x03(\x05\x12\x0e\n\x06topics\x18\x04 \x03(\t\x12\x16\n\x0e\x64ropped_topics\x18\x05 \x03(\t\x12\x15\n\rgroup_offsets\x18\x06 \x01(\x03\x12R\n\x0cretention_ms\x18\x07 \x03(\x0b\x32<.aquifer.metadata.v1.RestoreClusterResponse.RetentionMsEntry\x12\x11\n\ttopic_ids\x18\x08 \x03(\t\x12\x0f\n\x07version\x18\t \x01(\x03\x12\x12\n\nnext_topic\x18\n \x01(\r\x12\x31\n\nknown_logs\x18\x0b \x03(\x0b\x32\x1d.aquifer.metadata.v1.KnownLog\x12\x1a\n\x12\x65xcluded_topic_ids\x18\x0c \x03(\t\x1a\x32\n\x10RetentionMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\x91\x02\n\x08KnownLog\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x03 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\x12\x16\n\x0etimestamp_type\x18\x06 \x01(\t\x12-\n\raccepted_gaps\x18\x07 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12\x30\n\tdecisions\x18\x08 \x03(\x0b\x32\x1d.aquifer.metadata.v1.Decision\x12\x14\n\x0cis_compacted\x18\t \x01(\x08\x12\r\n\x05shard\x18\n \x01(\x05\"\x83\x03\n\x15RestoreJournalRequest\x12\x0f\n\x07version\x18\x01 \x01(\x03\x12\x11\n\twal_epoch\x18\x02 \x01(\x03\x12.\n\x04logs\x18\x03 \x03(\x0b\x32 .aquifer.metadata.v1.RestoredLog\x12\x31\n\x06\x63hunks\x18\x04 \x03(\x0b\x32!.aquifer.metadata.v1.JournalChunk\x12.\n\x04head\x18\x05 \x01(\x0b\x32 .aquifer.metadata.v1.JournalHead\x12\r\n\x05shard\x18\x06 \x01(\x05\x12O\n\x0bother_heads\x18\x07 \x03(\x0b\x32:.aquifer.metadata.v1.RestoreJournalRequest.OtherHeadsEntry\x1aS\n\x0fOtherHeadsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x05\x12/\n\x05value\x18\x02 \x01(\x0b\x32 .aquifer.metadata.v1.JournalHead:\x02\x38\x01\"\xa7\x01\n\x0bRestoredLog\x12\x30\n\x03log\x18\x01 \x01(\x0b\x32#.aquifer.metadata.v1.CoordinatedLog\x12\r\n\x05topic\x18\x02 \x01(\t\x12\x15\n\rrewind_offset\x18\x03 \x01(\x03\x12\x1a\n\x12producers_position\x18\x04 \x01(\r\x12$\n\x04gaps\x18\x05 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\"\x18\n\x16RestoreJournalResponse\"\xbc\x01\n\x08LocalLog\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12\x11\n\tpartition\x18\x03 \x01(\x05\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x05 \x01(\x03\x12\x13\n\x0bmodified_ms\x18\x06 \x01(\x03\x12\r\n\x05\x65mpty\x18\x07 \x01(\x08\x12\x10\n\x08\x64iskless\x18\x08 \x01(\x08\x12\x1a\n\x12\x61\x63tive_base_offset\x18\t \x01(\x03\"\x9b\x01\n\x16ReportLocalLogsRequest\x12\x11\n\tbroker_id\x18\x01 \x01(\x05\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12+\n\x04logs\x18\x03 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\x12-\n\x06strays\x18\x04 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\"|\n\x17ReportLocalLogsResponse\x12\x17\n\x0f\x61waited_brokers\x18\x01 \x03(\x05\x12\x11\n\trecovered\x18\x02 \x01(\x08\x12\x35\n\x0e\x61\x64opted_strays\x18\x03 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LocalLog\"Z\n\x1dReportLocalLogsInPartsRequest\x12\x39\n\x04part\x18\x01 \x01(\x0b\x32+.aquifer.metadata.v1.ReportLocalLogsRequest\"^\n\x1eReportLocalLogsInPartsResponse\x12<\n\x06result\x18\x01 \x01(\x0b\x32,.aquifer.metadata.v1.ReportLocalLogsResponse\"e\n\x08\x44\x65\x63ision\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x03\x12\x16\n\x0eproducer_epoch\x18\x02 \x01(\x05\x12\x19\n\x11\x63oordinator_epoch\x18\x03 \x01(\x05\x12\x11\n\tcommitted\x18\x04 \x01(\x08\"X\n\x1d\x46indRecordedPartitionsRequest\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"1\n\x1e\x46indRecordedPartitionsResponse\x12\x0f\n\x07indexes\x18\x01 \x03(\r\"K\n\nSegmentRun\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"M\n\x1c\x41ppendRebuiltSegmentsRequest\x12-\n\x04runs\x18\x01 \x03(\x0b\x32\x1f.aquifer.metadata.v1.SegmentRun\"6\n\x1d\x41ppendRebuiltSegmentsResponse\x12\x15\n\rappended_runs\x18\x01 \x03(\r2\xc6\x07\n\x16\x43lusterRecoveryService\x12o\n\x10\x44\x65scribeRecovery\x12,.aquifer.metadata.v1.DescribeRecoveryRequest\x1a-.aquifer.metadata.v1.DescribeRecoveryResponse\x12k\n\x0e\x45xportManifest\x12*.aquifer.metadata.v1.ExportManifestRequest\x1a+.aquifer.metadata.v1.ExportManifestResponse0\x01\x12k\n\x0eRestoreCluster\x12*.aquifer.metadata.v1.RestoreClusterRequest\x1a+.aquifer.metadata.v1.RestoreClusterResponse(\x01\x12i\n\x0eRestoreJournal\x12*.aquifer.metadata.v1.RestoreJournalRequest\x1a+.aquifer.metadata.v1.RestoreJournalResponse\x12l\n\x0fReportLocalLogs\x12+.aquifer.metadata.v1.ReportLocalLogsRequest\x1a,.aquifer.metadata.v1.ReportLocalLogsResponse\x12\x83\x01\n\x16ReportLocalLogsInParts\x12\x32.aquifer.metadata.v1.ReportLocalLogsInPartsRequest\x1a\x33.aquifer.metadata.v1.ReportLocalLogsInPartsResponse(\x01\x12\x81\x01\n\x16\x46indRecordedPartitions\x12\x32.aquifer.metadata.v1.FindRecordedPartitionsRequest\x1a\x33.aquifer.metadata.v1.FindRecordedPartitionsResponse\x12~\n\x15\x41ppendRebuiltSegments\x12\x31.aquifer.metadata.v1.AppendRebuiltSegmentsRequest\x1a\x32.aquifer.metadata.v1.AppendRebuiltSegmentsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.metadata.v1.cluster_recovery_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_EXPORTMANIFESTRESPONSE_OTHERJOURNALSEQUENCESENTRY']._loaded_options = None
+  _globals['_EXPORTMANIFESTRESPONSE_OTHERJOURNALSEQUENCESENTRY']._serialized_options = b'8\001'
   _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._loaded_options = None
   _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_options = b'8\001'
+  _globals['_RESTOREJOURNALREQUEST_OTHERHEADSENTRY']._loaded_options = None
+  _globals['_RESTOREJOURNALREQUEST_OTHERHEADSENTRY']._serialized_options = b'8\001'
   _globals['_DESCRIBERECOVERYREQUEST']._serialized_start=218
   _globals['_DESCRIBERECOVERYREQUEST']._serialized_end=243
   _globals['_DESCRIBERECOVERYRESPONSE']._serialized_start=246
   _globals['_DESCRIBERECOVERYRESPONSE']._serialized_end=419
-  _globals['_EXPORTMANIFESTREQUEST']._serialized_start=421
-  _globals['_EXPORTMANIFESTREQUEST']._serialized_end=538
-  _globals['_EXPORTMANIFESTRESPONSE']._serialized_start=541
-  _globals['_EXPORTMANIFESTRESPONSE']._serialized_end=692
-  _globals['_RESTORECLUSTERREQUEST']._serialized_start=695
-  _globals['_RESTORECLUSTERREQUEST']._serialized_end=1023
-  _globals['_RESTORECLUSTERRESPONSE']._serialized_start=1026
-  _globals['_RESTORECLUSTERRESPONSE']._serialized_end=1437
-  _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_start=1387
-  _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_end=1437
-  _globals['_KNOWNLOG']._serialized_start=1440
-  _globals['_KNOWNLOG']._serialized_end=1698
-  _globals['_RESTOREJOURNALREQUEST']._serialized_start=1701
-  _globals['_RESTOREJOURNALREQUEST']._serialized_end=1907
-  _globals['_RESTOREDLOG']._serialized_start=1910
-  _globals['_RESTOREDLOG']._serialized_end=2077
-  _globals['_RESTOREJOURNALRESPONSE']._serialized_start=2079
-  _globals['_RESTOREJOURNALRESPONSE']._serialized_end=2103
-  _globals['_LOCALLOG']._serialized_start=2106
-  _globals['_LOCALLOG']._serialized_end=2294
-  _globals['_REPORTLOCALLOGSREQUEST']._serialized_start=2297
-  _globals['_REPORTLOCALLOGSREQUEST']._serialized_end=2452
-  _globals['_REPORTLOCALLOGSRESPONSE']._serialized_start=2454
-  _globals['_REPORTLOCALLOGSRESPONSE']._serialized_end=2578
-  _globals['_REPORTLOCALLOGSINPARTSREQUEST']._serialized_start=2580
-  _globals['_REPORTLOCALLOGSINPARTSREQUEST']._serialized_end=2670
-  _globals['_REPORTLOCALLOGSINPARTSRESPONSE']._serialized_start=2672
-  _globals['_REPORTLOCALLOGSINPARTSRESPONSE']._serialized_end=2766
-  _globals['_DECISION']._serialized_start=2768
-  _globals['_DECISION']._serialized_end=2869
-  _globals['_FINDRECORDEDPARTITIONSREQUEST']._serialized_start=2871
-  _globals['_FINDRECORDEDPARTITIONSREQUEST']._serialized_end=2959
-  _globals['_FINDRECORDEDPARTITIONSRESPONSE']._serialized_start=2961
-  _globals['_FINDRECORDEDPARTITIONSRESPONSE']._serialized_end=3010
-  _globals['_SEGMENTRUN']._serialized_start=3012
-  _globals['_SEGMENTRUN']._serialized_end=3087
-  _globals['_APPENDREBUILTSEGMENTSREQUEST']._serialized_start=3089
-  _globals['_APPENDREBUILTSEGMENTSREQUEST']._serialized_end=3166
-  _globals['_APPENDREBUILTSEGMENTSRESPONSE']._serialized_start=3168
-  _globals['_APPENDREBUILTSEGMENTSRESPONSE']._serialized_end=3222
-  _globals['_CLUSTERRECOVERYSERVICE']._serialized_start=3225
-  _globals['_CLUSTERRECOVERYSERVICE']._serialized_end=4191
+  _globals['_EXPORTMANIFESTREQUEST']._serialized_start=422
+  _globals['_EXPORTMANIFESTREQUEST']._serialized_end=563
+  _globals['_EXPORTMANIFESTRESPONSE']._serialized_start=566
+  _globals['_EXPORTMANIFESTRESPONSE']._serialized_end=884
+  _globals['_EXPORTMANIFESTRESPONSE_OTHERJOURNALSEQUENCESENTRY']._serialized_start=824
+  _globals['_EXPORTMANIFESTRESPONSE_OTHERJOURNALSEQUENCESENTRY']._serialized_end=884
+  _globals['_RESTORECLUSTERREQUEST']._serialized_start=887
+  _globals['_RESTORECLUSTERREQUEST']._serialized_end=1240
+  _globals['_RESTORECLUSTERRESPONSE']._serialized_start=1243
+  _globals['_RESTORECLUSTERRESPONSE']._serialized_end=1654
+  _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_start=1604
+  _globals['_RESTORECLUSTERRESPONSE_RETENTIONMSENTRY']._serialized_end=1654
+  _globals['_KNOWNLOG']._serialized_start=1657
+  _globals['_KNOWNLOG']._serialized_end=1930
+  _globals['_RESTOREJOURNALREQUEST']._serialized_start=1933
+  _globals['_RESTOREJOURNALREQUEST']._serialized_end=2320
+  _globals['_RESTOREJOURNALREQUEST_OTHERHEADSENTRY']._serialized_start=2237
+  _globals['_RESTOREJOURNALREQUEST_OTHERHEADSENTRY']._serialized_end=2320
+  _globals['_RESTOREDLOG']._serialized_start=2323
+  _globals['_RESTOREDLOG']._serialized_end=2490
+  _globals['_RESTOREJOURNALRESPONSE']._serialized_start=2492
+  _globals['_RESTOREJOURNALRESPONSE']._serialized_end=2516
+  _globals['_LOCALLOG']._serialized_start=2519
+  _globals['_LOCALLOG']._serialized_end=2707
+  _globals['_REPORTLOCALLOGSREQUEST']._serialized_start=2710
+  _globals['_REPORTLOCALLOGSREQUEST']._serialized_end=2865
+  _globals['_REPORTLOCALLOGSRESPONSE']._serialized_start=2867
+  _globals['_REPORTLOCALLOGSRESPONSE']._serialized_end=2991
+  _globals['_REPORTLOCALLOGSINPARTSREQUEST']._serialized_start=2993
+  _globals['_REPORTLOCALLOGSINPARTSREQUEST']._serialized_end=3083
+  _globals['_REPORTLOCALLOGSINPARTSRESPONSE']._serialized_start=3085
+  _globals['_REPORTLOCALLOGSINPARTSRESPONSE']._serialized_end=3179
+  _globals['_DECISION']._serialized_start=3181
+  _globals['_DECISION']._serialized_end=3282
+  _globals['_FINDRECORDEDPARTITIONSREQUEST']._serialized_start=3284
+  _globals['_FINDRECORDEDPARTITIONSREQUEST']._serialized_end=3372
+  _globals['_FINDRECORDEDPARTITIONSRESPONSE']._serialized_start=3374
+  _globals['_FINDRECORDEDPARTITIONSRESPONSE']._serialized_end=3423
+  _globals['_SEGMENTRUN']._serialized_start=3425
+  _globals['_SEGMENTRUN']._serialized_end=3500
+  _globals['_APPENDREBUILTSEGMENTSREQUEST']._serialized_start=3502
+  _globals['_APPENDREBUILTSEGMENTSREQUEST']._serialized_end=3579
+  _globals['_APPENDREBUILTSEGMENTSRESPONSE']._serialized_start=3581
+  _globals['_APPENDREBUILTSEGMENTSRESPONSE']._serialized_end=3635
+  _globals['_CLUSTERRECOVERYSERVICE']._serialized_start=3638
+  _globals['_CLUSTERRECOVERYSERVICE']._serialized_end=4604
 # @@protoc_insertion_point(module_scope)

@@ -99,6 +99,7 @@ class ExportManifestRequest(_message.Message):
     STORED_SEQUENCE_FIELD_NUMBER: _builtins.int
     SKIP_UNCHANGED_FIELD_NUMBER: _builtins.int
     ACCEPTS_SUMMARY_FIELD_NUMBER: _builtins.int
+    ACCEPTS_SHARDS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id from `DescribeRecovery`."""
     stored_sequence: _builtins.int
@@ -107,6 +108,8 @@ class ExportManifestRequest(_message.Message):
     """If the stored manifest is current, send one message with `is_unchanged` and no data, and take no sequence number."""
     accepts_summary: _builtins.bool
     """If the manifest is too large, send one message with `used_percent` and no data, instead of an error."""
+    accepts_shards: _builtins.bool
+    """The caller waits for `other_journal_sequences`. Otherwise an export that has some fails."""
     def __init__(
         self,
         *,
@@ -114,10 +117,11 @@ class ExportManifestRequest(_message.Message):
         stored_sequence: _builtins.int = ...,
         skip_unchanged: _builtins.bool = ...,
         accepts_summary: _builtins.bool = ...,
+        accepts_shards: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_summary", b"accepts_summary", "cluster_id", b"cluster_id", "skip_unchanged", b"skip_unchanged", "stored_sequence", b"stored_sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_shards", b"accepts_shards", "accepts_summary", b"accepts_summary", "cluster_id", b"cluster_id", "skip_unchanged", b"skip_unchanged", "stored_sequence", b"stored_sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -129,24 +133,49 @@ class ExportManifestResponse(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class OtherJournalSequencesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SEQUENCE_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     JOURNAL_SEQUENCE_FIELD_NUMBER: _builtins.int
     SETTLED_VERSION_FIELD_NUMBER: _builtins.int
     USED_PERCENT_FIELD_NUMBER: _builtins.int
     IS_UNCHANGED_FIELD_NUMBER: _builtins.int
+    OTHER_JOURNAL_SEQUENCES_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """Sequence number to store it under."""
     data: _builtins.bytes
     """The next bytes."""
     journal_sequence: _builtins.int
-    """Store the manifest only once the journal's mirror has this round, which covers the markers behind its group offsets. 0: at once."""
+    """Store the manifest only once the journal's mirror has this round of shard 0, which covers the markers behind its group offsets. 0: at once."""
     settled_version: _builtins.int
     """Once the manifest is stored, the conversions' hand-overs up to this version are obsolete. 0 while a topic is sealed."""
     used_percent: _builtins.int
     """The size as a share of the limit. At 100 or more there is no data."""
     is_unchanged: _builtins.bool
     """The stored manifest is current."""
+    @_builtins.property
+    def other_journal_sequences(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """As `journal_sequence`, by shard, for the other shards."""
+
     def __init__(
         self,
         *,
@@ -156,10 +185,11 @@ class ExportManifestResponse(_message.Message):
         settled_version: _builtins.int = ...,
         used_percent: _builtins.int = ...,
         is_unchanged: _builtins.bool = ...,
+        other_journal_sequences: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "is_unchanged", b"is_unchanged", "journal_sequence", b"journal_sequence", "sequence", b"sequence", "settled_version", b"settled_version", "used_percent", b"used_percent"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "is_unchanged", b"is_unchanged", "journal_sequence", b"journal_sequence", "other_journal_sequences", b"other_journal_sequences", "sequence", b"sequence", "settled_version", b"settled_version", "used_percent", b"used_percent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -184,6 +214,7 @@ class RestoreClusterRequest(_message.Message):
     FIRST_TOPIC_FIELD_NUMBER: _builtins.int
     RESTORES_JOURNAL_FIELD_NUMBER: _builtins.int
     HAND_OVER_FIELD_NUMBER: _builtins.int
+    RESTORES_SHARDS_FIELD_NUMBER: _builtins.int
     dry_run: _builtins.bool
     """Change nothing, and ignore running brokers."""
     sequence: _builtins.int
@@ -206,6 +237,8 @@ class RestoreClusterRequest(_message.Message):
     """The caller continues with `RestoreJournal`. Until then no broker starts and no coordinator owns a shard."""
     hand_over: _builtins.bytes
     """One of the cluster's stored hand-overs."""
+    restores_shards: _builtins.bool
+    """The caller can restore a journal of several shards. Otherwise a cluster that has them is refused."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for. Empty: all that are known."""
@@ -234,10 +267,11 @@ class RestoreClusterRequest(_message.Message):
         first_topic: _builtins.int | None = ...,
         restores_journal: _builtins.bool = ...,
         hand_over: _builtins.bytes = ...,
+        restores_shards: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "first_topic", b"first_topic"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "first_topic", b"first_topic", "hand_over", b"hand_over", "owner_version", b"owner_version", "restores_journal", b"restores_journal", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic", "brokers", b"brokers", "caller_claims", b"caller_claims", "data", b"data", "default_cluster_id", b"default_cluster_id", "dry_run", b"dry_run", "first_topic", b"first_topic", "hand_over", b"hand_over", "owner_version", b"owner_version", "restores_journal", b"restores_journal", "restores_shards", b"restores_shards", "segment_brokers", b"segment_brokers", "sequence", b"sequence", "stored_sequence", b"stored_sequence", "unproven_topic_ids", b"unproven_topic_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__first_topic: _TypeAlias = _typing.Literal["first_topic"]  # noqa: Y015
     _WhichOneofArgType__first_topic: _TypeAlias = _typing.Literal["_first_topic", b"_first_topic"]  # noqa: Y015
@@ -360,6 +394,7 @@ class KnownLog(_message.Message):
     ACCEPTED_GAPS_FIELD_NUMBER: _builtins.int
     DECISIONS_FIELD_NUMBER: _builtins.int
     IS_COMPACTED_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id."""
     partition: _builtins.int
@@ -374,6 +409,8 @@ class KnownLog(_message.Message):
     """The topic's `message.timestamp.type`; empty if it sets none."""
     is_compacted: _builtins.bool
     """The topic's `cleanup.policy` includes `compact`."""
+    shard: _builtins.int
+    """Its shard."""
     @_builtins.property
     def accepted_gaps(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Gap]:
         """Losses that an operator has accepted."""
@@ -394,10 +431,11 @@ class KnownLog(_message.Message):
         accepted_gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
         decisions: _abc.Iterable[Global___Decision] | None = ...,
         is_compacted: _builtins.bool = ...,
+        shard: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gaps", b"accepted_gaps", "decisions", b"decisions", "end_offset", b"end_offset", "is_compacted", b"is_compacted", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gaps", b"accepted_gaps", "decisions", b"decisions", "end_offset", b"end_offset", "is_compacted", b"is_compacted", "leader_epoch", b"leader_epoch", "log_start_offset", b"log_start_offset", "partition", b"partition", "shard", b"shard", "timestamp_type", b"timestamp_type", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -409,15 +447,40 @@ class RestoreJournalRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class OtherHeadsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> _journal_service_pb2.JournalHead: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _journal_service_pb2.JournalHead | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     VERSION_FIELD_NUMBER: _builtins.int
     WAL_EPOCH_FIELD_NUMBER: _builtins.int
     LOGS_FIELD_NUMBER: _builtins.int
     CHUNKS_FIELD_NUMBER: _builtins.int
     HEAD_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    OTHER_HEADS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """From `RestoreClusterResponse`."""
     wal_epoch: _builtins.int
-    """WAL epoch of the new generation's rounds, above the cluster's floor. The epoch before it becomes the shard's floor."""
+    """WAL epoch of the new generation's rounds, above the cluster's floor. The epoch before it becomes each shard's floor."""
+    shard: _builtins.int
+    """The shard of this part's logs."""
     @_builtins.property
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredLog]:
         """Logs."""
@@ -428,7 +491,11 @@ class RestoreJournalRequest(_message.Message):
 
     @_builtins.property
     def head(self) -> _journal_service_pb2.JournalHead:
-        """Set in the last part."""
+        """The head of shard 0. Set in the last part."""
+
+    @_builtins.property
+    def other_heads(self) -> _containers.MessageMap[_builtins.int, _journal_service_pb2.JournalHead]:
+        """In the last part, by shard, the heads of the other shards that have logs."""
 
     def __init__(
         self,
@@ -438,10 +505,12 @@ class RestoreJournalRequest(_message.Message):
         logs: _abc.Iterable[Global___RestoredLog] | None = ...,
         chunks: _abc.Iterable[_journal_service_pb2.JournalChunk] | None = ...,
         head: _journal_service_pb2.JournalHead | None = ...,
+        shard: _builtins.int = ...,
+        other_heads: _abc.Mapping[_builtins.int, _journal_service_pb2.JournalHead] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["head", b"head"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "head", b"head", "logs", b"logs", "version", b"version", "wal_epoch", b"wal_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "head", b"head", "logs", b"logs", "other_heads", b"other_heads", "shard", b"shard", "version", b"version", "wal_epoch", b"wal_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

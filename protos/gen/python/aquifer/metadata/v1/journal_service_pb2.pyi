@@ -86,6 +86,8 @@ class JournalShard(_message.Message):
     CHECKPOINT_SEQUENCE_FIELD_NUMBER: _builtins.int
     FLOOR_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    LOAD_FIELD_NUMBER: _builtins.int
+    BATCHES_PER_S_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     """Shard."""
     term: _builtins.int
@@ -104,6 +106,10 @@ class JournalShard(_message.Message):
     """Floor as of the checkpoint."""
     problem: _builtins.str
     """Why the owner cannot serve the shard, or a part of it; usually empty."""
+    load: _builtins.float
+    """As in the owner's `ShardReport`; 0 without an owner."""
+    batches_per_s: _builtins.float
+    """As in the owner's `ShardReport`; 0 without an owner."""
     def __init__(
         self,
         *,
@@ -116,10 +122,12 @@ class JournalShard(_message.Message):
         checkpoint_sequence: _builtins.int = ...,
         floor: _builtins.int = ...,
         problem: _builtins.str = ...,
+        load: _builtins.float = ...,
+        batches_per_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "checkpoint_sequence", b"checkpoint_sequence", "floor", b"floor", "head_hash", b"head_hash", "head_sequence", b"head_sequence", "owner", b"owner", "problem", b"problem", "shard", b"shard", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "batches_per_s", b"batches_per_s", "checkpoint_sequence", b"checkpoint_sequence", "floor", b"floor", "head_hash", b"head_hash", "head_sequence", b"head_sequence", "load", b"load", "owner", b"owner", "problem", b"problem", "shard", b"shard", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -135,6 +143,7 @@ class JournalShards(_message.Message):
     WAL_EPOCH_FIELD_NUMBER: _builtins.int
     WAL_FLOOR_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
+    CANDIDATES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     wal_epoch: _builtins.int
@@ -145,6 +154,10 @@ class JournalShards(_message.Message):
     def shards(self) -> _containers.RepeatedCompositeFieldContainer[Global___JournalShard]:
         """A shard exists once it has had a partition."""
 
+    @_builtins.property
+    def candidates(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShardCandidate]:
+        """The coordinators that have made a `ShardClaim` without an impediment in the last 3 seconds."""
+
     def __init__(
         self,
         *,
@@ -152,14 +165,124 @@ class JournalShards(_message.Message):
         wal_epoch: _builtins.int = ...,
         wal_floor: _builtins.int = ...,
         shards: _abc.Iterable[Global___JournalShard] | None = ...,
+        candidates: _abc.Iterable[Global___ShardCandidate] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "shards", b"shards", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["candidates", b"candidates", "cluster_id", b"cluster_id", "shards", b"shards", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___JournalShards: _TypeAlias = JournalShards  # noqa: Y015
+
+@_typing.final
+class ShardCandidate(_message.Message):
+    """A coordinator that can take shards."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    WANTED_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    """Where brokers reach it."""
+    @_builtins.property
+    def wanted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """From its last claim."""
+
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        wanted: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "wanted", b"wanted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShardCandidate: _TypeAlias = ShardCandidate  # noqa: Y015
+
+@_typing.final
+class ShardReport(_message.Message):
+    """What an owner says of a shard."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    LOAD_FIELD_NUMBER: _builtins.int
+    BATCHES_PER_S_FIELD_NUMBER: _builtins.int
+    problem: _builtins.str
+    """Why it cannot serve the shard, or a part of it; usually empty."""
+    load: _builtins.float
+    """The share of a core that the shard has used in the last minute."""
+    batches_per_s: _builtins.float
+    """Batches in the shard's commits, in the same time."""
+    def __init__(
+        self,
+        *,
+        problem: _builtins.str = ...,
+        load: _builtins.float = ...,
+        batches_per_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches_per_s", b"batches_per_s", "load", b"load", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShardReport: _TypeAlias = ShardReport  # noqa: Y015
+
+@_typing.final
+class ShardClaim(_message.Message):
+    """The part of a claim that concerns single shards."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ReportsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> Global___ShardReport: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: Global___ShardReport | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    WANTED_FIELD_NUMBER: _builtins.int
+    REPORTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def wanted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The shards that the caller takes as soon as they have no owner."""
+
+    @_builtins.property
+    def reports(self) -> _containers.MessageMap[_builtins.int, Global___ShardReport]:
+        """By shard, for those that it owns."""
+
+    def __init__(
+        self,
+        *,
+        wanted: _abc.Iterable[_builtins.int] | None = ...,
+        reports: _abc.Mapping[_builtins.int, Global___ShardReport] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reports", b"reports", "wanted", b"wanted"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShardClaim: _TypeAlias = ShardClaim  # noqa: Y015
 
 @_typing.final
 class CoordinatedLog(_message.Message):
@@ -292,6 +415,7 @@ class ClaimShardsRequest(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     IMPEDIMENT_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
     owner: _builtins.str
     """Chosen at random by each process."""
     address: _builtins.str
@@ -300,6 +424,10 @@ class ClaimShardsRequest(_message.Message):
     """Why the caller cannot serve its shards, or a part of them; usually empty."""
     impediment: _builtins.str
     """Why the caller cannot work; usually empty. It then gets and renews no lease while another coordinator can work."""
+    @_builtins.property
+    def shards(self) -> Global___ShardClaim:
+        """Without it, the caller wants every shard, and `problem` applies to all of its own. Ignored before 0.5.0."""
+
     def __init__(
         self,
         *,
@@ -307,10 +435,11 @@ class ClaimShardsRequest(_message.Message):
         address: _builtins.str = ...,
         problem: _builtins.str = ...,
         impediment: _builtins.str = ...,
+        shards: Global___ShardClaim | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["shards", b"shards"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "impediment", b"impediment", "owner", b"owner", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "impediment", b"impediment", "owner", b"owner", "problem", b"problem", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -783,14 +912,21 @@ class DescribeEpochUseRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    SHARD_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    """Counts only this shard's chunks as used, for a check of its mirror. Such a response allows no deletion."""
     def __init__(
         self,
+        *,
+        shard: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_shard", b"_shard", "shard", b"shard"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_shard", b"_shard", "shard", b"shard"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__shard: _TypeAlias = _typing.Literal["shard"]  # noqa: Y015
+    _WhichOneofArgType__shard: _TypeAlias = _typing.Literal["_shard", b"_shard"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__shard) -> _WhichOneofReturnType__shard | None: ...
 
 Global___DescribeEpochUseRequest: _TypeAlias = DescribeEpochUseRequest  # noqa: Y015
 

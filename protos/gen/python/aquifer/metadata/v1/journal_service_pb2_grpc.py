@@ -118,7 +118,7 @@ class JournalServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ClaimShards(self, request, context):
-        """Renews a coordinator's leases, and gives it the shards that have no owner. An expired lease is renewed with a new term.
+        """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
         Errors: only the common ones.
         """
@@ -156,7 +156,7 @@ class JournalServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RequireRound(self, request, context):
-        """Checks that the database still has a round that it once had. If not, the database is marked as outdated.
+        """Checks that the database still has a round that it once had, and its shard. If not, the database is marked as outdated.
 
         Errors:
         * `UNAVAILABLE` (DATABASE_OUTDATED): the round is missing. Run `aquifer metadata rebuild`.

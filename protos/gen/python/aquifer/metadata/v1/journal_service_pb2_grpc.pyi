@@ -46,7 +46,7 @@ class JournalServiceStub:
     Errors: only the common ones.
     """
     ClaimShards: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.ClaimShardsRequest, _journal_service_pb2.ClaimShardsResponse]
-    """Renews a coordinator's leases, and gives it the shards that have no owner. An expired lease is renewed with a new term.
+    """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
     Errors: only the common ones.
     """
@@ -68,7 +68,7 @@ class JournalServiceStub:
     * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
     """
     RequireRound: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.RequireRoundRequest, _journal_service_pb2.RequireRoundResponse]
-    """Checks that the database still has a round that it once had. If not, the database is marked as outdated.
+    """Checks that the database still has a round that it once had, and its shard. If not, the database is marked as outdated.
 
     Errors:
     * `UNAVAILABLE` (DATABASE_OUTDATED): the round is missing. Run `aquifer metadata rebuild`.
@@ -119,7 +119,7 @@ class JournalServiceAsyncStub(JournalServiceStub):
     Errors: only the common ones.
     """
     ClaimShards: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.ClaimShardsRequest, _journal_service_pb2.ClaimShardsResponse]  # type: ignore[assignment]
-    """Renews a coordinator's leases, and gives it the shards that have no owner. An expired lease is renewed with a new term.
+    """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
     Errors: only the common ones.
     """
@@ -141,7 +141,7 @@ class JournalServiceAsyncStub(JournalServiceStub):
     * `FAILED_PRECONDITION` (NOT_LEADER): the lease has ended, or the journal has another head.
     """
     RequireRound: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.RequireRoundRequest, _journal_service_pb2.RequireRoundResponse]  # type: ignore[assignment]
-    """Checks that the database still has a round that it once had. If not, the database is marked as outdated.
+    """Checks that the database still has a round that it once had, and its shard. If not, the database is marked as outdated.
 
     Errors:
     * `UNAVAILABLE` (DATABASE_OUTDATED): the round is missing. Run `aquifer metadata rebuild`.
@@ -201,7 +201,7 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_service_pb2.ClaimShardsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_service_pb2.ClaimShardsResponse, _abc.Awaitable[_journal_service_pb2.ClaimShardsResponse]]:
-        """Renews a coordinator's leases, and gives it the shards that have no owner. An expired lease is renewed with a new term.
+        """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
         Errors: only the common ones.
         """
@@ -247,7 +247,7 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _journal_service_pb2.RequireRoundRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_journal_service_pb2.RequireRoundResponse, _abc.Awaitable[_journal_service_pb2.RequireRoundResponse]]:
-        """Checks that the database still has a round that it once had. If not, the database is marked as outdated.
+        """Checks that the database still has a round that it once had, and its shard. If not, the database is marked as outdated.
 
         Errors:
         * `UNAVAILABLE` (DATABASE_OUTDATED): the round is missing. Run `aquifer metadata rebuild`.

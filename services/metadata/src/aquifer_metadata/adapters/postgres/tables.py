@@ -248,6 +248,8 @@ older_process = Table(
     metadata,
     Column("caller", Text, primary_key=True),
     Column("seen_at", DateTime(timezone=True), nullable=False),
+    # The latest release that the caller can be of.
+    Column("release", Text, nullable=False, server_default="0.3.0"),
 )
 
 topic = Table(
@@ -289,6 +291,8 @@ topic_partition = Table(
     Column("last_known_isr", ARRAY(Integer), nullable=False, server_default="{}"),
     Column("log_ends", JSONB, nullable=False, server_default="{}"),
     Column("leader_recovering", Boolean, nullable=False, server_default="false"),
+    # That of its `coordinated_log`, for the watch.
+    Column("shard", Integer, nullable=False, server_default="0"),
     # The latest leader recoveries as [leader epoch, resume offset], newest first.
     Column("resumed_at", JSONB, nullable=False, server_default="[]"),
     Index("topic_partition_by_leader", "leader"),
@@ -612,6 +616,8 @@ journal_shard = Table(
     Column("head_hash", LargeBinary, nullable=False),
     Column("checkpoint_sequence", BigInteger, nullable=False, server_default="0"),
     Column("floor", BigInteger, nullable=False, server_default="-1"),
+    Column("load", Double, nullable=False, server_default="0"),
+    Column("batches_per_s", Double, nullable=False, server_default="0"),
 )
 
 journal = Table(
@@ -672,6 +678,8 @@ coordinator = Table(
     Column("address", Text, primary_key=True),
     Column("seen_at", DateTime(timezone=True), nullable=False),
     Column("impediment", Text, nullable=False, server_default=""),
+    # Null for a coordinator before 0.5.0, which wants every shard.
+    Column("wanted", ARRAY(Integer)),
 )
 
 # --- Apache Kafka --------------------------------------------------------------------------------

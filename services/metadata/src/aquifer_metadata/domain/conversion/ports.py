@@ -38,7 +38,7 @@ class ConversionStatus:
     Attributes:
         reports: The last report of each partition, by number. It may be outdated.
         transactions: The number of unfinished transactions that include the topic; counted only while it is draining.
-        has_coordinator: The journal's shard has an owner that serves it.
+        has_coordinator: Each shard of the journal has an owner that serves it.
         is_recovering: The database is out of date, or being rebuilt.
     """
 

@@ -41,6 +41,7 @@ class RestoreOptions:
     caller_claims: bool = False
     unproven_topic_ids: Sequence[KafkaUuid] = ()
     restores_journal: bool = False
+    restores_shards: bool = False
     hand_overs: Sequence[HandOver] = ()
 
 
@@ -57,6 +58,7 @@ class KnownLog:
     accepted_gaps: Sequence[Mapping[str, int]] = ()
     decisions: Sequence[Decision] = ()
     is_compacted: bool = False
+    shard: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +97,7 @@ class Export(NamedTuple):
     settled_version: int = 0
     used_percent: int = 0
     is_unchanged: bool = False
+    other_journal_sequences: Mapping[int, int] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +109,8 @@ class JournalPart:
     logs: Sequence[RestoredLog]
     chunks: Sequence[Chunk]
     head: Head | None
+    shard: int
+    other_heads: Mapping[int, Head]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

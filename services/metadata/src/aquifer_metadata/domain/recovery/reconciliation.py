@@ -17,6 +17,7 @@ from aquifer_core.config.topic import (
     is_true,
 )
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal._shards import FIRST_SHARD
 
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.recovery.ports import LogReport
@@ -300,6 +301,7 @@ def _partition(
         leader=NO_LEADER,
         leader_epoch=leader_epoch + EPOCH_GAP,
         partition_epoch=max(leader_epoch, known.partition_epoch if known else 0) + EPOCH_GAP,
+        shard=known.shard if known else FIRST_SHARD,
     )
     return partition if topic.is_coordinated else leadership.recovering(partition)
 

@@ -25,6 +25,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_brokers,
     load_drained_brokers,
 )
+from aquifer_metadata.adapters.postgres.journal.shard_choice import ShardChooser
 from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain import homes, leadership, placement, stateless
 from aquifer_metadata.domain.new_topics import DefaultCount, configs_with_factor, default_counts
@@ -56,6 +57,7 @@ class PartitionFactory:
         self._drained: frozenset[int] | None = None
         self._present: int | None = None
         self._homes: Counter[int] | None = None
+        self._shards: ShardChooser | None = None
 
     def check_total(self, growths: Iterable[tuple[int, int]]) -> None:
         """Checks a request, given as the partition counts of its topics before and after.
@@ -187,7 +189,13 @@ class PartitionFactory:
             numbers, await self.brokers(connection), present=topic.partitions, load=self._homes
         )
         self._homes.update(partition.leader for partition in made)
-        return made
+        self._shards = self._shards or await ShardChooser.read(connection)
+        present = [partition.shard for partition in topic.partitions]
+        shards = await self._shards.choose(connection, len(made), present)
+        return tuple(
+            replace(partition, shard=shard) if shard != partition.shard else partition
+            for partition, shard in zip(made, shards, strict=True)
+        )
 
     async def _placed(
         self, connection: AsyncConnection, replicas: Mapping[int, tuple[int, ...]]

@@ -73,7 +73,9 @@ _ELECTION_CONFIGS = (
     DISKLESS_USED,
     READ_REPLICA_OF,
 )
-_UPDATE_PARTITIONS = update_of_rows(topic_partition, keep={topic_partition.c.resumed_at.name})
+_UPDATE_PARTITIONS = update_of_rows(
+    topic_partition, keep={topic_partition.c.resumed_at.name, topic_partition.c.shard.name}
+)
 _STATE_COLUMNS = ", ".join(
     column.name for column in topic_partition.c if column is not topic_partition.c.resumed_at
 )
@@ -165,7 +167,7 @@ def broker_values(value: BrokerInfo) -> dict[str, Any]:
 def partition_from_row(row: Sequence[Any]) -> PartitionInfo:
     """Converts a row that begins with the columns of `topic_partition`. Reading them by name would take twice as long."""
     _, number, replicas, isr, leader, leader_epoch, partition_epoch, *rest = row
-    target, original, offline, last_known_isr, log_ends, is_recovering, *_ = rest
+    target, original, offline, last_known_isr, log_ends, is_recovering, shard, *_ = rest
     return PartitionInfo(
         partition=number,
         replicas=tuple(replicas),
@@ -179,6 +181,7 @@ def partition_from_row(row: Sequence[Any]) -> PartitionInfo:
         last_known_isr=tuple(last_known_isr),
         log_ends={int(broker_id): LogEnd(**end) for broker_id, end in log_ends.items()},
         leader_recovering=is_recovering,
+        shard=shard,
     )
 
 
@@ -198,6 +201,7 @@ def partition_values(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any
         "last_known_isr": list(value.last_known_isr),
         "log_ends": {str(broker_id): asdict(end) for broker_id, end in value.log_ends.items()},
         "leader_recovering": value.leader_recovering,
+        "shard": value.shard,
     }
 
 

@@ -9,7 +9,6 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.conversion import CONVERSION, Conversion
 from aquifer_core.config.declared import requested_configs, with_factor
 from aquifer_core.ids import KafkaUuid
-from aquifer_core.journal.logs import ONLY_SHARD
 from aquifer_rpc.process.supervised import SupervisedLoop
 from sqlalchemy import delete, exists, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -21,7 +20,8 @@ from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_h
 from aquifer_metadata.adapters.postgres.conversion.store import IS_CONVERTING, load_situations
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.journal.new_logs import start_shard
+from aquifer_metadata.adapters.postgres.journal.new_logs import show_shards, start_shards
+from aquifer_metadata.adapters.postgres.journal.shard_choice import ShardChooser
 from aquifer_metadata.adapters.postgres.tables import conversion_report, topic
 from aquifer_metadata.domain import homes
 from aquifer_metadata.domain.conversion.phases import next_phase
@@ -36,11 +36,12 @@ _HAS_WORK: Final = select(
     exists(select(topic.c.topic_id).where(IS_CONVERTING)), exists().where(_IS_OBSOLETE)
 )
 # The logs get the former leader's epoch. The first home has a higher one, and so writes the bounds to the journal and its mirror.
-_SEED: Final = text(f"""
+_SEED: Final = text("""
 INSERT INTO coordinated_log (
   topic_id, partition, shard, leader_epoch, log_start_offset, released_offset, released_epoch, end_offset, producers)
-SELECT topic_id, partition, {ONLY_SHARD}, leader_epoch, log_start_offset, target_offset, released_epoch, target_offset, producers
-FROM conversion_report JOIN topic_partition USING (topic_id, partition, leader_epoch) WHERE topic_id = :topic_id
+SELECT topic_id, partition, chosen.shard, leader_epoch, log_start_offset, target_offset, released_epoch, target_offset, producers
+FROM conversion_report JOIN topic_partition USING (topic_id, partition, leader_epoch)
+JOIN unnest(CAST(:partitions AS int[]), CAST(:shards AS int[])) chosen (partition, shard) USING (partition) WHERE topic_id = :topic_id
 """)
 _HOLD_REPORTS: Final = text(
     "SELECT FROM conversion_report WHERE topic_id = :topic_id ORDER BY partition FOR SHARE"
@@ -89,17 +90,21 @@ async def _advance(topic_id: KafkaUuid, connection: AsyncConnection) -> Conversi
     configs = requested_configs(stored) if state is None else {**stored, CONVERSION: str(state)}
     await connection.execute(update(topic).where(topic.c.topic_id == key).values(configs=configs))
     changes.topic_ids.add(key)
-    # Create the shard early, so that a coordinator owns it before producers have to wait.
-    await start_shard(connection)
+    chooser = await ShardChooser.read(connection)
+    shards = await chooser.choose(connection, len(now.topic.partitions))
+    # Create the shards early, so that coordinators own them before producers have to wait.
+    await start_shards(connection, max(shards))
     if state is None:
-        await _hand_over(changes, now.topic)
+        await _hand_over(changes, now.topic, shards)
     await changes.finish()
     return state
 
 
-async def _hand_over(changes: ClusterTransaction, sealed: TopicInfo) -> None:
+async def _hand_over(changes: ClusterTransaction, sealed: TopicInfo, shards: list[int]) -> None:
     connection, key = changes.connection, to_uuid(sealed.topic_id)
-    await connection.execute(_SEED, {"topic_id": key})
+    numbers = [partition.partition for partition in sealed.partitions]
+    await connection.execute(_SEED, {"topic_id": key, "partitions": numbers, "shards": shards})
+    await show_shards(connection, [(key, number) for number in numbers])
     await update_partitions(
         connection,
         [

@@ -4,21 +4,25 @@ import uuid
 from collections.abc import Sequence
 from typing import Final
 
-from aquifer_core.journal.logs import ONLY_SHARD
+from aquifer_core.journal._shards import FIRST_SHARD
+from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.rounds import Head
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import text
+from sqlalchemy import func, select, text
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.tables import journal_shard
+from aquifer_metadata.adapters.postgres.tables import cluster, journal_shard
 
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
+_KEYS: Final = (
+    "unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) k (topic_id, partition)"
+)
 _START: Final = text(f"""
 INSERT INTO coordinated_log (topic_id, partition, shard, log_start_offset, released_offset, released_epoch, end_offset)
-SELECT topic_id, partition, {ONLY_SHARD}, start_offset, next_offset,
+SELECT topic_id, partition, coalesce(chosen.shard, {FIRST_SHARD}), start_offset, next_offset,
   CASE WHEN next_offset > start_offset THEN last.epoch ELSE -1 END, next_offset
-FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) k (topic_id, partition)
+FROM {_KEYS} LEFT JOIN topic_partition chosen USING (topic_id, partition)
 LEFT JOIN remote_log_partition p USING (topic_id, partition)
 LEFT JOIN LATERAL (
   SELECT end_offset, min(start_offset) OVER () AS first_offset, (
@@ -30,12 +34,32 @@ LATERAL (
     greatest(0, earliest_log_offset, last.end_offset + 1) AS next_offset) offsets
 ON CONFLICT DO NOTHING
 """)
+_SHOW_SHARDS: Final = text(f"""
+WITH logs AS (SELECT topic_id, partition, shard FROM {_KEYS} JOIN coordinated_log USING (topic_id, partition)),
+shown AS (
+  UPDATE topic_partition p SET shard = logs.shard FROM logs
+  WHERE (p.topic_id, p.partition) = (logs.topic_id, logs.partition) AND p.shard <> logs.shard)
+SELECT max(shard) FROM logs
+""")
 
 
-async def start_shard(connection: AsyncConnection) -> None:
-    """Creates the shard that coordinators claim, unless it exists."""
-    shard = insert(journal_shard).values(shard=ONLY_SHARD, head_hash=Head().hash)
-    await connection.execute(shard.on_conflict_do_nothing())
+async def start_shards(connection: AsyncConnection, last: int = FIRST_SHARD) -> None:
+    """Creates the shards up to `last`, unless they exist. Call it under the cluster's lock.
+
+    A further shard joins the present generation, and refuses the files that may already be deleted (rule J8).
+    """
+    shard = insert(journal_shard).values(head_hash=Head().hash).on_conflict_do_nothing()
+    await connection.execute(shard.values(shard=FIRST_SHARD))
+    if last == FIRST_SHARD:
+        return
+    newest = select(func.max(journal_shard.c.shard), func.max(journal_shard.c.head_sequence))
+    existing, sequence = (await connection.execute(newest)).one()
+    start = start_of(generation_of(sequence)).sequence
+    floor = select(cluster.c.wal_floor).scalar_subquery()
+    for number in range(existing + 1, last + 1):
+        await connection.execute(
+            shard.values(shard=number, head_sequence=start, checkpoint_sequence=start, floor=floor)
+        )
 
 
 async def start_logs(
@@ -43,10 +67,22 @@ async def start_logs(
 ) -> None:
     """Starts the logs of coordinated partitions, given as topic id and number. Call it in the transaction that creates them.
 
-    A log that exists stays as it is. A new one continues after the partition's remote segments and deleted records.
+    A log that exists stays as it is, and its partition takes its shard. A new one is in its partition's shard, and continues after
+    the remote segments and deleted records.
     """
     if not partitions:
         return
-    await start_shard(connection)
+    await connection.execute(_START, _columns(partitions))
+    await start_shards(connection, await show_shards(connection, partitions))
+
+
+async def show_shards(
+    connection: AsyncConnection, partitions: Sequence[tuple[uuid.UUID, int]]
+) -> int:
+    """Gives partitions the shards of their logs, and returns the highest."""
+    return await connection.scalar(_SHOW_SHARDS, _columns(partitions)) or FIRST_SHARD
+
+
+def _columns(partitions: Sequence[tuple[uuid.UUID, int]]) -> dict[str, object]:
     topic_ids, numbers = map(list, zip(*partitions, strict=True))
-    await connection.execute(_START, {"topic_ids": topic_ids, "partitions": numbers})
+    return {"topic_ids": topic_ids, "partitions": numbers}

@@ -1,5 +1,6 @@
 """Stores the journal's rounds, leases and checkpoints. Only the report of a lost round locks the cluster row."""
 
+import json
 import uuid
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar
@@ -12,7 +13,9 @@ from aquifer_core.errors import (
     RemoteStorageUnavailableError,
 )
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.entries import Bounds
+from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.logs import LogKey, log_key, split_key
 from aquifer_core.journal.rounds import Head, Round, decode_rounds
 from aquifer_core.journal.store import (
@@ -21,11 +24,13 @@ from aquifer_core.journal.store import (
     Chunk,
     EpochUse,
     Lease,
+    ShardClaim,
     ShardInfo,
+    ShardReport,
     Shards,
     StoredLog,
 )
-from sqlalchemy import func, select, text, update
+from sqlalchemy import func, select, text, tuple_, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
@@ -36,7 +41,11 @@ from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS
 from aquifer_metadata.adapters.postgres.journal import producers
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, unconfirmed_epochs
 from aquifer_metadata.adapters.postgres.recovery.state import load_state
-from aquifer_metadata.adapters.postgres.tables import coordinated_chunk, journal_shard
+from aquifer_metadata.adapters.postgres.tables import (
+    coordinated_chunk,
+    coordinated_log,
+    journal_shard,
+)
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
 
 T = TypeVar("T", Chunk, StoredLog)
@@ -54,23 +63,30 @@ _LAST: Final = "ORDER BY shard DESC, head_sequence DESC LIMIT 1"
 _CURRENT_SHARDS: Final = f"""RECURSIVE shards AS (
   (SELECT * FROM journal_shard {_LAST}) UNION ALL
   SELECT below.* FROM shards, LATERAL (SELECT * FROM journal_shard WHERE shard < shards.shard {_LAST}) below)"""
-# One statement, because rounds wait while the shard's row is locked. The table `coordinator` has the standbys too.
+_IS_CLAIMED: Final = """(owner = %(owner)s
+  OR (lease_expires_at <= clock_timestamp() AND coalesce(shard = ANY (CAST(%(wanted)s AS int[])), true)))"""
+_REPORT: Final = "CAST(%(reports)s AS jsonb) -> CAST(shard AS text)"
+# One statement, because rounds wait while their shard's row is locked. The table `coordinator` has the standbys too.
 _CLAIM: Final = DriverStatement(
     f"""
 WITH {_CURRENT_SHARDS},
+claimed AS (SELECT shard, head_sequence FROM shards WHERE {_IS_CLAIMED}),
 forgotten AS (
   DELETE FROM coordinator WHERE address IN (
     SELECT address FROM coordinator WHERE address <> %(address)s AND seen_at < now() - interval '1 hour'
     FOR UPDATE SKIP LOCKED)),
 seen AS (
-  INSERT INTO coordinator (address, seen_at, impediment) VALUES (%(address)s, now(), %(impediment)s)
-  ON CONFLICT (address) DO UPDATE SET seen_at = excluded.seen_at, impediment = excluded.impediment)
-UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = %(problem)s,
+  INSERT INTO coordinator (address, seen_at, impediment, wanted)
+  VALUES (%(address)s, now(), %(impediment)s, CAST(%(wanted)s AS int[]))
+  ON CONFLICT (address) DO UPDATE SET seen_at = excluded.seen_at, impediment = excluded.impediment, wanted = excluded.wanted)
+UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = coalesce({_REPORT} ->> 'problem', %(problem)s),
+  load = coalesce(CAST({_REPORT} ->> 'load' AS float8), 0),
+  batches_per_s = coalesce(CAST({_REPORT} ->> 'batches_per_s' AS float8), 0),
   term = CASE WHEN owner = %(owner)s AND lease_expires_at > clock_timestamp() THEN term
     ELSE greatest(term + 1, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint) END,
   lease_expires_at = clock_timestamp() + interval '{LEASE_S} seconds'
-WHERE shard = ANY (ARRAY(SELECT shard FROM shards)) AND {at_least("head_sequence", "(SELECT min(head_sequence) FROM shards)")}
-  AND (owner = %(owner)s OR lease_expires_at <= clock_timestamp()) AND (%(impediment)s = '' OR NOT EXISTS (
+WHERE shard = ANY (ARRAY(SELECT shard FROM claimed)) AND {at_least("head_sequence", "(SELECT min(head_sequence) FROM claimed)")}
+  AND {_IS_CLAIMED} AND (%(impediment)s = '' OR NOT EXISTS (
   SELECT FROM coordinator WHERE address <> %(address)s AND impediment = '' AND seen_at > now() - interval '3 seconds'))
 RETURNING shard
 """,
@@ -80,20 +96,25 @@ RETURNING shard
 _RELEASE: Final = text("""
 UPDATE journal_shard s SET owner = '', problem = '', lease_expires_at = to_timestamp(0), address = coalesce((
   SELECT address FROM coordinator c WHERE c.address <> s.address AND seen_at > now() - interval '3 seconds'
-  ORDER BY impediment <> '', seen_at DESC LIMIT 1), '')
+  ORDER BY impediment <> '', (s.shard = ANY (wanted)) IS FALSE, seen_at DESC LIMIT 1), '')
 WHERE shard = :shard AND term = :term AND owner <> ''
 """)
 _SHARDS: Final = DriverStatement(f"""
 WITH {_CURRENT_SHARDS}
-SELECT cluster_id, wal_epoch, wal_floor, shard, term, lease_expires_at > clock_timestamp(), owner,
+SELECT cluster_id, wal_epoch, wal_floor, (
+    SELECT jsonb_object_agg(address, wanted) FROM coordinator
+    WHERE wanted IS NOT NULL AND impediment = '' AND seen_at > now() - interval '3 seconds'),
+  shard, term, lease_expires_at > clock_timestamp(), owner,
   owner = '' AND address IN (SELECT address FROM coordinator WHERE seen_at > now() - interval '3 seconds'), address,
-  head_sequence, head_hash, checkpoint_sequence, floor, problem
+  head_sequence, head_hash, checkpoint_sequence, floor, problem, load, batches_per_s
 FROM cluster LEFT JOIN shards ON true ORDER BY shard
 """)
-# A rebuild holds the lease without an address, until it has set the head.
-_IS_BEHIND: Final = text("""
-SELECT head_sequence FROM journal_shard
-WHERE shard = :shard AND head_sequence < :sequence AND (address <> '' OR lease_expires_at <= clock_timestamp())
+# A rebuild holds the lease without an address, until it has set the head. It may leave out a shard of an earlier generation.
+_IS_BEHIND: Final = text(f"""
+SELECT CASE WHEN shard = :shard THEN head_sequence ELSE 0 END FROM journal_shard
+WHERE (address <> '' OR lease_expires_at <= clock_timestamp()) AND (
+  (shard = :shard AND head_sequence < :sequence) OR (
+    shard = {FIRST_SHARD} AND head_sequence < :missing_below AND NOT EXISTS (SELECT FROM journal_shard WHERE shard = :shard)))
 """)
 _OWNED: Final = "shard = %(shard)s AND head_sequence = %(sequence)s AND term = %(term)s AND lease_expires_at > clock_timestamp()"
 _APPEND: Final = DriverStatement(
@@ -187,14 +208,27 @@ class SqlJournalStore:
         self._reserved = database.reserved
 
     async def describe(self) -> Shards:
-        return await self._database.read(_shards)
+        return await self._database.read(describe_shards)
 
     async def claim(
-        self, owner: str, address: str, problem: str = "", impediment: str = ""
+        self,
+        owner: str,
+        address: str,
+        problem: str = "",
+        impediment: str = "",
+        shards: ShardClaim | None = None,
     ) -> Shards:
-        values = {"owner": owner, "address": address, "problem": problem, "impediment": impediment}
+        reports = shards.reports if shards else {}
+        values = {
+            "owner": owner,
+            "address": address,
+            "problem": "" if shards else problem,
+            "impediment": impediment,
+            "wanted": sorted(shards.wanted) if shards else None,
+            "reports": json.dumps({shard: report._asdict() for shard, report in reports.items()}),
+        }
         await self._reserved.write_once(lambda connection: _CLAIM.rows(connection, values))
-        return await self._reserved.read(_shards)
+        return await self._reserved.read(describe_shards)
 
     async def release(self, lease: Lease) -> None:
         await self._database.execute(_RELEASE, lease._asdict())
@@ -217,7 +251,10 @@ class SqlJournalStore:
             raise _deposed(lease)
 
     async def require_round(self, shard: int, sequence: int) -> None:
-        values = {"shard": shard, "sequence": sequence}
+        generation = generation_of(sequence)
+        is_round = sequence > start_of(generation).sequence
+        missing_below = start_of(generation + 1).sequence if is_round else 0
+        values = {"shard": shard, "sequence": sequence, "missing_below": missing_below}
 
         async def work(connection: AsyncConnection) -> int | None:
             changes = await change_log.begin(connection)
@@ -306,15 +343,19 @@ class SqlJournalStore:
 
         await self._database.write(work)
 
-    async def epoch_use(self) -> EpochUse | None:
+    async def epoch_use(self, shard: int | None = None) -> EpochUse | None:
         chunk = coordinated_chunk.c
 
         async def work(connection: AsyncConnection) -> EpochUse | None:
-            shards = await _shards(connection)
+            shards = await describe_shards(connection)
             if not shards.shards or await connection.scalar(text(f"SELECT {DELETION_SUSPENDED}")):
                 return None
-            floor = min(shard.floor for shard in shards.shards)
+            floor = min(info.floor for info in shards.shards)
             ranges = select(chunk.first_wal_epoch, chunk.last_wal_epoch).distinct()
+            if shard is not None:
+                log = coordinated_log.c
+                of_shard = select(log.topic_id, log.partition).where(log.shard == shard)
+                ranges = ranges.where(tuple_(chunk.topic_id, chunk.partition).in_(of_shard))
             rows = await connection.execute(ranges.where(chunk.first_wal_epoch <= floor))
             used = frozenset((first, last) for first, last in rows)
             used |= await unconfirmed_epochs(connection)
@@ -339,25 +380,33 @@ async def _amend(
     await _SAVE_AMENDED.rows(connection, common | _log_columns(logs))
 
 
-async def _shards(connection: AsyncConnection) -> Shards:
+async def describe_shards(connection: AsyncConnection) -> Shards:
+    """Reads the shards, and the coordinators that can take them."""
     if not (rows := await _SHARDS.rows(connection, {})):
         raise change_log.not_initialized()
-    cluster_id, wal_epoch, wal_floor = rows[0][:3]
-    shards = tuple(_shard(row[3:]) for row in rows if row[3] is not None)
-    return Shards(cluster_id=cluster_id, wal_epoch=wal_epoch, wal_floor=wal_floor, shards=shards)
+    cluster_id, wal_epoch, wal_floor, candidates = rows[0][:4]
+    return Shards(
+        cluster_id=cluster_id,
+        wal_epoch=wal_epoch,
+        wal_floor=wal_floor,
+        shards=tuple(_shard(row[4:]) for row in rows if row[4] is not None),
+        candidates={address: frozenset(wanted) for address, wanted in (candidates or {}).items()},
+    )
 
 
 def _shard(row: Sequence[Any]) -> ShardInfo:
-    shard, term, is_leased, owner, is_standby, address, *head, checkpointed, floor, problem = row
+    shard, term, is_leased, owner, is_standby, address, sequence, head_hash, *rest = row
+    checkpointed, floor, *reported = rest
+    report = ShardReport(*reported) if is_leased else ShardReport()
     return ShardInfo(
         shard=shard,
         term=term,
         owner=owner if is_leased else "",
         address=address if is_leased or is_standby else "",
-        head=Head(*head),
+        head=Head(sequence, head_hash),
         checkpoint_sequence=checkpointed,
         floor=floor,
-        problem=problem if is_leased else "",
+        **report._asdict(),
     )
 
 

@@ -36,8 +36,8 @@ _IS_RECOVERED: Final = _COLUMNS.phase.in_([phase.value for phase in COMPLETED.va
 )
 _NAME: Final = func.concat(_COLUMNS.marker_producer, _COLUMNS.started_ms)
 _POLLS, _POLL_S = 10, 0.1
-_UNMIRRORED_HEAD: Final = text("""
-SELECT head_sequence FROM journal_shard WHERE head_sequence > checkpoint_sequence AND EXISTS (SELECT FROM transaction_log)
+_UNMIRRORED_HEADS: Final = text("""
+SELECT shard, head_sequence FROM journal_shard WHERE head_sequence > checkpoint_sequence AND EXISTS (SELECT FROM transaction_log)
 """)
 
 
@@ -76,12 +76,12 @@ async def recovered_decisions(connection: AsyncConnection) -> list[StoredDecisio
 
 async def await_markers(
     database: Database, prepared: Sequence[str]
-) -> tuple[list[StoredDecision], int]:
+) -> tuple[list[StoredDecision], dict[int, int]]:
     """Waits up to a second for prepared transactions to complete.
 
     Returns:
-        The decisions of the transactions that did not complete, and the journal round that holds the markers of the
-        others, or 0 if that round is mirrored.
+        The decisions of the transactions that did not complete, and by shard, the round up to which the markers of the
+        others are written. A shard whose rounds are all mirrored may be left out.
     """
     is_awaited = _IS_PREPARED & (any_(literal(list(prepared), ARRAY(Text))) == _NAME)
     # As in a takeover, the coordinator must write every marker again, in a higher epoch, before the next transaction.
@@ -104,7 +104,9 @@ async def await_markers(
         decisions = list(
             map(_stored, await database.write(lambda connection: connection.execute(fence)))
         )
-    return decisions, await database.scalar(_UNMIRRORED_HEAD) or 0
+    return decisions, {
+        row.shard: row.head_sequence for row in await database.rows(_UNMIRRORED_HEADS)
+    }
 
 
 async def replace_transactions(

@@ -10,7 +10,9 @@ from typing import Any, Final
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.config.topic import is_compacted_remotely, is_coordinated
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
-from aquifer_core.journal.logs import ONLY_SHARD, LogKey, split_key
+from aquifer_core.journal._shards import FIRST_SHARD
+from aquifer_core.journal.generations import generation_of, start_of
+from aquifer_core.journal.logs import LogKey, split_key
 from aquifer_core.journal.rounds import Head
 from sqlalchemy import Table, delete, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
@@ -18,7 +20,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
-from aquifer_metadata.adapters.postgres.journal.new_logs import start_shard
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_shards
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import StoredDecision
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
@@ -87,30 +89,31 @@ def known_logs(
                     accepted_gaps=accepted[topic.topic_id, partition.partition],
                     decisions=decided[topic_id, partition.partition],
                     is_compacted=is_compacted_remotely(topic.configs),
+                    shard=partition.shard,
                 )
             )
     return logs
 
 
 async def hold_journal(connection: AsyncConnection, version: int, *, is_own: bool) -> None:
-    """Takes the shard's lease until the last part is stored. If the journal `is_own`, its rounds and chunks stay as a further source."""
+    """Takes every shard's lease until the last part is stored. If the journal `is_own`, its rounds and chunks stay as a further source."""
     if not is_own:
         for table in (tables.journal, tables.coordinated_chunk, tables.coordinated_log):
             await connection.execute(delete(table))
+        await connection.execute(delete(tables.journal_shard).where(_SHARD.shard != FIRST_SHARD))
     held = {"owner": _holder(version), "address": "", "lease_expires_at": func.now() + _FOR_EVER}
-    await start_shard(connection)
-    shard = update(tables.journal_shard).where(_SHARD.shard == ONLY_SHARD)
-    await connection.execute(shard.values(term=_SHARD.term + 1, **held))
+    await start_shards(connection)
+    await connection.execute(update(tables.journal_shard).values(term=_SHARD.term + 1, **held))
 
 
 async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
     """Stores a part of the rebuilt journal, and returns whether that completed it. See `RestoreJournal`."""
-    query = select(_SHARD.owner, _SHARD.head_hash).where(_SHARD.shard == ONLY_SHARD)
+    query = select(_SHARD.owner, _SHARD.head_hash).where(_SHARD.shard == FIRST_SHARD)
     shard = (await connection.execute(query)).one_or_none()
     if shard is None or shard.owner != _holder(part.version):
         if shard is not None and part.head is not None and shard.head_hash == part.head.hash:
             return False
-        raise ConcurrentUpdateError("another rebuild has begun, or this stored_decision has not")
+        raise ConcurrentUpdateError("another rebuild has begun, or this one has not")
     if any(chunk.last_wal_epoch != part.wal_epoch for chunk in part.chunks):
         raise InvalidRequestError("every chunk must end in the WAL epoch of its request")
     cluster = tables.cluster.c
@@ -125,7 +128,7 @@ async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
     await _store_logs(connection, part)
     if part.head is None:
         return False
-    await _release(connection, part.head, part.wal_epoch)
+    await _release(connection, {**part.other_heads, FIRST_SHARD: part.head}, part.wal_epoch)
     return True
 
 
@@ -142,7 +145,7 @@ async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
         if position:
             continued.append(_row({"key": log.key, "position": position, "data": log.producers}))
             continue
-        fields = log._asdict() | log.bounds._asdict() | {"shard": ONLY_SHARD}
+        fields = log._asdict() | log.bounds._asdict() | {"shard": part.shard}
         del fields["bounds"]
         rows.append(_row(fields))
         partitions.append(_row({"key": log.key, "topic": topic, "offset": rewind_offset}))
@@ -154,23 +157,30 @@ async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
         await connection.execute(_CONTINUE_PRODUCERS, continued)
 
 
-async def _release(connection: AsyncConnection, head: Head, wal_epoch: int) -> None:
-    """Sets the new head, deletes older rounds and chunks, and frees the lease. Each restore's chunks have a WAL epoch of their own."""
+async def _release(connection: AsyncConnection, heads: Mapping[int, Head], wal_epoch: int) -> None:
+    """Sets the new heads, deletes older rounds and chunks, and frees the leases. A shard without a head starts empty.
+
+    Each restore's chunks have a WAL epoch of their own.
+    """
     chunk = tables.coordinated_chunk
     await connection.execute(delete(chunk).where(chunk.c.last_wal_epoch != wal_epoch))
     await connection.execute(delete(tables.journal))
-    await connection.execute(
-        update(tables.journal_shard)
-        .where(_SHARD.shard == ONLY_SHARD)
-        .values(
-            owner="",
-            lease_expires_at=func.to_timestamp(0),
-            head_sequence=head.sequence,
-            head_hash=head.hash,
-            checkpoint_sequence=head.sequence,
-            floor=wal_epoch - 1,
+    await start_shards(connection, max(heads))
+    start = start_of(generation_of(heads[FIRST_SHARD].sequence))
+    for shard in (await connection.scalars(select(_SHARD.shard).order_by(_SHARD.shard))).all():
+        head = heads.get(shard, start)
+        await connection.execute(
+            update(tables.journal_shard)
+            .where(_SHARD.shard == shard)
+            .values(
+                owner="",
+                lease_expires_at=func.to_timestamp(0),
+                head_sequence=head.sequence,
+                head_hash=head.hash,
+                checkpoint_sequence=head.sequence,
+                floor=wal_epoch - 1,
+            )
         )
-    )
 
 
 async def _upsert(

@@ -18,6 +18,7 @@ from aquifer_core.cluster_metadata.topology import STATELESS_FEATURE
 from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.errors import CorruptDataError, InvalidRequestError
 from aquifer_core.health._bounds import Basis
+from aquifer_core.journal._shards import MAX_SHARDS
 from pydantic import BaseModel, Field, ValidationError
 from sqlalchemy import Executable, Table, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -28,7 +29,8 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
     recovered_decisions,
 )
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""That of a manifest with a partition outside the first shard. Any other has format 1, which releases before 0.5.0 read."""
 MAX_JSON_BYTES: Final = 1024**3
 _ROWS_PER_STEP: Final = 1000
 
@@ -48,6 +50,7 @@ class _Partition(BaseModel):
     journal_start_offset: int = Field(default=0, exclude_if=lambda offset: not offset)
     end_offset: int = Field(default=0, exclude_if=lambda offset: not offset)
     given_up_ms: int = Field(default=0, exclude_if=lambda time_ms: not time_ms)
+    shard: int = Field(default=0, ge=0, lt=MAX_SHARDS, exclude_if=lambda shard: not shard)
 
 
 class _Gap(BaseModel):
@@ -221,7 +224,7 @@ FROM cluster, producer_id_block
 _TOPICS: Final = """
 SELECT t.topic_id, t.name, t.configs, (
   SELECT json_agg(json_build_object('partition', p.partition, 'replicas', p.replicas, 'leader_epoch', p.leader_epoch,
-    'partition_epoch', p.partition_epoch, 'log_start_offset', r.earliest_log_offset,
+    'partition_epoch', p.partition_epoch, 'shard', p.shard, 'log_start_offset', r.earliest_log_offset,
     'journal_start_offset', coalesce(l.log_start_offset, 0), 'end_offset', coalesce(l.end_offset, 0),
     'given_up_ms', CASE WHEN r.delete_state IS NULL THEN 0 ELSE greatest(1, r.delete_event_timestamp_ms, (
       SELECT max(event_timestamp_ms) FROM remote_log_segment s WHERE (s.topic_id, s.partition) = (p.topic_id, p.partition))) END
@@ -255,13 +258,23 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
         return fetched
 
     (fields,) = await rows(_CLUSTER)
-    fields["format"] = FORMAT
     for name, query in (("topics", _TOPICS), ("bounds", _BOUNDS)):
         fields[name] = await rows(text(query.format(condition="true")))
+    fields["format"] = format_for(is_sharded=any(map(has_further_shard, fields["topics"])))
     fields["decisions"] = await recovered_decisions(connection)
     for name, table in (*COPIED_TABLES.items(), ("gaps", tables.offset_gap)):
         fields[name] = await rows(select(table).order_by(*table.primary_key))
     return ClusterManifest.model_validate(fields)
+
+
+def has_further_shard(topic: Mapping[Any, Any]) -> bool:
+    """Whether a row of `SOME_TOPICS` has a partition outside the first shard."""
+    return any(partition["shard"] for partition in topic["partitions"])
+
+
+def format_for(*, is_sharded: bool) -> int:
+    """Returns the lowest format that a manifest can have."""
+    return FORMAT if is_sharded else 1
 
 
 def encode(manifest: ClusterManifest) -> bytes:

@@ -79,6 +79,7 @@ class _TopicSummary(NamedTuple):
     name: str
     is_sealed: bool
     replicas: frozenset[int]
+    is_sharded: bool
 
 
 class Encoded(NamedTuple):
@@ -137,8 +138,9 @@ class ManifestCache:
     def encoded(self, decisions: Sequence[StoredDecision] = ()) -> Encoded:
         """Returns the manifest, with further decisions."""
         replicas = (topic.replicas for topic in self._topics.values())
+        is_sharded = any(topic.is_sharded for topic in self._topics.values())
         header = {
-            "format": manifest.FORMAT,
+            "format": manifest.format_for(is_sharded=is_sharded),
             **self._header,
             "brokers": sorted(set(self._header["brokers"]).union(*replicas)),
             "decisions": [decision.model_dump() for decision in (*self._decisions, *decisions)],
@@ -292,4 +294,6 @@ def _summary(row: RowMapping) -> _TopicSummary:
     is_coordinated = row["configs"].get(DISKLESS_MODE, "").strip(" ") == "coordinator"
     partitions = () if is_coordinated else row["partitions"]
     replicas = frozenset(broker for partition in partitions for broker in partition["replicas"])
-    return _TopicSummary(row["name"], is_sealed(row["configs"]), replicas)
+    return _TopicSummary(
+        row["name"], is_sealed(row["configs"]), replicas, manifest.has_further_shard(row)
+    )

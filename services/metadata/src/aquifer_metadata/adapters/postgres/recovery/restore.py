@@ -25,6 +25,7 @@ from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.access import advance_access, advance_quotas
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, insert_partitions, to_uuid
+from aquifer_metadata.adapters.postgres.journal.shard_choice import has_several_shards
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import (
     has_unmarked_offsets,
@@ -239,6 +240,13 @@ async def _check_may_restore(
         raise PreconditionError(
             "the cluster has coordinated topics, whose journal must be rebuilt too; upgrade the"
             " aquifer command and the storage service",
+            reason=ErrorReason.NOT_READY,
+        )
+    if not options.restores_shards and (
+        any(log.shard for log in result.known_logs) or await has_several_shards(connection)
+    ):
+        raise PreconditionError(
+            "the cluster's journal has several shards; upgrade the aquifer command",
             reason=ErrorReason.NOT_READY,
         )
     if running := await running_brokers(connection):

@@ -13,6 +13,7 @@ from aquifer_core.errors import (
     InvalidConfigurationError,
     PreconditionError,
 )
+from aquifer_core.journal._shards import FIRST_SHARD
 from sqlalchemy import exists, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -151,7 +152,7 @@ class SqlRecoveryStore:
         sequence, prepared = state.manifest_sequence, await self._database.snapshot(snapshot)
         if prepared is None or not (self._cache.has_topics or stored_sequence):
             return Export(sequence)
-        decisions, journal_sequence = await await_markers(self._database, prepared)
+        decisions, heads = await await_markers(self._database, prepared)
         encoded = self._cache.encoded(decisions)
         if encoded.used_percent >= 100:
             return Export(sequence, used_percent=encoded.used_percent)
@@ -161,7 +162,15 @@ class SqlRecoveryStore:
             .values(manifest_digest=f"{sequence}:{encoded.digest}")
         )
         data, settled_version = b"".join(encoded.members), self._cache.settled_version
-        return Export(sequence, data, journal_sequence, settled_version, encoded.used_percent)
+        first_head = heads.pop(FIRST_SHARD, 0)
+        return Export(
+            sequence,
+            data,
+            first_head,
+            settled_version,
+            encoded.used_percent,
+            other_journal_sequences=heads,
+        )
 
     async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
         stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None

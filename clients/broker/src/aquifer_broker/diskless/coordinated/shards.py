@@ -1,0 +1,145 @@
+"""Gives each shard of the journal its own commits and its own session, so that a slow one delays only its partitions."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple
+
+from aquifer_client.journal._shard_clients import ShardClients
+from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.placeholder import Coordinates
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.cluster.topic_kind import shard_of
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.diskless.committer import CommitResult, StoredBatch
+from aquifer_broker.diskless.coordinated.committer import CoordinatorCommitter
+from aquifer_broker.diskless.coordinated.followed_logs import FollowedLogs
+from aquifer_broker.diskless.reads.downloads import WalDownloads
+from aquifer_broker.replication.coordinated import CoordinatedPartition
+from aquifer_broker.replication.follower import RemoteBootstrap
+from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.replication.partition import Partition
+
+_RESTARTS: Final = 32
+
+
+class ShardLink(NamedTuple):
+    """What a broker keeps for one shard."""
+
+    committer: CoordinatorCommitter
+    logs: FollowedLogs
+
+
+class ShardLinks:
+    """Implements `Committer` for all shards, and follows their journals. A shard costs nothing until this broker uses it.
+
+    Its loops begin once `may_start` is set, and end with `tasks`.
+    """
+
+    adds_to_transactions = False
+
+    def __init__(
+        self,
+        clients: ShardClients,
+        *,
+        view: ClusterView,
+        partitions: HostedPartitions,
+        bootstrap: RemoteBootstrap,
+        tasks: TaskOwner,
+        downloads: WalDownloads,
+        max_stalled_batches: int,
+    ) -> None:
+        """Shards whose owners do not respond keep about `max_stalled_batches` together, so that the others have room in the WAL buffer."""
+        self.may_start: Final = asyncio.Event()
+        self._clients = clients
+        self._shard_of = partial(shard_of, view)
+        self._partitions = partitions
+        self._bootstrap = bootstrap
+        self._tasks = tasks
+        self._downloads = downloads
+        self._max_stalled_batches = max_stalled_batches
+        self._restarts = asyncio.Semaphore(_RESTARTS)
+        self._links: dict[int, ShardLink] = {}
+        self._hosted: dict[TopicIdPartition, int] = {}
+        partitions.add_listener(LeadershipListener(on_hosted=self._add, on_stopped=self._remove))
+        partitions.catch_up_tails = self._catch_up
+
+    def of(self, shard: int) -> ShardLink:
+        """Returns the link to a shard, which it starts on first use."""
+        if (link := self._links.get(shard)) is None:
+            client = self._clients.of(shard)
+            logs = FollowedLogs(
+                shard,
+                client,
+                partitions=self._partitions,
+                bootstrap=self._bootstrap,
+                tasks=self._tasks,
+                downloads=self._downloads,
+                restarts=self._restarts,
+            )
+            committer = CoordinatorCommitter(client, self._tasks, logs.note_acknowledged)
+            link = self._links[shard] = ShardLink(committer, logs)
+            self._tasks.start(self._run(logs.loops))
+        return link
+
+    def is_failing(self, shard: int) -> bool:
+        """Whether the latest request to a shard's owner, to commit or to follow logs, has failed."""
+        link = self._links.get(shard)
+        return link is not None and (link.committer.is_failing or link.logs.is_failing)
+
+    def refusal(self, partitions: Iterable[TopicIdPartition]) -> CommitResult | None:
+        others = len(self._links) - 1
+        max_stalled = self._max_stalled_batches / others if others > 0 else inf
+        refusals = {
+            shard: refusal
+            for shard, link in self._links.items()
+            if (refusal := link.committer.refusal(max_stalled))
+        }
+        if not refusals:
+            return None
+        return next(filter(None, map(refusals.get, map(self._shard_of, partitions))), None)
+
+    def commit(self, batches: Sequence[StoredBatch]) -> None:
+        by_shard: defaultdict[int, list[StoredBatch]] = defaultdict(list)
+        for batch in batches:
+            by_shard[self._shard_of(batch.partition)].append(batch)
+        for shard, of_shard in by_shard.items():
+            self.of(shard).committer.commit(of_shard)
+
+    def abandon(self, stored: Coordinates) -> None:
+        for link in self._links.values():
+            link.committer.abandon(stored)
+
+    def _add(self, partition: Partition) -> None:
+        if isinstance(partition, CoordinatedPartition):
+            tip, shard = partition.topic_id_partition, partition.info.shard
+            # A topic that is deleted, and created again under its id, may have other shards.
+            if self._hosted.get(tip, shard) != shard:
+                self._remove(tip, False)
+            self._hosted[tip] = shard
+            self.of(shard).logs.add(partition)
+
+    def _remove(self, partition: TopicIdPartition, _is_deleted: bool) -> None:
+        if (shard := self._hosted.pop(partition, None)) is not None:
+            self._links[shard].logs.remove(partition)
+
+    async def _catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
+        by_shard: defaultdict[int, list[TopicIdPartition]] = defaultdict(list)
+        for partition in partitions:
+            by_shard[self._shard_of(partition)].append(partition)
+        behind = await asyncio.gather(
+            *(self.of(shard).logs.catch_up(of_shard) for shard, of_shard in by_shard.items())
+        )
+        return set[TopicIdPartition]().union(*behind)
+
+    async def _run(self, loops: Iterable[SupervisedLoop]) -> None:
+        await self.may_start.wait()
+        async with AsyncExitStack() as running:
+            for loop in loops:
+                await running.enter_async_context(loop)
+            await asyncio.Event().wait()

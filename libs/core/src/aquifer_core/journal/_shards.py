@@ -1,0 +1,27 @@
+"""What all processes agree on about the journal's shards."""
+
+from typing import Final
+
+from aquifer_core.bounds.services import JOURNAL_SHARDS
+
+FIRST_SHARD: Final = 0
+"""The only shard of a small cluster, and of releases before 0.5.0."""
+
+MAX_SHARDS: Final = JOURNAL_SHARDS.most
+
+BUSY_LOAD: Final = 0.7
+"""The share of a core from which a shard or a coordinator needs relief."""
+
+SHARDING_COORDINATORS: Final = 3
+"""From this many coordinators on, each gets a shard. Two are an owner and its standby."""
+
+SHARDS_FEATURE: Final = "journal-shards"
+"""The broker sends a partition's batches and markers to the owner of its shard."""
+
+SHARDS_USER_AGENT: Final = "aquifer-shards"
+"""Part of every channel's user agent. Releases before 0.5.0 lack it."""
+
+
+def name_in_shard(name: str, shard: int) -> str:
+    """Names something that each shard has, such as a loop. That of the first shard keeps the name of releases before 0.5.0."""
+    return name if shard == FIRST_SHARD else f"{name} of shard {shard}"

@@ -1,0 +1,1 @@
+"""Rules for the journal of the batch coordinators."""
