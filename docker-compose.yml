@@ -153,16 +153,15 @@ services:
     build:
       context: .
       target: coordinator
+    # Each advertises its container's host name, and publishes no port, which they could not share.
+    deploy:
+      replicas: ${AQUIFER_COORDINATORS:-1}
     environment:
       AQUIFER_COORDINATOR_GRPC__LISTEN: 0.0.0.0:7800
-      # Brokers read this address from the metadata service.
-      AQUIFER_COORDINATOR_ADVERTISED: coordinator:7800
       AQUIFER_COORDINATOR_STORAGE__ENDPOINTS: storage:7100
       AQUIFER_COORDINATOR_METADATA__ENDPOINTS: metadata:7200
       AQUIFER_COORDINATOR_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
       AQUIFER_COORDINATOR_LOG__FORMAT: json
-    ports:
-      - "${AQUIFER_BIND:-127.0.0.1}:7800:7800"
     healthcheck:
       <<: *health
       test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7800"]

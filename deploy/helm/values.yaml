@@ -181,7 +181,7 @@ manager:
 # Orders the batches of topics with diskless.mode=coordinator. Deployed only with the brokers.
 coordinator:
   enabled: true
-  # One works and the others stand by.
+  # Two are an owner and its standby. With more, new partitions get a shard for each. See docs/internals/coordinator.md.
   replicas: 2
   maxUnavailable: 1
   minReadySeconds: 10

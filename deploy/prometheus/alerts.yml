@@ -186,6 +186,14 @@ groups:
           summary: "a batch coordinator is close to refusing batches"
           description: "The coordinator will soon refuse batches. If `aquifer.coordinator.backlog` is high, its checkpoints (docs/glossary.md#diskless-topics) fail or are slow; read its log. Otherwise it remembers too many batches, so lower `AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS`."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
+      - alert: AquiferCoordinatorBusy
+        expr: sum by (service_instance_id) (aquifer_coordinator_shard_load) > 0.7
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the batch coordinator {{ $labels.service_instance_id }} uses {{ $value | humanizePercentage }} of its core"
+          description: "A coordinator is running out of CPU. If it owns several shards (docs/internals/coordinator.md#shards), add a coordinator. `aquifer status` says what helps otherwise."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferPartitionsOffline
         expr: max(aquifer_cluster_partitions_offline) > 0
         for: 1m

@@ -32,6 +32,7 @@ HEALTHY = {
     "aquifer_coordinator_unmirrored_age_seconds": "0.9x40",
     "aquifer_coordinator_backlog_bytes": "17000000x40",
     "aquifer_coordinator_remembered_results_bytes": "60000000x40",
+    'aquifer_coordinator_shard_load{aquifer_coordinator_shard="0"}': "0.5x40",
     "aquifer_task_failing": "0x35 1x5",
     "aquifer_remote_copy_lag_age_milliseconds": "60000x40",
     "aquifer_loop_seconds_since_success": "0+60x40",
@@ -68,6 +69,10 @@ CASES = [
         },
     ),
     ("AquiferShardsUnserved", {"aquifer_cluster_shards_unserved": "0x35 1x5"}),
+    (
+        "AquiferCoordinatorBusy",
+        {'aquifer_coordinator_shard_load{aquifer_coordinator_shard="1"}': "0.3x40"},
+    ),
     ("AquiferJournalNotMirrored", {"aquifer_coordinator_unmirrored_age_seconds": "0x35 60+60x5"}),
     ("AquiferCoordinatorNearlyFull", {"aquifer_coordinator_backlog_bytes": "60000000x40"}),
     (

@@ -293,10 +293,12 @@ def test_the_manager_keeps_its_directory_on_a_volume() -> None:
     assert manager["environment"]["AQUIFER_MANAGER_DATA_DIR"] in targets
 
 
-def test_the_coordinator_advertises_its_name_in_the_network() -> None:
-    variables = SERVICES["coordinator"]["environment"]
-    port = variables["AQUIFER_COORDINATOR_GRPC__LISTEN"].rpartition(":")[2]
-    assert variables["AQUIFER_COORDINATOR_ADVERTISED"] == f"coordinator:{port}"
+def test_coordinators_share_no_name_and_no_port() -> None:
+    service = SERVICES["coordinator"]
+
+    assert resolved(service["deploy"]["replicas"]) == "1"
+    assert not service.keys() & {"ports", "hostname", "container_name"}
+    assert "AQUIFER_COORDINATOR_ADVERTISED" not in service["environment"]
 
 
 def test_the_services_only_form_names_nothing_that_it_leaves_out() -> None:

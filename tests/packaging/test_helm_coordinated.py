@@ -161,3 +161,16 @@ def test_values_that_cannot_work_are_rejected_with_a_remedy(values, named):
     result = helm("template", "aquifer", **values)
     assert result.returncode != 0
     assert named in result.stderr
+
+
+@pytest.mark.parametrize(("replicas", "extra_pods"), [(1, 1), (4, 0)])
+def test_a_rollout_adds_a_coordinator_only_to_a_single_one(replicas, extra_pods):
+    """A third coordinator gives new partitions further shards, which never go away."""
+    objects = render(broker=BROKERS, coordinator={"replicas": replicas})
+
+    spec = of_kind(objects, "Deployment")["aquifer-coordinator"]
+    assert spec["replicas"] == replicas
+    assert spec["strategy"]["rollingUpdate"] == {
+        "maxSurge": extra_pods,
+        "maxUnavailable": 1 - extra_pods,
+    }

@@ -56,7 +56,12 @@ spec:
   {{- end }}
   {{- else }}
   strategy:
+    {{- if and (eq $name "coordinator") (gt (int $own.replicas) 1) }}
+    # A topic that is created beside an extra pod would keep a shard for it.
+    rollingUpdate: {maxUnavailable: 1, maxSurge: 0}
+    {{- else }}
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
+    {{- end }}
   {{- end }}
   template:
     metadata:

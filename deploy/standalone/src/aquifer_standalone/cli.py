@@ -156,7 +156,7 @@ def _add_stack_options(parser: argparse.ArgumentParser) -> None:
         "--coordinators",
         type=_count,
         metavar="N",
-        help="batch coordinators: 0 for no coordinated topics, 2 for a standby (default: the folder's, or 1)",
+        help="batch coordinators: 0 for no coordinated topics, 2 for a standby, more for a shard each (default: the folder's, or 1)",
     )
     parser.add_argument(
         "--stateless",

@@ -79,7 +79,7 @@ class StackSettings:
         brokers: number of broker nodes; their ids count from 1, unless they are stateless. With none the manager and the
             coordinators, which serve them, are left out.
         stopped_brokers: those among them that are not started; see `Stack.start_broker`.
-        coordinators: number of batch coordinators: 0 for no coordinated topics, 2 for a standby.
+        coordinators: number of batch coordinators: 0 for no coordinated topics, 2 for a standby, 3 or more for a shard each.
         kafka: an Apache Kafka cluster that uses the storage and the metadata service through the plugin.
         backends: the object store and the database. Existing ones are not started: the environment, `storage` or `metadata` names them.
         secure: TLS, authentication and authorization on the services and broker nodes.
@@ -272,15 +272,15 @@ class Stack:
         )
         await asyncio.gather(*(child.start() for child in children.values()))
 
-    async def active_coordinator(self) -> str | None:
-        """The name of the coordinator that has the lease, which a killed one keeps until it expires.
+    async def active_coordinator(self, shard: int = 0) -> str | None:
+        """The name of the coordinator that has a shard's lease, which a killed one keeps until it expires.
 
-        None also before the first coordinated topic exists.
+        None also before the shard exists. The first coordinated topic creates shard 0.
         """
         settings = self.credentials.grpc_client(Role.VIEWER) if self.credentials else None
         async with connect(self.address("metadata"), settings=settings) as channel:
             shards = (await GrpcJournalStore(channel).describe()).shards
-        owners = {shard.address for shard in shards if shard.owner}
+        owners = {info.address for info in shards if info.owner and info.shard == shard}
         for name in self.coordinators:
             if self.supervisor.child(name).spec.env["AQUIFER_COORDINATOR_ADVERTISED"] in owners:
                 return name

@@ -1,5 +1,7 @@
 """Extents and bills from given answers; the expected figures follow from the formulas in docs/use/cost.md."""
 
+from dataclasses import replace
+
 import pytest
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
@@ -61,9 +63,9 @@ def segments(topic, count):
     )
 
 
-def extents(topics, remote=(), racks="abc", down=()):
+def extents(topics, remote=(), racks="abc", down=(), shards=()):
     """`topics`: the configs of each, and the log that its three replicas report. By default, retention is just full."""
-    partitions = (PartitionInfo(partition=0, replicas=(0, 1, 2), isr=(), leader=0),)
+    info = PartitionInfo(partition=0, replicas=(0, 1, 2), isr=(), leader=0)
     snapshot = Snapshot(
         version=0,
         brokers=[
@@ -71,7 +73,12 @@ def extents(topics, remote=(), racks="abc", down=()):
             for n, rack in enumerate(racks)
         ],
         topics=[
-            TopicInfo(name=name, topic_id=id_of(name), configs=configs, partitions=partitions)
+            TopicInfo(
+                name=name,
+                topic_id=id_of(name),
+                configs=configs,
+                partitions=(replace(info, shard=dict(shards).get(name, 0)),),
+            )
             for name, (configs, _) in topics.items()
         ],
     )
@@ -147,6 +154,14 @@ def test_diskless_topics_share_their_uploads_and_an_idle_one_pays_for_none():
     assert files == {"a": 6, "b": 6, "classic": 4, "coordinated": 12, "idle": 0}
     assert costs["coordinated"].current.puts - costs["a"].current.puts == 7 * MONTH_S
     assert costs["idle"].current.total_cost == 0
+
+
+def test_each_shard_with_traffic_pays_for_its_mirror():
+    def puts(**shards):
+        topics = dict.fromkeys("ab", (DISKLESS | {"diskless.mode": "coordinator"}, log()))
+        return sum(each.current.puts for each in priced(extents(topics, shards=shards)).values())
+
+    assert puts(b=1) - puts() == pytest.approx(MONTH_S)
 
 
 def test_topics_that_become_diskless_together_pay_for_their_files_once():

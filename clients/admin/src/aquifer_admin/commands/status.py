@@ -57,6 +57,8 @@ _COORDINATOR = (_ADDRESS, Column(key="role", header="ROLE"), _STATE, _ERROR)
 _SHARD = (
     Column(key="shard", header="SHARD", justify="right"),
     Column(key="owner", header="OWNER", bad=lambda owner: owner is None),
+    Column(key="partitions", header="PARTITIONS", justify="right"),
+    Column(key="load", header="LOAD", show=lambda load: f"{load:.0%}", justify="right"),
     Column(key="head_sequence", header="HEAD", justify="right"),
     Column(key="mirrored_sequence", header="MIRRORED", justify="right"),
     Column(key="checkpoint_sequence", header="CHECKPOINTED", justify="right"),
@@ -136,6 +138,7 @@ async def status(session: Session) -> Report:
         "kafka_clusters": [await _cluster_document(view) for view in health.kafka_clusters],
         "coordinators": list(map(asdict, health.journal.coordinators)),
         "shards": list(map(asdict, health.journal.shards)),
+        "shards_note": health.journal.note or None,
         "partitions": health.partitions and asdict(health.partitions) | asdict(health.tiering),
         "unhealthy_partitions": list(map(asdict, health.unhealthy)),
         "moves": list(map(asdict, health.moves)),
@@ -207,6 +210,8 @@ def _tables(health: Health, document: Document) -> Iterator[RenderableType]:
     if health.journal.shards:
         yield table("Coordinators", _COORDINATOR, document["coordinators"])
         yield table("Journal", _SHARD, document["shards"])
+        if health.journal.note:
+            yield health.journal.note
     if health.read_replica is not None:
         yield from _read_replica_tables(health.read_replica)
     elif health.partitions is not None:

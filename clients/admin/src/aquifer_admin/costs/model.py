@@ -200,6 +200,10 @@ class _WalWriters:
         self._limits = limits
         self._kind = kind
         self._members = {member.topic.topic_id for member in members}
+        # Each shard that gets batches writes its own mirror.
+        layouts = (member.topic.layout for member in members if member.rate.bytes_per_s)
+        shards = {info.shard for layout in layouts if layout for info in layout.partitions}
+        self._shards = max(1, len(shards))
         # Apache Kafka's topics share files only with each other.
         self._bytes_per_s = {False: 0.0, True: 0.0}
         self._batches_per_s = {False: 0.0, True: 0.0}
@@ -218,7 +222,9 @@ class _WalWriters:
             batches_per_s += load.rate.batches_per_s
         paced = min(batches_per_s, load.brokers * self._limits.puts_per_second)
         files = max(paced, bytes_per_s / self._limits.file_bytes)
-        mirror = min(files, _MIRROR_PUTS_PER_S) if self._kind is Kind.COORDINATED else 0
+        mirror = (
+            min(files, _MIRROR_PUTS_PER_S) * self._shards if self._kind is Kind.COORDINATED else 0
+        )
         share = load.rate.bytes_per_s / bytes_per_s
         return files * share, mirror * share
 

@@ -1,12 +1,15 @@
 """The coordinators and their shards, for `aquifer status`."""
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
+from aquifer_core.journal._shards import BUSY_LOAD, SHARDING_COORDINATORS
+from aquifer_core.journal.generations import generation_of
 from aquifer_core.journal.store import ShardInfo, Shards
 from aquifer_core.text.amounts import as_duration
 
@@ -23,17 +26,19 @@ _REBUILD: Final = "see `aquifer metadata rebuild`"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoordinatorState:
-    """One coordinator process."""
+    """One coordinator process. `load` is the share of a core that its `shards` use."""
 
     address: str
     role: Literal["owner", "standby"]
     state: State
     error: str | None
+    shards: Sequence[int]
+    load: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardState:
-    """One shard of the journal. `mirrored_sequence` is None if the bucket cannot be read."""
+    """One shard of the journal. `mirrored_sequence` is None if the bucket cannot be read. `load` and the rate are those of the last minute."""
 
     shard: int
     owner: str | None
@@ -43,29 +48,55 @@ class ShardState:
     mirrored_sequence: int | None
     checkpoint_sequence: int
     floor_lag_ms: int | None
+    partitions: int
+    load: float
+    batches_per_s: float
 
 
 @dataclass(slots=True, kw_only=True)
 class CoordinatorStatus:
-    """The coordinators and shards, with their findings. All are empty without coordinated topics."""
+    """The coordinators and shards, with their findings. All are empty without coordinated topics.
+
+    Attributes:
+        note: Why running coordinators take no load; empty if each has a shard.
+        scopes: The shards that each finding concerns, unless it concerns all.
+    """
 
     coordinators: Sequence[CoordinatorState] = ()
     shards: Sequence[ShardState] = ()
     findings: list[Finding] = field(default_factory=list)
+    note: str = ""
+    scopes: dict[Finding, Collection[int]] = field(default_factory=dict)
+
+    def add(self, findings: Iterator[Finding], shards: Collection[int]) -> None:
+        """Adds findings that concern only some shards."""
+        for finding in findings:
+            self.findings.append(finding)
+            if finding.code != FindingCode.DATABASE_OUTDATED:
+                self.scopes[finding] = shards
+
+    def findings_of(self, shards: set[int]) -> list[Finding]:
+        """Returns the findings that concern any of these shards."""
+        return [
+            finding
+            for finding in self.findings
+            if not shards.isdisjoint(self.scopes.get(finding, shards))
+        ]
 
 
 async def coordinator_status(watch: ServiceWatch, snapshot: Snapshot) -> CoordinatorStatus:
     """Checks the coordinators if a topic needs them. A failed lookup is a finding."""
     found = CoordinatorStatus()
-    if any(is_coordinated(topic.configs) for topic in snapshot.topics):
+    if topics := [topic for topic in snapshot.topics if is_coordinated(topic.configs)]:
+        partitions = Counter(info.shard for topic in topics for info in topic.partitions)
         try:
-            await _check(watch, found)
+            await _check(watch, found, partitions)
         except AquiferError as error:
             found.findings.append(failed_check("coordinators", Role.METADATA, error))
     return found
 
 
-async def _check(watch: ServiceWatch, found: CoordinatorStatus) -> None:
+async def _check(watch: ServiceWatch, found: CoordinatorStatus, partitions: Counter[int]) -> None:
     session = watch.session
     described = await session.metadata.describe_coordinators()
     if names := described.topics_without_log:
@@ -80,30 +111,86 @@ async def _check(watch: ServiceWatch, found: CoordinatorStatus) -> None:
         found.findings.append(failed_check("journal mirror", Role.STORAGE, error))
     if (shards := await session.metadata.shards()) is None:
         return
-    found.shards = [_shard(shards, shard, mirrored) for shard in shards.shards]
-    owners = {shard.address for shard in shards.shards if shard.owner and shard.address}
-    addresses = sorted(owners.union(described.addresses))
+    found.shards = [
+        _shard(shards, info, mirrored, partitions[info.shard]) for info in shards.shards
+    ]
+    addresses = sorted({row.owner for row in found.shards if row.owner}.union(described.addresses))
     states = await in_parallel(probe(session.broker(address)) for address in addresses)
     found.coordinators = [
-        CoordinatorState(
-            address=address,
-            role="owner" if address in owners else "standby",
-            state=state,
-            error=error,
-        )
+        _coordinator(address, state, error, found.shards)
         for address, (state, error) in zip(addresses, states, strict=True)
     ]
+    serving = [row for row in found.coordinators if row.state is State.SERVING]
+    working = [row for row in serving if row.address not in described.impediments]
     for row in found.coordinators:
-        found.findings += _of_coordinator(row, described.impediments.get(row.address, ""))
-    is_any_serving = any(row.state is State.SERVING for row in found.coordinators)
+        found.add(_of_coordinator(row, described.impediments.get(row.address, "")), row.shards)
+        found.add(_of_load(row, working, found.shards), row.shards)
     for info, shard in zip(shards.shards, found.shards, strict=True):
-        found.findings += _of_shard(shards, info, shard, is_any_serving=is_any_serving)
+        found.add(_of_shard(shards, info, shard, is_any_serving=bool(serving)), [info.shard])
+    found.findings += _of_lost_shards(shards, mirrored or {})
+    found.note = _note(len(working), found.shards, described.older_process)
+
+
+def _coordinator(
+    address: str, state: State, error: str | None, shards: Sequence[ShardState]
+) -> CoordinatorState:
+    owned = [row for row in shards if row.owner == address]
+    return CoordinatorState(
+        address=address,
+        role="owner" if owned else "standby",
+        state=state,
+        error=error,
+        shards=[row.shard for row in owned],
+        load=round(sum(row.load for row in owned), 3),
+    )
+
+
+def _note(coordinators: int, shards: Sequence[ShardState], older_process: str) -> str:
+    if coordinators <= len(shards):
+        return ""
+    if coordinators < SHARDING_COORDINATORS and all(row.load < BUSY_LOAD for row in shards):
+        return "The standby takes no load. New partitions get further shards once a third coordinator runs, or this shard is busy."
+    fact = "Existing partitions keep their shard, so a standby takes none of their load."
+    if older_process:
+        return f"{fact} No shard is added while {older_process} is not upgraded."
+    return f"{fact} New topics and added partitions get a shard for each coordinator."
+
+
+def _of_load(
+    row: CoordinatorState, working: Sequence[CoordinatorState], shards: Sequence[ShardState]
+) -> Iterator[Finding]:
+    if row.load < BUSY_LOAD:
+        return
+    name = f"coordinator at {row.address}"
+    if len(row.shards) > 1:
+        remedy = f"add a coordinator; up to {len(shards)} can share the existing shards"
+    else:
+        has_room = any(other.load < BUSY_LOAD for other in working)
+        remedy = (
+            f"the partitions of shard {row.shards[0]} cannot move to another coordinator."
+            f" {'Add' if has_room else 'Add a coordinator, and then add'} partitions to its busiest topics,"
+            " which get other shards; or lower diskless.wal.puts.per.second"
+        )
+    yield FindingCode.COORDINATOR_BUSY.found(
+        name, f"the {name} uses {row.load * 100:.0f} % of its core", remedy
+    )
+
+
+def _of_lost_shards(shards: Shards, mirrored: dict[int, int]) -> Iterator[Finding]:
+    """Reports the shards that only the bucket has. A rebuild may have left out those of an earlier generation."""
+    heads = {info.shard: info.head.sequence for info in shards.shards}
+    for shard in sorted(mirrored.keys() - heads.keys()) if heads else ():
+        if generation_of(mirrored[shard]) >= generation_of(max(heads.values())):
+            cause = f"journal: the database lacks shard {shard}, but the bucket has its round {mirrored[shard]}"
+            yield FindingCode.DATABASE_OUTDATED.found(
+                f"shard {shard}", cause, f"the database is out of date, {_REBUILD}"
+            )
 
 
 def _of_coordinator(row: CoordinatorState, impediment: str) -> Iterator[Finding]:
     name = f"coordinator at {row.address}"
     if row.state is not State.SERVING and row.role == "owner":
-        remedy = "coordinated topics take no records until it is back or a standby takes over. Start it, or check its log"
+        remedy = "its partitions take no records until it is back or a standby takes over. Start it, or check its log"
         yield FindingCode.COORDINATOR_DOWN.found(name, f"the {name} is {row.state}", remedy)
     elif row.state is not State.SERVING:
         yield FindingCode.COORDINATOR_IMPAIRED.found(
@@ -120,9 +207,10 @@ def _of_shard(
     shards: Shards, info: ShardInfo, row: ShardState, *, is_any_serving: bool
 ) -> Iterator[Finding]:
     name = f"shard {info.shard}"
-    # A new shard is claimed within a second.
-    if not row.owner and (info.term or not is_any_serving):
-        cause = f"journal: no coordinator owns {name}, so coordinated topics accept no records"
+    # A shard that is new, or was just handed over, is claimed within a second.
+    if not row.owner and ((info.term and not info.address) or not is_any_serving):
+        stopped = f"its {row.partitions} partitions" if shards.shards[1:] else "coordinated topics"
+        cause = f"journal: no coordinator owns {name}, so {stopped} accept no records"
         yield FindingCode.COORDINATOR_DOWN.found(
             f"{name} without coordinator", cause, "start one, or see its log"
         )
@@ -143,7 +231,9 @@ def _of_shard(
         yield FindingCode.CHECKPOINT_BEHIND.found(name, cause, "see its coordinator's log")
 
 
-def _shard(shards: Shards, info: ShardInfo, mirrored: dict[int, int] | None) -> ShardState:
+def _shard(
+    shards: Shards, info: ShardInfo, mirrored: dict[int, int] | None, partitions: int
+) -> ShardState:
     return ShardState(
         shard=info.shard,
         # A rebuild holds the lease without an address.
@@ -154,6 +244,9 @@ def _shard(shards: Shards, info: ShardInfo, mirrored: dict[int, int] | None) -> 
         mirrored_sequence=None if mirrored is None else mirrored.get(info.shard, 0),
         checkpoint_sequence=info.checkpoint_sequence,
         floor_lag_ms=max(0, shards.wal_floor - info.floor) if info.floor >= 0 else None,
+        partitions=partitions,
+        load=round(info.load, 3),
+        batches_per_s=round(info.batches_per_s, 1),
     )
 
 

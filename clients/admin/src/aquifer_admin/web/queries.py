@@ -120,8 +120,8 @@ class Queries:
             is_pending=reading.is_pending,
         )
 
-    async def coordinator_outage(self, cluster: ClusterView) -> list[Finding]:
-        """Lists the errors of the batch coordinators, as far as they are known by now."""
+    async def coordinator_outage(self, cluster: ClusterView, shards: set[int]) -> list[Finding]:
+        """Lists the errors of the batch coordinators of some shards, as far as they are known by now."""
 
         async def read() -> CoordinatorStatus:
             watch = await ServiceWatch.begin(self._session)
@@ -130,7 +130,7 @@ class Queries:
         status = (await self._read_of_cluster("coordinators", read)).current.value
         return [
             finding
-            for finding in (status.findings if status else ())
+            for finding in (status.findings_of(shards) if status else ())
             if finding.is_error and finding.code != FindingCode.CHECK_FAILED
         ]
 

@@ -134,8 +134,8 @@ async def _state(queries: Queries, topic: TopicExtents) -> dict[str, Any]:
         else _not_asked(),
         queries.conversion(info) if info and conversion_of(info.configs) else _not_asked(),
         queries.outage(),
-        queries.coordinator_outage(cluster)
-        if cluster and topic.kind is Kind.COORDINATED
+        queries.coordinator_outage(cluster, {partition.shard for partition in info.partitions})
+        if cluster and info and topic.kind is Kind.COORDINATED
         else _not_asked(),
     )
     if of_coordinators:
