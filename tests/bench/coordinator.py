@@ -1,6 +1,7 @@
-"""One batch coordinator through gRPC and PostgreSQL, without Kafka brokers. Rates are per second of CPU time, so a busy machine hardly changes them.
+"""Batch coordinators through gRPC and PostgreSQL, without Kafka brokers. Rates are per second of CPU time, so a busy machine hardly changes them.
 
-Simulated brokers commit files of idempotent batches, and follow the partitions whose home they are. Nothing is tiered.
+Simulated brokers commit files of idempotent batches, and follow the partitions that they serve in their zone. Nothing is tiered.
+Each shard has a process of its own, and the figures of the owner are those of the busiest.
 """
 
 import asyncio
@@ -9,23 +10,26 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, closing, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 import psycopg
+from aquifer_client.journal._shard_clients import ShardClients
 from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_core.bounds.services import COORDINATOR_REQUEST
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.errors import ConcurrentUpdateError, UnavailableError
 from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.journal.commits import Commit
 from aquifer_core.journal.entries import Bounds
 from aquifer_core.journal.following import Position
-from aquifer_core.journal.logs import log_key
+from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.placeholder import PLACEHOLDER_BYTES, Coordinates, make_placeholder
+from aquifer_core.journal.store import ShardInfo
 from aquifer_rpc.channel import connect
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_standalone.ports import LOOPBACK, hold_port
@@ -38,8 +42,6 @@ from fixtures.coordinator.commits import TOPIC_ID, producer_batch
 from fixtures.coordinator.services import start_logs
 from fixtures.polling import eventually
 
-PARTITIONS = 1_000
-KEYS = [log_key(TOPIC_ID, each) for each in range(PARTITIONS)]
 _WAL_EPOCH_MS = 30_000
 _IDLE_S = 10
 
@@ -51,18 +53,30 @@ class Load(NamedTuple):
     batches_per_file: int
     batches: int
     files_per_s: float = float("inf")
+    partitions: int = 1_000
+    zones: int = 1
+    shards: int = 1
 
 
 LOADS = {
     "large_files": Load(3, 1_000, 390_000),
     "100_brokers": Load(100, 50, 400_000, 4),
     "small_files": Load(3, 100, 36_000, 4),
+    # A file of 8 MiB has 512 batches of 16 KiB.
+    **{
+        f"shards_{count}": Load(30, 512, 307_200, partitions=100_000, zones=3, shards=count)
+        for count in (1, 4, 8)
+    },
 }
 
 
 class _Broker:
-    def __init__(self, number: int, client: CoordinatorClient, load: Load) -> None:
-        self._number, self._client, self._load = number, client, load
+    """Partitions are dealt to the shards in turn, and then in runs of one for each shard to the brokers of a zone."""
+
+    def __init__(
+        self, number: int, clients: ShardClients, load: Load, keys: Sequence[LogKey]
+    ) -> None:
+        self._number, self._clients, self._load, self._keys = number, clients, load, keys
         self._sent = 0
         batch = producer_batch(producer=number, sequence=0)
         self._template = bytes(make_placeholder(batch, WalFileId(0, 0, 0, 0), 0).data)
@@ -73,36 +87,51 @@ class _Broker:
         for sequence in range(load.batches // load.brokers // load.batches_per_file):
             await asyncio.sleep(started_s + sequence / load.files_per_s - time.monotonic())
             file = WalFileId(wal_epoch[0], self._number, 1, sequence)
-            commits = [self._commit(file, each) for each in range(load.batches_per_file)]
-            results = await eventually(lambda sent=commits: self._client.commit(sent, {}))
-            assert not any(each.error_code for each in results), results[0]
+            commits: list[list[Commit]] = [[] for _ in range(load.shards)]
+            for number in range(load.batches_per_file):
+                partition, commit = self._commit(file, number)
+                commits[partition % load.shards].append(commit)
+            await asyncio.gather(*itertools.starmap(self._send, enumerate(commits)))
 
-    async def follow(self) -> None:
-        homed = KEYS[self._number :: self._load.brokers]
-        offsets = dict.fromkeys(homed, 0)
+    async def follow(self, shard: int, is_following: asyncio.Event) -> None:
+        in_zone = self._load.brokers // self._load.zones
+        served = self._keys[shard :: self._load.shards][self._number % in_zone :: in_zone]
+        offsets, most = dict.fromkeys(served, 0), COORDINATOR_REQUEST.most
         while True:
-            positions = [Position(key, offset, -1, Bounds()) for key, offset in offsets.items()]
+            news = {key: Position(key, offset, -1, Bounds()) for key, offset in offsets.items()}
             with suppress(UnavailableError, ConcurrentUpdateError):
                 while True:
-                    updates = await self._client.follow(
-                        self._number, positions, (), opens=True, max_wait_s=10
+                    if not news:
+                        is_following.set()
+                    positions = list(map(news.pop, list(itertools.islice(news, most))))
+                    updates = await self._clients.of(shard).follow(
+                        self._number,
+                        positions,
+                        (),
+                        opens=True,
+                        max_wait_s=10 if is_following.is_set() and not news else 0,
                     )
-                    for each in updates:
-                        offsets[each.key] += len(each.entries) // (1 + PLACEHOLDER_BYTES)
-                    positions = [
-                        Position(u.key, offsets[u.key], u.version, u.bounds) for u in updates
-                    ]
+                    for key, version, _, _, entries in updates:
+                        if key not in news:
+                            offsets[key] += len(entries) // (1 + PLACEHOLDER_BYTES)
+                            news[key] = Position(key, offsets[key], version)
             await asyncio.sleep(0.1)
 
-    def _commit(self, file: WalFileId, number: int) -> Commit:
+    async def _send(self, shard: int, commits: Sequence[Commit]) -> None:
+        results = await eventually(lambda: self._clients.of(shard).commit(commits, {}))
+        assert not any(each.error_code for each in results), results[0]
+
+    def _commit(self, file: WalFileId, number: int) -> tuple[int, Commit]:
         """Patches a template, which costs a tenth of `make_placeholder`."""
-        sequence, turn = divmod(self._sent, PARTITIONS)
+        partitions = self._load.partitions
+        sequence, turn = divmod(self._sent, partitions)
         self._sent += 1
         stored = Coordinates(file, number * 1_000, 1_000, crc32c(os.urandom(4))).encode()
         template = self._template
         checked = template[21:53] + sequence.to_bytes(4) + template[57:71] + stored + b"\0"
-        key = KEYS[(turn + 37 * self._number) % PARTITIONS]
-        return Commit(key, template[:17] + crc32c(checked).to_bytes(4) + checked)
+        partition = (turn + 37 * partitions // 1_000 * self._number) % partitions
+        placeholder = template[:17] + crc32c(checked).to_bytes(4) + checked
+        return partition, Commit(self._keys[partition], placeholder)
 
 
 async def measure() -> AsyncIterator[dict[str, float]]:
@@ -112,65 +141,101 @@ async def measure() -> AsyncIterator[dict[str, float]]:
         async with Supervisor([spec := postgres.spec()], data_dir=Path(folder)) as supervisor:
             server = psutil.Process(supervisor.child(spec.name).pid)
             for name in os.environ.get("AQUIFER_BENCH_LOADS", ",".join(LOADS)).split(","):
-                dsn = await empty_database(postgres.dsn, "bench_coordinator")
-                start_logs(dsn, PARTITIONS)
-                figures = await _run(LOADS[name], dsn, Path(folder) / name, server)
+                dsn, load = await empty_database(postgres.dsn, "bench_coordinator"), LOADS[name]
+                start_logs(dsn, load.partitions, load.shards)
+                figures = await _run(load, dsn, Path(folder) / name, server)
                 yield {f"{name}_{key}": value for key, value in figures.items()}
 
 
 async def _run(load: Load, dsn: str, folder: Path, postgres: psutil.Process) -> dict[str, float]:
-    specs, addresses = _services(dsn, folder)
+    specs, addresses = _services(dsn, folder, max(2, load.shards))
+    keys = [log_key(TOPIC_ID, each) for each in range(load.partitions)]
     async with AsyncExitStack() as running:
         enter = running.enter_async_context
         supervisor = await enter(Supervisor(specs, data_dir=folder))
         store = GrpcJournalStore(await enter(connect(addresses["metadata"])))
-        client = await enter(CoordinatorClient(0, store, GrpcClientSettings()))
-        await eventually(lambda: client.sync(KEYS))
-        owner = (await store.describe()).shards[0].address
-        roles = sorted(("first", "second"), key=lambda name: addresses[name] != owner)
-        names = {"owner": roles[0], "standby": roles[1], "metadata": "metadata"}
-        processes = {
-            role: psutil.Process(supervisor.child(each).pid) for role, each in names.items()
+        clients = await enter(ShardClients(store, GrpcClientSettings()))
+        owners = await eventually(lambda: _owners(store), timeout_s=120, interval_s=1)
+        by_address = {
+            address: psutil.Process(supervisor.child(name).pid)
+            for name, address in addresses.items()
+            if name != "storage"
         }
-        processes["postgres"] = postgres
+        processes = {f"owner_{shard}": by_address.pop(each) for shard, each in enumerate(owners)}
+        processes |= {"metadata": by_address.pop(addresses["metadata"]), "postgres": postgres}
+        if by_address:
+            [processes["standby"]] = by_address.values()
         wal_epoch = [0]
         await _tick(dsn, wal_epoch)
 
         before_s = _cpu_s(processes)
         await asyncio.sleep(_IDLE_S)
-        idle_s = _cpu_s(processes, before_s)
-        before_s, started_s, sizes = _cpu_s(processes), time.monotonic(), _sizes(dsn)
-        await _apply(load, client, dsn, wal_epoch)
-        used_s, wall_s = _cpu_s(processes, before_s), time.monotonic() - started_s
-        [info] = (await store.describe()).shards
+        idle_s = _by_role(_cpu_s(processes, before_s))
+        brokers = [_Broker(each, clients, load, keys) for each in range(load.brokers)]
+        async with _following(brokers, load.shards, dsn, wal_epoch):
+            before_s, started_s, sizes = _cpu_s(processes), time.monotonic(), _sizes(dsn)
+            await asyncio.gather(*(each.produce(wal_epoch) for each in brokers))
+            wall_s, shards = time.monotonic() - started_s, (await store.describe()).shards
+            if load.zones > 1:
+                # Otherwise a quicker run would leave more of its checkpoints unpaid.
+                await eventually(lambda: _is_checkpointed(store, shards), 120, interval_s=0.5)
+            used_s, elapsed_s = _by_role(_cpu_s(processes, before_s)), time.monotonic() - started_s
+        # A small machine stretches the run, and with it the share of the work that is done once a second.
+        busy_s = used_s["owner"] - idle_s["owner"] / _IDLE_S * elapsed_s
         figures = {
             "batches_per_core_s": load.batches / used_s["owner"],
+            "batches_per_core_s_above_idle": load.batches / busy_s,
             "batches_per_s": load.batches / wall_s,
-            "rounds_per_s": info.head.sequence / wall_s,
-            "owner_memory_mb": processes["owner"].memory_info().rss / 1e6,
+            "rounds_per_s": sum(each.head.sequence for each in shards) / wall_s,
+            "owner_memory_mb": processes["owner_0"].memory_info().rss / 1e6,
             **{f"{role}_cpu_us_per_batch": s / load.batches * 1e6 for role, s in used_s.items()},
             **{
                 f"{role}_idle_percent": idle_s[role] / _IDLE_S * 100
-                for role in ("owner", "standby")
+                for role in idle_s.keys() & {"owner", "standby"}
             },
         }
-        figures["handover_pause_ms"] = await _longest_pause_s(client, processes["owner"]) * 1000
+        pause_s = await _longest_pause_s(clients.of(0), keys[0], processes["owner_0"])
+        figures["handover_pause_ms"] = pause_s * 1000
         for name, size in _sizes(dsn).items():
             figures[f"{name}_bytes_per_batch"] = (size - sizes[name]) / load.batches
         return figures
 
 
-async def _apply(load: Load, client: CoordinatorClient, dsn: str, wal_epoch: list[int]) -> None:
+async def _owners(store: GrpcJournalStore) -> list[str]:
+    """The address of each shard's owner; empty until each has its own."""
+    shards = (await store.describe()).shards
+    owners = [each.address for each in shards if each.owner]
+    return owners if len(set(owners)) == len(shards) else []
+
+
+async def _is_checkpointed(store: GrpcJournalStore, earlier: Sequence[ShardInfo]) -> bool:
+    pairs = zip((await store.describe()).shards, earlier, strict=True)
+    return all(now.checkpoint_sequence >= then.head.sequence for now, then in pairs)
+
+
+def _by_role(used_s: dict[str, float]) -> dict[str, float]:
+    """Replaces the owners by the busiest one, and by their sum."""
+    owners = [used_s.pop(name) for name in list(used_s) if name.startswith("owner")]
+    return used_s | {"owner": max(owners), "all_owners": sum(owners)}
+
+
+@asynccontextmanager
+async def _following(
+    brokers: Sequence[_Broker], shards: int, dsn: str, wal_epoch: list[int]
+) -> AsyncIterator[None]:
+    """Opens every session, and keeps the WAL epoch current."""
+
     async def keep_ticking() -> None:
         while True:
             await asyncio.sleep(1)
             await _tick(dsn, wal_epoch)
 
-    brokers = [_Broker(each, client, load) for each in range(load.brokers)]
     async with asyncio.TaskGroup() as tasks:
-        endless = [keep_ticking(), *(each.follow() for each in brokers)]
-        background = list(map(tasks.create_task, endless))
-        await asyncio.wait([tasks.create_task(each.produce(wal_epoch)) for each in brokers])
+        background = [tasks.create_task(keep_ticking())]
+        for broker, shard in itertools.product(brokers, range(shards)):
+            background.append(tasks.create_task(broker.follow(shard, opened := asyncio.Event())))
+            await opened.wait()
+        yield
         for task in background:
             task.cancel()
 
@@ -185,27 +250,29 @@ async def _tick(dsn: str, wal_epoch: list[int]) -> None:
         wal_epoch[0] = current
 
 
-async def _longest_pause_s(client: CoordinatorClient, owner: psutil.Process) -> float:
+async def _longest_pause_s(client: CoordinatorClient, key: LogKey, owner: psutil.Process) -> float:
     """Between two responses, from SIGTERM until the owner has gone and its successor has responded."""
     answered_s, is_gone = [time.monotonic()], False
     owner.terminate()
     while not is_gone:
         is_gone = not owner.is_running()
-        await eventually(lambda: client.sync(KEYS[:1]))
+        await eventually(lambda: client.sync([key]))
         answered_s.append(time.monotonic())
     return max(later - each for each, later in itertools.pairwise(answered_s))
 
 
-def _services(dsn: str, folder: Path) -> tuple[list[ProcessSpec], dict[str, str]]:
+def _services(
+    dsn: str, folder: Path, coordinators: int = 2
+) -> tuple[list[ProcessSpec], dict[str, str]]:
     (folder / "store").mkdir(parents=True)
-    ports = {name: hold_port() for name in ("metadata", "storage", "first", "second")}
+    names = [f"coordinator-{number}" for number in range(coordinators)]
+    ports = {name: hold_port() for name in ("metadata", "storage", *names)}
     addresses = {name: f"{LOOPBACK}:{port.number}" for name, port in ports.items()}
     needs = {f"{name.upper()}__ENDPOINTS": addresses[name] for name in ("metadata", "storage")}
     services = {
         "metadata": ("metadata", {"DATABASE__DSN": dsn}),
         "storage": ("storage", {"BACKEND": "filesystem", "FILESYSTEM__ROOT": f"{folder}/store"}),
-        "first": ("coordinator", needs),
-        "second": ("coordinator", needs),
+        **dict.fromkeys(names, ("coordinator", needs)),
     }
     return [
         ProcessSpec(

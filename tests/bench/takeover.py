@@ -82,7 +82,9 @@ async def _run(shape: Shape, dsn: str, folder: Path) -> dict[str, float]:
         client = await enter(CoordinatorClient(0, store, GrpcClientSettings()))
         await eventually(lambda: client.sync(keys[:1]))
         address = (await store.describe()).shards[0].address
-        owner, standby = sorted(("first", "second"), key=lambda name: addresses[name] != address)
+        owner, standby = sorted(
+            ("coordinator-0", "coordinator-1"), key=lambda name: addresses[name] != address
+        )
         successor = psutil.Process(supervisor.child(standby).pid)
         await _write(client, dsn, keys, shape.batches)
 

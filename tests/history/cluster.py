@@ -1,6 +1,7 @@
 """The whole suite as processes, with a proxy on each link that a fault can cut."""
 
 import asyncio
+import itertools
 import signal
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
@@ -9,6 +10,7 @@ from dataclasses import replace
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import ElectLeadersRequest, TopicPartition
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_client import ClusterMetadataClient, GrpcRemoteLogMetadataManager
+from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.channel import connect
@@ -70,6 +72,7 @@ class Cluster(ObservedStack):
         self.metadata_links = {}
         self.storage_links = {}
         self.coordinator_links = {}
+        self._shards = itertools.repeat(0)
         self.journal_links = {}
         self.store_proxy = None
         self.metadata = None
@@ -187,6 +190,26 @@ class Cluster(ObservedStack):
                 for each in topic.partitions
             )
         )
+
+    async def until_coordinators_claim(self):
+        """Topics that are created from now on get the shards that all coordinators justify."""
+
+        async def have_claimed():
+            return len((await self._journal()).candidates) == len(self.coordinators)
+
+        await eventually(have_claimed, timeout_s=RECOVERY_S, interval_s=0.2)
+
+    async def expect_shards(self, count):
+        """Checks that the topics so far have this many shards, which faults then hit in turn."""
+        assert len((await self._journal()).shards) == count
+        self._shards = itertools.cycle(range(count))
+
+    async def _journal(self):
+        async with connect(self.address("metadata")) as channel:
+            return await GrpcJournalStore(channel).describe()
+
+    def next_shard(self):
+        return next(self._shards)
 
     def _coordinator_environment(self, number):
         name = self.coordinators[number]

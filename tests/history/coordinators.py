@@ -1,4 +1,4 @@
-"""Faults of the batch coordinators, of which a run has two. Nothing may be lost."""
+"""Faults of the batch coordinators, of which a run has two, or one for each shard. Each fault hits the owner of the next shard. Nothing may be lost."""
 
 import asyncio
 import signal
@@ -8,25 +8,25 @@ from history.cluster import RECOVERY_S
 
 
 async def kill_coordinator(cluster, _, duration_s):
-    owner = await _owner(cluster)
+    owner = await _owner(cluster, cluster.next_shard())
     await cluster.kill(owner)
     await asyncio.sleep(duration_s)
     await cluster.supervisor.child(owner).start()
 
 
 async def restart_coordinator(cluster, *_):
-    owner = cluster.supervisor.child(await _owner(cluster))
+    owner = cluster.supervisor.child(await _owner(cluster, cluster.next_shard()))
     await owner.stop()
     await owner.start()
 
 
 async def pause_coordinator(cluster, _, duration_s):
     """It wakes after its successor has begun, with requests in its sockets and rounds in its memory."""
-    name = await _owner(cluster)
+    name = await _owner(cluster, shard := cluster.next_shard())
     owner = cluster.supervisor.child(name)
     owner.signal(signal.SIGSTOP)
     try:
-        await _owner(cluster, other_than=name)
+        await _owner(cluster, shard, other_than=name)
         await asyncio.sleep(duration_s / 2)
     finally:
         owner.signal(signal.SIGCONT)
@@ -34,11 +34,11 @@ async def pause_coordinator(cluster, _, duration_s):
 
 async def split_coordinators(cluster, _, duration_s):
     """Two are alive: the owner reaches brokers and the bucket, but cannot learn that it was replaced. Its writes arrive late."""
-    name = await _owner(cluster)
+    name = await _owner(cluster, shard := cluster.next_shard())
     link = cluster.journal_links[name]
     link.pause()
     try:
-        await _owner(cluster, other_than=name)
+        await _owner(cluster, shard, other_than=name)
         await asyncio.sleep(duration_s / 2)
     finally:
         link.resume()
@@ -46,15 +46,15 @@ async def split_coordinators(cluster, _, duration_s):
 
 async def stall_coordinator_link(cluster, _, duration_s):
     """The owner keeps its lease. Commits and markers arrive late, some after their senders gave up."""
-    link = cluster.coordinator_links[await _owner(cluster)]
+    link = cluster.coordinator_links[await _owner(cluster, cluster.next_shard())]
     link.pause()
     await asyncio.sleep(1.5 * duration_s)
     link.resume()
 
 
-async def _owner(cluster, other_than=None):
+async def _owner(cluster, shard, other_than=None):
     async def found():
-        name = await cluster.active_coordinator()
+        name = await cluster.active_coordinator(shard)
         return name != other_than and name
 
     return await eventually(found, timeout_s=RECOVERY_S, interval_s=0.3)

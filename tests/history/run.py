@@ -16,17 +16,21 @@ from history.traffic import Traffic
 _EXAMPLES = 5
 
 
-async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S):
+async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S, shards=1):
     """Prints a summary, and returns the violations by topic (or "cluster") with a few examples each.
 
     The rounds end early if the cluster does not recover from one.
     """
     properties = ChainMap(*(workload.broker_properties for workload in workloads))
     journal = _Journal(workloads)
-    coordinators = 2 if any(each.coordinated for each in workloads) else 0
+    coordinators = max(2, shards) if any(each.coordinated for each in workloads) else 0
     async with running_cluster(data_dir, properties, lease_s, coordinators) as cluster:
         traffic = cluster.traffic = Traffic(cluster, workloads)
+        if coordinators:
+            await cluster.until_coordinators_claim()
         await traffic.on_all(lambda workload: workload.create(cluster.bootstrap))
+        if coordinators:
+            await cluster.expect_shards(shards)
         with ExitStack() as clients:
             for workload in workloads:
                 clients.enter_context(workload.running(cluster.bootstrap))

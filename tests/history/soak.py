@@ -16,11 +16,11 @@ FAULTS = int(os.environ.get("AQUIFER_SOAK_FAULTS", "200"))
 CHOSEN = os.environ.get("AQUIFER_SOAK_KINDS", "").replace(",", " ").split()
 
 
-async def run_soak(name, data_dir, workloads, kinds, count=FAULTS):
+async def run_soak(name, data_dir, workloads, kinds, count=FAULTS, *, shards=1):
     """Returns the violations."""
     rounds = list(random_rounds(SEED, count, CHOSEN or kinds))
     keep_logs(name, data_dir)
-    return await run_history(data_dir, workloads, rounds)
+    return await run_history(data_dir, workloads, rounds, shards=shards)
 
 
 def keep_logs(name, data_dir):

@@ -16,6 +16,15 @@ async def test_coordinated_topics_survive_every_fault_and_free_their_wal_files(t
     assert found == {}
 
 
+async def test_shards_fail_separately_and_lose_nothing(tmp_path, capsys):
+    """DL-58, DL-60, DL-66"""
+    with capsys.disabled():
+        found = await run_soak(
+            "shards", tmp_path, coordinated_workloads(), COORDINATED_KINDS, FAULTS // 2, shards=3
+        )
+    assert found == {}
+
+
 async def test_stateless_brokers_lose_nothing(tmp_path, capsys):
     """DL-66"""
     workloads = coordinated_workloads(broker_properties=dict(STATELESS))

@@ -30,6 +30,18 @@ async def test_a_healthy_status_means_that_every_record_is_served(tmp_path, caps
     assert found == {}
 
 
+@pytest.mark.timeout(600 + 60 * OPERATIONS)
+@pytest.mark.parametrize(
+    ("shape", "count"), [("mixed", OPERATIONS), ("stateless", OPERATIONS // 3)]
+)
+async def test_three_shards_serve_every_record(tmp_path, capsys, shape, count):
+    keep_logs(f"operations-shards-{shape}", tmp_path)
+    rounds = list(random_steps(shape, SEED, count, CHOSEN or KINDS))
+    with capsys.disabled():
+        found = await run_operations(tmp_path, shape, rounds, shards=3)
+    assert found == {}
+
+
 def kill_in(phase, fault):
     """An operation that kills a process once the newest conversion is in a phase, or has ended."""
 

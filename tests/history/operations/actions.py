@@ -88,7 +88,7 @@ async def restore_retention(site, topic):
 
 
 async def add_partitions(site, topic, rng):
-    if site.partitions[topic] == _MAX_PARTITIONS:
+    if site.partitions[topic] >= _MAX_PARTITIONS:
         await change_config(site, topic, rng)
     else:
         await site.grow(topic, site.partitions[topic] + 1)
@@ -269,7 +269,7 @@ def _lose(site, key, records_key):
 async def cut_standby_from_storage(site, *_):
     """Then the owner restarts, and must get its lease back."""
     owner = await eventually(site.cluster.active_coordinator, timeout_s=RECOVERY_S)
-    [standby] = [site.child(name) for name in site.cluster.coordinators if name != owner]
+    standby, *_ = [site.child(name) for name in site.cluster.coordinators if name != owner]
     spec = standby.spec
     with hold_port() as unused_port:
         await standby.stop()

@@ -41,7 +41,7 @@ _MANAGER = {
 _EXAMPLES = 8
 
 
-async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S):
+async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S, shards=1):
     """Prints what happens, and returns the violations of the first round that has any, with a few examples each."""
     disks, stateless = SHAPES[shape]
     files = {
@@ -53,15 +53,18 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S):
         data_dir,
         _BROKERS,
         lease_s,
-        coordinators=2,
+        coordinators=max(2, shards),
         brokers=files,
         manager=_MANAGER,
         store_proxy=any(step.operation is stall_uploads for steps in rounds for step in steps),
     ) as cluster:
         site = Site(cluster, shape)
+        site.partitions["coordinated"] = shards
         operator = Operator(site)
+        await cluster.until_coordinators_claim()
         for topic in site.topics:
             await site.create(topic)
+        await cluster.expect_shards(shards)
         with site.applications:
             await site.until_in_manifest(topic)
             await _until_tiering(site, await site.tiered_until())
