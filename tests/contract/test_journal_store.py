@@ -347,7 +347,8 @@ async def test_changed_producers_are_safe_from_a_service_of_release_0_4(postgres
 
 
 async def test_a_thread_renews_a_lease_without_the_event_loop(postgres):
-    await asyncio.to_thread(postgres.claim_blocking, "a", "a:1", "", "")
+    renewal = ShardClaim(frozenset([0]), {})
+    await asyncio.to_thread(postgres.claim_blocking, "a", "a:1", "", "", renewal)
 
     assert (await shard_of(postgres)).term
 
