@@ -300,15 +300,15 @@ async def test_an_outage_causes_retriable_errors_and_neither_uploads_nor_duplica
 
     monkeypatch.setattr(CoordinatorClient, "commit", lose_response)
     in_doubt = asyncio.create_task(probe.produce(None, "t", batch(b"once")))
-    committer = (
+    sender = (
         cluster.nodes[1]
         .services.wal_writers[Sequencer.BATCH_COORDINATOR]
         ._committer.of(0)
         .committer
     )
-    await eventually(lambda: committer.is_failing)
+    await eventually(lambda: sender.is_failing)
     held = asyncio.create_task(probe.produce(None, "t", batch(b"held", 0, producer_id=8)))
-    await eventually(lambda: len(committer._pending) == 2)
+    await eventually(lambda: len(sender._pending) == 2)
     monkeypatch.setattr(committer, "_PATIENCE_S", 0)
     assert (await probe.produce(None, "t", batch(b"no", 0))).error_code.retriable
     files = set(cluster.wal_files())

@@ -62,7 +62,7 @@ LEFT JOIN coordinated_log l USING (topic_id, partition)
 LEFT JOIN topic_partition tp USING (topic_id, partition)
 LEFT JOIN remote_log_partition r USING (topic_id, partition)
 LEFT JOIN topic t USING (topic_id)
-LEFT JOIN journal_shard s USING (shard)
+LEFT JOIN journal_shard s ON s.shard = l.shard
 ORDER BY 3, topic_id, partition
 """)
 
