@@ -150,7 +150,7 @@ async def topic(cluster):
 
 
 def keeper(cluster, node_id):
-    return cluster.nodes[node_id].services.partitions.catch_up_tails.__self__
+    return cluster.nodes[node_id].services.partitions.catch_up_tails.__self__.of(0).logs
 
 
 def copy_of(cluster, node_id, name):
