@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import psutil
+import pytest
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1 import remote_storage_service_pb2_grpc as pb_grpc
 from aquifer_core.errors import UnavailableError
@@ -66,6 +67,29 @@ async def main():
     while True:
         await outcome.beat()
         await asyncio.sleep(0.05)
+
+asyncio.run(main())
+"""
+
+
+REPORTING = """
+import asyncio, os, sys
+from pathlib import Path
+from aquifer_rpc.process import workers
+
+workers._READY_FOR_S = float(sys.argv[1])
+outcome = workers.WorkerProcesses(2, stop_s=1).run()
+if isinstance(outcome, int):
+    sys.exit(outcome)
+
+async def main():
+    Path(f"pid-{outcome.number}").write_text(str(os.getpid()))
+    while True:
+        await outcome.beat(is_ready=Path(f"ready-{os.getpid()}").exists())
+        if outcome.number == 0:
+            Path("next").write_text(str(outcome.are_all_ready()))
+            Path("next").replace("answer")
+        await asyncio.sleep(0.02)
 
 asyncio.run(main())
 """
@@ -222,3 +246,33 @@ async def test_a_worker_that_cannot_be_started_now_is_started_later(tmp_path: Pa
         resource.prlimit(process.pid, resource.RLIMIT_NOFILE, before)
         assert int(await workers.readline()) not in (first, second)
         assert psutil.pid_exists(second)
+
+
+@pytest.mark.parametrize(
+    ("fault", "ready_for_s", "exit_code"),
+    [(signal.SIGKILL, 3600, 0), (signal.SIGSTOP, 0.5, 1)],
+    ids=["dies", "hangs"],
+)
+async def test_all_are_not_ready_once_one(
+    tmp_path: Path, fault: signal.Signals, ready_for_s: float, exit_code: int
+) -> None:
+    """The one that hangs is killed at the stop, which is then not a clean one."""
+
+    def text(name: str) -> str:
+        return (tmp_path / name).read_text() if (tmp_path / name).exists() else ""
+
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", REPORTING, str(ready_for_s), cwd=tmp_path
+    )
+    try:
+        for worker in range(2):
+            pid = await eventually(lambda worker=worker: text(f"pid-{worker}"), timeout_s=60)
+            assert await eventually(lambda: text("answer")) == "False"
+            (tmp_path / f"ready-{pid}").touch()
+        await eventually(lambda: text("answer") == "True")
+        os.kill(int(pid), fault)
+        await eventually(lambda: text("answer") == "False")
+    finally:
+        process.terminate()
+        await process.wait()
+    assert process.returncode == exit_code

@@ -1,9 +1,12 @@
-"""Supervises the worker processes that share a service's port."""
+"""Supervises the worker processes of a storage service or of a unit of brokers."""
 
+import ctypes
+import mmap
 import os
 import select
 import signal
 import socket
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -23,18 +26,46 @@ _BACKOFF: Final = Backoff.between(0.1, 10.0, jitter=0)
 _PROVEN_AFTER_S: Final = 10.0
 _MAX_FIRST_FAILURES: Final = 3
 _EXIT_CONFIGURATION: Final = 2
+# Before a worker has set its handlers, and after it has removed them, the parent's signal itself ends it.
+_CLEAN_EXITS: Final = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGINT)
+_READY_FOR_S: Final = 5.0
+_PR_SET_PDEATHSIG: Final = 1
+
+
+class _ReadyWorkers:
+    """Records which workers are ready, in memory that they share. The record of a worker that hangs expires."""
+
+    def __init__(self, count: int) -> None:
+        self._until_s = memoryview(mmap.mmap(-1, count * ctypes.sizeof(ctypes.c_double))).cast("d")
+
+    def record(self, number: int, *, is_ready: bool) -> None:
+        self._until_s[number] = time.monotonic() + _READY_FOR_S if is_ready else 0.0
+
+    def has_all(self) -> bool:
+        return min(self._until_s) > time.monotonic()
 
 
 class Heartbeat:
-    """A worker's pipe to its parent. The event loop writes to it, so a hung worker is detected."""
+    """A worker's pipe to its parent. The event loop writes to it, so a hung worker is detected.
+
+    Attributes:
+        number: The worker's number, from 0. Its replacement gets the same one.
+    """
 
     interval_s: Final = 1.0
 
-    def __init__(self, handle: int) -> None:
+    def __init__(self, handle: int, number: int, ready: _ReadyWorkers) -> None:
+        self.number = number
         self._handle = handle
+        self._ready = ready
 
-    async def beat(self) -> None:
+    def are_all_ready(self) -> bool:
+        """Whether every worker runs, and has said in a recent heartbeat that it is ready."""
+        return self._ready.has_all()
+
+    async def beat(self, *, is_ready: bool = True) -> None:
         """Send a heartbeat. If the parent is gone, shut down gracefully."""
+        self._ready.record(self.number, is_ready=is_ready)
         try:
             os.write(self._handle, b".")
         except BlockingIOError:
@@ -61,6 +92,9 @@ class WorkerProcesses:
 
     Exited workers are restarted, with backoff if they were short-lived, and unresponsive ones are killed. A
     configuration error or a worker that never starts stops the service.
+
+    Workers get the first signal as SIGTERM, and each further one as SIGINT. On Linux they are killed
+    with their parent, so that its successor finds their ports and directories free.
     """
 
     def __init__(self, count: int, *, stop_s: float, silence_s: float = 30.0) -> None:
@@ -71,6 +105,7 @@ class WorkerProcesses:
             silence_s: heartbeat timeout, excluding time in which the parent was suspended.
         """
         self._slots = [_Slot(number) for number in range(count)]
+        self._ready = _ReadyWorkers(count)
         self._stop_s = stop_s
         self._silence_s = silence_s
         self._looked_s = time.monotonic()
@@ -83,6 +118,7 @@ class WorkerProcesses:
 
         Returns:
             In every worker: its heartbeat, at once. In the parent: the exit code, when all workers have ended.
+            That is 0 only if a signal stopped them, and they all stopped cleanly.
         """
         woken, waker = _nonblocking_pipe()
         before = {number: signal.signal(number, self._note) for number in _SIGNALS}
@@ -109,8 +145,12 @@ class WorkerProcesses:
             leave()
 
     def _note(self, number: int, frame: FrameType | None) -> None:
-        if number != signal.SIGCHLD:
+        if number == signal.SIGCHLD:
+            return
+        if self._stop_by_s is None:
             self._stop(0)
+        else:
+            self._signal_all(signal.SIGINT)
 
     def _stop(self, exit_code: int) -> None:
         if self._stop_by_s is not None:
@@ -143,11 +183,13 @@ class WorkerProcesses:
             return None
         # A signal between the fork and the child's own handlers would be taken for the parent's.
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+        parent = os.getpid()
         try:
             pid = _forked()
             if pid == 0:
+                _die_with(parent)
                 self._become_worker(beats)
-                return Heartbeat(beat)
+                return Heartbeat(beat, slot.number, self._ready)
             os.close(beat)
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
@@ -192,10 +234,13 @@ class WorkerProcesses:
 
     def _ended(self, slot: _Slot, exit_code: int) -> None:
         os.close(slot.beats)
+        self._ready.record(slot.number, is_ready=False)
         lived_s = time.monotonic() - slot.started_s
         pid, slot.pid = slot.pid, 0
         if self._stop_by_s is not None:
             logger.info("worker_stopped", worker=slot.number, pid=pid, exit_code=exit_code)
+            if exit_code not in _CLEAN_EXITS:
+                self._exit_code = self._exit_code or 1
             return
         if lived_s >= _PROVEN_AFTER_S:
             self._is_proven, slot.failures = True, 0
@@ -280,6 +325,14 @@ def _forked() -> int | OSError:
         return os.fork()
     except OSError as error:
         return error
+
+
+def _die_with(parent: int) -> None:
+    """Has Linux kill this process when its parent ends. Elsewhere, the next heartbeat notices that."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    if os.getppid() != parent:
+        os._exit(1)
 
 
 def _pause_after_failure(slot: _Slot) -> float:

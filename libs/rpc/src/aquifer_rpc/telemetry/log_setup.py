@@ -48,8 +48,13 @@ class _FilteringLogger(structlog.make_filtering_bound_logger(logging.NOTSET)):  
         return super()._proxy_to_logger(method_name, event, **fields)
 
 
-def configure_logging(settings: LogSettings, service_name: str = "") -> None:
-    """Configures logging for the process, including libraries. Call once, before anything is logged."""
+def configure_logging(
+    settings: LogSettings, service_name: str = "", *, worker: int | None = None
+) -> None:
+    """Configures logging for the process, including libraries. Call it before anything is logged.
+
+    A forked worker may call it again with its number, which every line then has.
+    """
     level = getattr(logging, settings.level.value.upper())
     LOG_LEVELS.start_at(level)
     shared: list[structlog.typing.Processor] = [
@@ -60,6 +65,8 @@ def configure_logging(settings: LogSettings, service_name: str = "") -> None:
     ]
     if service_name:
         shared.append(_adder_of("service", service_name))
+    if worker is not None:
+        shared.append(_adder_of("worker", worker))
     rendering = renderers(settings.format, colors=bool(sys.stderr and sys.stderr.isatty()))
     # Our own lines do not pass through the standard library, which costs more than all the rest of a log line.
     processors = [*shared, *rendering]
@@ -151,7 +158,7 @@ def _lines_lost(processors: list[structlog.typing.Processor], lines: int) -> str
     return str(event)
 
 
-def _adder_of(key: str, value: str) -> structlog.typing.Processor:
+def _adder_of(key: str, value: str | int) -> structlog.typing.Processor:
     def add(_logger: Any, _method: str, event: structlog.typing.EventDict) -> Any:
         event.setdefault(key, value)
         return event

@@ -89,6 +89,11 @@ def exports_metrics() -> bool:
     return isinstance(metrics.get_meter_provider(), MeterProvider)
 
 
+def instance_id_in_environment() -> str:
+    """The `service.instance.id` of OTEL_RESOURCE_ATTRIBUTES, or an empty string."""
+    return str(OTELResourceDetector().detect().attributes.get("service.instance.id", ""))
+
+
 def _configure_propagators() -> None:
     """Apply OTEL_PROPAGATORS. `opentelemetry.propagate` would fail on import for one that is not installed."""
     chosen = variables.variable("OTEL_PROPAGATORS").lower().replace(",", " ").split()
