@@ -99,6 +99,17 @@ def priced(found, **assumed):
     return {each.extents.name: each.estimate or each.no_estimate for each in costs.topics}
 
 
+def test_each_broker_or_worker_adds_its_uploads():
+    found = extents({"t": (DISKLESS, log())})
+    puts = {count: priced(found, brokers=count)["t"].current.puts for count in (3, 4, 35)}
+    assert puts[3] == priced(found)["t"].current.puts
+    assert puts[4] - puts[3] == pytest.approx(4 * 730 * 3600, abs=1)
+    assert puts[35] - puts[3] == pytest.approx(32 * 4 * 730 * 3600, abs=1)
+    said = " ".join(estimate_costs(found, now_ms=NOW_MS).assumed)
+    assert "over 3 broker(s)" in said
+    assert "4 partly filled WAL files a second, for 52.56 USD a month" in said
+
+
 def test_an_untiered_topic_pays_for_replicas_and_traffic():
     topic = priced(extents({"t": ({}, log())}))["t"]
     assert (topic.rate.bytes_per_s, topic.rate.window_ms) == (MIB, AGE_S * 1000)

@@ -113,6 +113,14 @@ async def cost(
             min=1, max=_MAX_ASSUMED, help="Price as if in this many zones; default: broker.rack."
         ),
     ] = None,
+    brokers: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=_MAX_ASSUMED,
+            help="Price diskless uploads as if from this many brokers or workers; default: those running.",
+        ),
+    ] = None,
 ) -> Report:
     """Estimate what each topic costs a month, and what it would cost untiered, tiered and diskless."""
     try:
@@ -124,7 +132,7 @@ async def cost(
     extents = await read_extents(session)
     for name in sorted(set(topics or ()) - {topic.name for topic in extents.topics}):
         topic_in(extents.clusters.nodes.snapshot, name)
-    assumptions = Assumptions(consumers=consumers, zones=zones)
+    assumptions = Assumptions(consumers=consumers, zones=zones, brokers=brokers)
     costs = estimate_costs(extents, prices, assumptions, only=topics or None)
     trash = await read_trash_costs(session, prices, only=topics or None)
     document: Document = {

@@ -35,10 +35,12 @@ class Assumptions:
     Attributes:
         consumers: how many times each record is read, soon after it is written.
         zones: prices replicas as if spread evenly over this many zones; None uses `broker.rack`.
+        brokers: prices WAL files as if this many brokers wrote them; None counts the live ones.
     """
 
     consumers: int = 1
     zones: int | None = None
+    brokers: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -265,7 +267,7 @@ class _Cluster:
             replicas=replicas,
             crossings=crossings,
             zones=zones,
-            brokers=self._brokers(topic).live,
+            brokers=self._assumptions.brokers or self._brokers(topic).live,
         )
 
     def estimate(self, load: _Load, writers: Mapping[Kind, _WalWriters]) -> Estimate:
@@ -295,6 +297,15 @@ class _Cluster:
             texts.append(f"Replicas and clients are spread evenly over {zones} zone(s).")
         elif any(not self._brokers(load.topic).zones for load in loads):
             texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
+        if writers := max(
+            (load.brokers for load in loads if load.topic.kind in _DISKLESS), default=0
+        ):
+            puts_per_s = self.limits.puts_per_second
+            cost = self._prices.of_requests(puts=puts_per_s * MONTH_S, gets=0)
+            texts.append(
+                f"Diskless writes are spread over {writers} broker(s), counting each worker of a unit (--brokers)."
+                f" Each uploads up to {puts_per_s:g} partly filled WAL files a second, for {cost:,.2f} {self._prices.currency} a month."
+            )
         if unasked := [load.topic for load in loads if not load.topic.has_settings]:
             is_assumed = any(topic.layout is None for topic in unasked)
             replicas = f"{_USUAL_REPLICAS} replicas" if is_assumed else "replicas"
