@@ -213,6 +213,27 @@ services:
     ports:
       - "${AQUIFER_BIND:-127.0.0.1}:9094:9092"
 
+  # `docker compose --profile stateless up --build --wait`: four stateless brokers in one container (docs/use/stateless-brokers.md).
+  stateless:
+    <<: *broker
+    profiles: [stateless]
+    command:
+      - /etc/aquifer/server.properties
+      - --workers=4
+      - --override=broker.stateless=true
+      - --override=listeners=INTERNAL://:19092,REPLICATION://:19192,EXTERNAL://:9392
+      - --override=advertised.listeners=INTERNAL://stateless:19092,REPLICATION://stateless:19192,EXTERNAL://${AQUIFER_HOST:-localhost}:9392
+      - --override=aquifer.broker.log.service.advertised=stateless:7400
+    volumes:
+      - *broker-properties
+    # One port for each worker.
+    ports:
+      - "${AQUIFER_BIND:-127.0.0.1}:9392-9395:9392-9395"
+    # Until a broker with a disk has registered, new topics would be coordinated.
+    depends_on:
+      broker-1:
+        condition: service_healthy
+
   # `docker compose --profile kafka up --build kafka storage metadata`: Apache Kafka on the same services (deploy/kafka/README.md).
   kafka:
     <<: *process

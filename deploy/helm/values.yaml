@@ -230,6 +230,9 @@ statelessBroker:
   # Besides the `replicas` of the Deployment, pods of a StatefulSet whose addresses outlive them.
   # auto: 2 with broker.stateless, unless `config` has advertised.listeners; otherwise 0.
   namedReplicas: auto
+  # Brokers in each pod, one for each core; see docs/use/stateless-brokers.md. Each pays for its own PUTs.
+  # Unless you set `resources` here, a pod gets those of `broker` once for each worker.
+  workers: 1
   minReadySeconds: 10
   # The emptyDir of their log directory, such as {sizeLimit: 20Gi} or {medium: Memory}.
   scratch: {}

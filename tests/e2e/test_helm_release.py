@@ -78,6 +78,7 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
             "enabled": True,
             "replicas": int(not secure),
             "namedReplicas": int(secure),
+            "workers": 2 if secure else 1,
         },
         externalClients=EXTERNAL if secure else {},
         broker={
@@ -113,7 +114,9 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
                 network.addresses[EXTERNAL_BOOTSTRAP] if secure else address("bootstrap"),
                 s3_server.client(),
                 bucket,
-                brokers=sum(pod.container["name"] == "broker" for pod in pods(manifests)),
+                brokers=sum(
+                    port.startswith("kafka") for pod in pods(manifests) for port in pod.ports
+                ),
                 security=security,
             )
             token = secret_data(manifests, "aquifer-credentials")["viewer.token"] if secure else ""

@@ -10,6 +10,7 @@ import yaml
 from aquifer_admin.cli import app
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.properties import load_properties, parse_override
+from aquifer_broker.unit.addresses import worker_configs
 from aquifer_coordinator.settings import CoordinatorSettings
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
@@ -20,13 +21,14 @@ from fixtures.deployment.compose import (
     COMPOSE_FILE,
     SERVICES,
     VARIABLE,
+    published_ports,
     resolved,
     services_only,
 )
 from fixtures.deployment.members import ROOT
 
 _BROKERS = sorted(name for name in SERVICES if name.startswith("broker-"))
-_NODES = [*_BROKERS, "replica-1"]
+_NODES = [*_BROKERS, "replica-1", "stateless"]
 _SETTINGS = {
     "storage": (StorageSettings, "AQUIFER_STORAGE_"),
     "metadata": (MetadataSettings, "AQUIFER_METADATA_"),
@@ -212,10 +214,7 @@ def test_every_declared_volume_is_used_by_one_service() -> None:
 
 
 def test_published_ports_do_not_clash_and_stay_on_this_machine() -> None:
-    published = [
-        resolved(port) for service in SERVICES.values() for port in service.get("ports", [])
-    ]
-    hosts = [text.rsplit(":", 2) for text in published]
+    hosts = [port for service in resolved(SERVICES).values() for port in published_ports(service)]
     assert {address for address, _, _ in hosts} == {"127.0.0.1"}
     assert len({port for _, port, _ in hosts}) == len(hosts)
 
@@ -248,17 +247,18 @@ def test_the_replica_has_its_own_metadata_service_and_reads_the_others() -> None
 
 @pytest.mark.parametrize("name", _NODES)
 def test_advertised_broker_addresses_are_reachable(name: str) -> None:
-    config = _broker_config(name)
-    listening = {each.name: each.port for each in config.listeners}
-    advertised = {each.name: each for each in config.advertised_listeners}
-    for listener in ("INTERNAL", config.values["inter.broker.listener.name"]):
-        assert (advertised[listener].host, advertised[listener].port) == (name, listening[listener])
-    [published] = resolved(SERVICES[name]["ports"])
-    _, outside, inside = published.rsplit(":", 2)
-    assert int(inside) == listening["EXTERNAL"]
-    assert int(outside) == advertised["EXTERNAL"].port
-    log_service = config.values["aquifer.broker.log.service.advertised"]
-    assert log_service == f"{name}:7400"
+    workers = zip(
+        worker_configs(_broker_config(name)), published_ports(resolved(SERVICES[name])), strict=True
+    )
+    for worker, (config, (_, outside, inside)) in enumerate(workers):
+        listening = {each.name: each.port for each in config.listeners}
+        advertised = {each.name: each for each in config.advertised_listeners}
+        for listener in ("INTERNAL", config.values["inter.broker.listener.name"]):
+            assert str(advertised[listener]) == f"{listener}://{name}:{listening[listener]}"
+        assert inside == listening["EXTERNAL"]
+        assert outside == advertised["EXTERNAL"].port
+        log_service = config.values["aquifer.broker.log.service.advertised"]
+        assert log_service == f"{name}:{7400 + worker}"
 
 
 @pytest.mark.parametrize("name", _BROKERS)
@@ -356,6 +356,7 @@ def _broker_config(name: str) -> BrokerConfig:
     flags = {
         "--override=": "",
         "--read-replica-of=": "aquifer.read.replica.of=",
+        "--workers=": "aquifer.broker.workers=",
         "--topics=": "aquifer.read.replica.topics=",
     }
     overrides = [re.sub(r"^--[\w-]+=", lambda m: flags[m[0]], e) for e in service["command"][1:]]

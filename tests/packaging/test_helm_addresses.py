@@ -130,7 +130,8 @@ def test_the_documented_values_give_every_broker_a_service_under_its_advertised_
             selected = [pod for pod in pods(manifests) if pod.matches(each["spec"]["selector"])]
             reached[f"{host}:{port['port']}"] = selected
             listeners = config_of(manifests, selected[0], tmp_path).listeners
-            assert ("EXTERNAL", port["targetPort"]) in {(one.name, one.port) for one in listeners}
+            target = selected[0].ports[port["targetPort"]]
+            assert ("EXTERNAL", target) in {(one.name, one.port) for one in listeners}
     everyone = brokers(manifests)
     assert {pod.name.split("-")[1] for pod in everyone} == {"broker", "named"}
     assert reached == {"aquifer-bootstrap.kafka.example.com:9094": everyone} | {

@@ -71,7 +71,11 @@ defaults that an earlier chart lacks are repeated here.
 {{- else if eq (last .) "console" -}}
 {{- $layers = prepend $layers (dict "resources" (dict "requests" (dict "cpu" "100m" "memory" "256Mi"))) -}}
 {{- else if include "aquifer.isStateless" . -}}
-{{- $layers = list $values.broker (dict "minReadySeconds" 10 "scratch" dict) $values.statelessBroker -}}
+{{- $defaults := dict "minReadySeconds" 10 "scratch" dict -}}
+{{- if ne (include "aquifer.workers" .) "1" -}}
+{{- $_ := set $defaults "resources" (include "aquifer.unitResources" . | fromJson) -}}
+{{- end -}}
+{{- $layers = list $values.broker $defaults $values.statelessBroker -}}
 {{- if eq (last .) "named" -}}
 {{- $layers = append $layers (dict "replicas" (include "aquifer.namedReplicas" (first .) | int)) -}}
 {{- end -}}

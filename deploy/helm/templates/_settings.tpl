@@ -186,7 +186,6 @@ TLS_KEY: /etc/aquifer/tls/tls.key
 {{- define "aquifer.brokerDefaults" -}}
 {{- $replicas := min 3 .Values.broker.replicas -}}
 {{- $external := .Values.externalClients | default dict -}}
-listeners: CLIENT://:9092,REPLICATION://:9091{{ if $external.domain }},EXTERNAL://:9094{{ end }}
 {{- if .Values.security.enabled }}
 listener.security.protocol.map: CLIENT:SASL_SSL,REPLICATION:SASL_SSL{{ if $external.domain }},EXTERNAL:SASL_SSL{{ end }}
 {{- if eq (toString $external.tlsFormat) "PKCS12" }}
@@ -257,6 +256,10 @@ This and the following take (list $ COMPONENT), which is `broker`, `stateless` o
 */}}
 {{- define "aquifer.brokerProperties" -}}
 {{- $properties := include "aquifer.brokerDefaults" (first .) | fromYaml -}}
+{{- $_ := set $properties "listeners" (include "aquifer.listeners" .) -}}
+{{- if ne (include "aquifer.workers" .) "1" -}}
+{{- $_ := set $properties "aquifer.broker.workers" (include "aquifer.workers" .) -}}
+{{- end -}}
 {{- if include "aquifer.isStateless" . -}}
 {{- $_ := set $properties "broker.stateless" true -}}
 {{- $_ := set $properties "broker.rack" "$(POD_ZONE)" -}}
@@ -288,7 +291,7 @@ This and the following take (list $ COMPONENT), which is `broker`, `stateless` o
 {{- $advertised := get (include "aquifer.values" . | fromJson).config "advertised.listeners" -}}
 {{- $host := printf "$(POD_NAME).%s" (include "aquifer.host" (list (first .) "broker")) -}}
 {{- if and (not $advertised) (ne (last .) "stateless") -}}
-{{- $advertised = printf "CLIENT://%s:9092,REPLICATION://%s:9091" $host $host -}}
+{{- $advertised = printf "CLIENT://%s:9092,REPLICATION://%s:%v" $host $host (include "aquifer.brokerPorts" . | fromJson).replication -}}
 {{- with ((first .).Values.externalClients).domain -}}
 {{- $advertised = printf "%s,EXTERNAL://$(POD_NAME).%s:%s" $advertised . (include "aquifer.externalPort" (first $)) -}}
 {{- end -}}
@@ -323,6 +326,6 @@ host=${label/%-/-0}.{{ include "aquifer.host" (list . "broker") }}
 host=$ip
 {{- end }}
 exec aquifer-broker \
-  "--override=advertised.listeners=CLIENT://$host:9092,REPLICATION://$host:9091" \
+  "--override=advertised.listeners=CLIENT://$host:9092,REPLICATION://$host:{{ (include "aquifer.brokerPorts" (list . "stateless") | fromJson).replication }}" \
   "--override=aquifer.broker.log.service.advertised=$ip:7400" "$@"
 {{- end }}

@@ -7,6 +7,8 @@
 {{- fail (printf "remove %s from %s.config: the chart sets it for each pod" $key $section) }}
 {{- else if hasPrefix "aquifer.read.replica." $key }}
 {{- fail (printf "remove %s from %s.config: set the values under readReplica" $key $section) }}
+{{- else if eq $key "aquifer.broker.workers" }}
+{{- fail (printf "remove %s from %s.config: set the value statelessBroker.workers" $key $section) }}
 {{- else if eq $key "broker.stateless" }}
 {{- fail (printf "remove broker.stateless from %s.config: set the value broker.stateless or statelessBroker.enabled" $section) }}
 {{- end }}
@@ -45,6 +47,17 @@
 {{- end }}
 {{- else if not (include "aquifer.deployed" (list . "named")) }}
 {{- fail "statelessBroker.replicas=0 leaves no stateless broker; set statelessBroker.namedReplicas to their number" }}
+{{- end }}
+{{- end }}
+
+{{- if ne (include "aquifer.workers" (list . "stateless")) "1" }}
+{{- if not (or $broker.stateless $stateless.enabled) }}
+{{- fail "statelessBroker.workers needs broker.stateless=true or statelessBroker.enabled=true; brokers with disks have no workers" }}
+{{- end }}
+{{- range $key, $value := pick (include "aquifer.values" (list . "stateless") | fromJson).config "listeners" "advertised.listeners" }}
+{{- if regexMatch `:9091\b` (toString $value) }}
+{{- fail (printf "with statelessBroker.workers, the listener REPLICATION starts at port 9191; replace 9091 in %s of statelessBroker.config" $key) }}
+{{- end }}
 {{- end }}
 {{- end }}
 

@@ -21,14 +21,20 @@
 
 {{- $bootstrap := include "aquifer.name" (list . "bootstrap") }}
 {{- $targets := list $bootstrap }}
+{{- $workers := dict $bootstrap 1 }}
 {{- range $name := list "broker" "named" }}
 {{- $component := list $ $name }}
 {{- if include "aquifer.deployed" $component }}
 {{- range $key := pick (include "aquifer.values" $component | fromJson).config "listeners" "advertised.listeners" "listener.security.protocol.map" | keys | sortAlpha }}
 {{- fail (printf "remove %s from the brokers' config: with externalClients.domain the chart sets it" $key) }}
 {{- end }}
+{{- $count := include "aquifer.workers" $component | int }}
+{{- if gt (add (include "aquifer.externalPort" $) $count) 65536 }}
+{{- fail (printf "%d workers need as many consecutive ports; set externalClients.port to %d or lower" $count (sub 65536 $count)) }}
+{{- end }}
 {{- range (include "aquifer.replicas" $component | fromJson).count | int | until }}
 {{- $targets = append $targets (printf "%s-%d" (include "aquifer.name" $component) .) }}
+{{- $_ := set $workers (last $targets) $count }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -57,6 +63,10 @@ spec:
   publishNotReadyAddresses: {{ not $isBootstrap }}
   selector: {{- toYaml $selector | nindent 4 }}
   ports:
-    - {name: kafka, port: {{ include "aquifer.externalPort" $ }}, targetPort: 9094}
+    {{- /* By name, because the port's number depends on the pod's number of workers. */}}
+    {{- range get $workers $target | until }}
+    {{- $suffix := include "aquifer.portSuffix" . }}
+    - {name: kafka{{ $suffix }}, port: {{ include "aquifer.externalPort" $ | add . }}, targetPort: external{{ $suffix }}}
+    {{- end }}
 {{- end }}
 {{- end }}

@@ -15,6 +15,14 @@ spec:
     {{- if eq $name "broker" }}
     - {name: kafka, port: 9092}
     - {name: replication, port: 9091}
+    {{- $unit := list $ "stateless" }}
+    {{- range $kind, $first := omit (include "aquifer.brokerPorts" $unit | fromJson) "external" }}
+    {{- range $worker := include "aquifer.workers" $unit | int | until }}
+    {{- if not (has (add $first $worker | int) (list 7400 9092 9091)) }}
+    - {name: {{ $kind }}-{{ $worker }}, port: {{ add $first $worker }}}
+    {{- end }}
+    {{- end }}
+    {{- end }}
     {{- end }}
 {{- end }}
 {{- if .Values.broker.enabled }}

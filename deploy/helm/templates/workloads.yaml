@@ -115,12 +115,14 @@ spec:
             preStop: {exec: {command: [sleep, {{ quote . }}]}}
           {{- end }}
           ports:
+          {{- if not $broker }}
             - {name: grpc, containerPort: {{ include "aquifer.port" $component }}}
-          {{- if $broker }}
-            - {name: kafka, containerPort: 9092}
-            - {name: replication, containerPort: 9091}
-          {{- if $external.domain }}
-            - {name: external, containerPort: 9094}
+          {{- else }}
+          {{- $ports := include "aquifer.brokerPorts" $component | fromJson }}
+          {{- range $kind := list "grpc" "kafka" "replication" (and $external.domain "external") | compact }}
+          {{- range include "aquifer.workers" $component | int | until }}
+            - {name: {{ $kind }}{{ include "aquifer.portSuffix" . }}, containerPort: {{ get $ports $kind | add . }}}
+          {{- end }}
           {{- end }}
           {{- if or (eq $name "stateless") $zones }}
           command:

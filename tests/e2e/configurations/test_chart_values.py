@@ -77,6 +77,7 @@ RELEASES = {
             "enabled": True,
             "replicas": 0,
             "namedReplicas": 1,
+            "workers": 2,
             "minReadySeconds": 5,
             "scratch": {"medium": "Memory"},
         },
@@ -107,7 +108,7 @@ RELEASES = {
     },
     "read replica": {
         "broker": {"enabled": True, "stateless": True},
-        "statelessBroker": {"namedReplicas": 0},
+        "statelessBroker": {"namedReplicas": 0, "workers": 2},
         "readReplica": {
             "of": "auto",
             "topics": r"orders\..*",

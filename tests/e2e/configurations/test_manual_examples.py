@@ -75,6 +75,7 @@ def broker(site, properties, *arguments):
     if "aquifer.metadata.endpoints" not in properties:
         smallest, *_ = (found for found in examples() if found.page == "clients/broker/README.md")
         properties = smallest.settings | properties
+    site.workers["broker"] = int(properties.get("aquifer.broker.workers", 1))
     properties = {key: site.translate(value, "broker") for key, value in properties.items()}
     if "node.id" in properties:  # All examples join one cluster.
         properties["node.id"] = str(next(_node_ids))
@@ -90,9 +91,10 @@ def broker(site, properties, *arguments):
 
     async def is_serving():
         for host, port in re.findall(r"//([\d.]+):(\d+)", properties["listeners"]):
-            ask = partial(kafka_serving, host, int(port))
-            if not (await ask(tls=tls if "ssl.keystore.location" in properties else None)):
-                return False
+            for worker in range(site.workers["broker"]):
+                ask = partial(kafka_serving, host, int(port) + worker)
+                if not (await ask(tls=tls if "ssl.keystore.location" in properties else None)):
+                    return False
         return True
 
     return site.process("broker", "broker", file, *arguments, env={}, readiness=is_serving)

@@ -135,6 +135,12 @@ async def test_a_tls_listener_without_a_certificate_is_refused(start_broker: Sta
         await start_broker(1, listeners="SSL://127.0.0.1:0", ssl_keystore_location="/none")
 
 
+async def test_a_port_in_use_is_refused(start_broker: StartBroker) -> None:
+    port = (await start_broker(1)).port("PLAINTEXT")
+    with pytest.raises(InvalidConfigurationError, match=f"port {port} is in use"):
+        await start_broker(2, listeners=f"PLAINTEXT://127.0.0.1:{port}")
+
+
 async def test_connections_over_the_limit_are_closed(start_broker: StartBroker) -> None:
     node = await start_broker(1, max_connections="2")
     port = node.port("PLAINTEXT")

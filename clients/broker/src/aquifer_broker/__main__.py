@@ -19,6 +19,8 @@ with loading():
     from aquifer_core.text.escaping import one_line
     from aquifer_core.text.redaction import HIDDEN
     from aquifer_rpc.process.allocator import keep_freed_memory
+    from aquifer_rpc.process.supervised import SupervisedLoop
+    from aquifer_rpc.process.workers import Heartbeat
     from aquifer_rpc.settings import LogFormat, LogLevel, LogSettings, TelemetrySettings
     from aquifer_rpc.telemetry.log_setup import configure_logging, log_failure, log_unhandled
     from aquifer_rpc.telemetry.setup import telemetry
@@ -28,6 +30,8 @@ with loading():
     from aquifer_broker.config.plugins import check_plugins
     from aquifer_broker.config.properties import load_broker_config
     from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
+    from aquifer_broker.config.stateless import WORKERS
+    from aquifer_broker.unit.workers import fork_workers
 
 __all__ = ["main"]
 
@@ -37,7 +41,7 @@ _EXIT_CONFIGURATION: Final = 2
 
 
 def main(argv: Sequence[str] | None = None) -> NoReturn:
-    """Runs a broker node; exit code 0 after a clean stop, 2 with one line for an invalid
+    """Runs a broker node, or a unit of them; exit code 0 after a clean stop, 2 with one line for an invalid
     configuration, 1 otherwise.
     """
     parser = _parser()
@@ -47,19 +51,19 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         shown = (word.partition("=")[0] if word.startswith("--") else HIDDEN for word in others)
         parser.error(one_line(f"unrecognized arguments: {' '.join(shown)}"))
     keep_freed_memory()
+    speaker = _NAME
     try:
         config = load_broker_config(arguments.properties, arguments.override)
         check_plugins(config)
-        configure_logging(
-            LogSettings(
-                format=LogFormat(config.log_format),
-                level=LogLevel(config.log_level),
-            ),
-            _NAME,
-        )
+        log = LogSettings(format=LogFormat(config.log_format), level=LogLevel(config.log_level))
+        configure_logging(log, _NAME)
+        instance_id, heartbeat = None if config.is_stateless else f"broker-{config.node_id}", None
+        if config.workers > 1:
+            config, instance_id, heartbeat = fork_workers(config)
+            speaker = f"{_NAME}: worker {heartbeat.number}"
+            configure_logging(log, _NAME, worker=heartbeat.number)
         settings = TelemetrySettings(
-            otlp_endpoint=config.telemetry_endpoint,
-            instance_id=None if config.is_stateless else f"broker-{config.node_id}",
+            otlp_endpoint=config.telemetry_endpoint, instance_id=instance_id
         )
         source = config.read_replica_of
         service_name = _READ_REPLICA_NAME if source else _NAME
@@ -67,9 +71,10 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
             telemetry(settings, service_name, {READ_REPLICA_OF: source} if source else None),
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
-            runner.run(_serve(config))
+            runner.run(_serve(config, heartbeat))
     except InvalidConfigurationError as error:
-        print(f"{_NAME}: {one_line(error.message)}", file=sys.stderr)
+        # One write, so that the lines of several workers do not mix.
+        print(f"{speaker}: {one_line(error.message)}\n", end="", file=sys.stderr)
         sys.exit(_EXIT_CONFIGURATION)
     except KeyboardInterrupt:
         sys.exit(130)
@@ -95,6 +100,7 @@ def _parser() -> argparse.ArgumentParser:
             f"serve the tiered topics of the cluster with this id, read-only; or {ONLY_CLUSTER}",
         ),
         ("--topics", REPLICA_TOPICS, "REGEX", "the topics of a read replica; default: all"),
+        ("--workers", WORKERS, "N", "run N stateless brokers as one unit, on consecutive ports"),
     ):
         parser.add_argument(
             flag,
@@ -108,27 +114,40 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-async def _serve(config: BrokerConfig) -> None:
-    loop = asyncio.get_running_loop()
-    log_unhandled(loop)
-    node = BrokerNode(config)
+async def _serve(config: BrokerConfig, heartbeat: Heartbeat | None) -> None:
+    log_unhandled(asyncio.get_running_loop())
+    if heartbeat is None:
+        await _run_until_stopped(BrokerNode(config), is_worker=False)
+        return
+    node = BrokerNode(config, is_unit_ready=heartbeat.are_all_ready)
+    async with SupervisedLoop(
+        "worker heartbeat",
+        lambda: heartbeat.beat(is_ready=node.is_ready()),
+        interval_s=heartbeat.interval_s,
+    ):
+        await _run_until_stopped(node, is_worker=True)
+
+
+async def _run_until_stopped(node: BrokerNode, *, is_worker: bool) -> None:
     starting = asyncio.current_task()
     assert starting is not None
     asked = False
 
-    def stop() -> None:
+    def stop(number: signal.Signals) -> None:
         nonlocal asked
         # A broker that still waits for its view has nothing to drain.
         if not serving and not asked:
             starting.cancel()
-        if asked:
+        # A service manager may send SIGTERM to every process, so a worker gets that twice.
+        is_second = number == signal.SIGINT if is_worker else asked
+        if is_second:
             node.skip_grace.set()
         asked = True
         node.stopping.set()
 
     serving = False
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop)
+        asyncio.get_running_loop().add_signal_handler(number, stop, number)
     try:
         async with node:
             serving = True

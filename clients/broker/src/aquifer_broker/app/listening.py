@@ -1,6 +1,7 @@
 """Starts the broker's listeners and resolves their advertised addresses."""
 
 import asyncio
+import errno
 import socket
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
@@ -8,6 +9,7 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
+from aquifer_core.config.definitions import refusal
 from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -84,7 +86,13 @@ async def listen(
             max_login_bytes=settings.max_login_bytes,
             login_timeout_s=settings.login_timeout_ms / 1000,
         )
-        servers[listener.name] = await starting.enter_async_context(server)
+        try:
+            servers[listener.name] = await starting.enter_async_context(server)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            remedy = f"port {listener.port} is in use; stop the process that has it, or choose another port"
+            raise refusal("listeners", str(listener), remedy) from error
         reaper = SupervisedLoop(
             f"idle connections {listener.name}",
             server.close_idle,

@@ -1,6 +1,7 @@
 """The life cycle of a broker node."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from functools import partial
@@ -82,7 +83,7 @@ class BrokerNode:
 
     `stopping` is set when it must shut down, `superseded` when another process has its id, and
     `failed_scratch` when a stateless broker has lost a log dir. Entering gives a stateless broker's
-    `config` its id and log dirs.
+    `config` its id and log dirs. `is_ready()` tells whether this broker is ready, whatever the rest of its unit is.
 
     Shutdown order: wait until the ISRs can spare it (unless `skip_grace` is set), unregister (which moves
     leadership), send clients away, drain connections, close logs, close the metadata link.
@@ -94,9 +95,15 @@ class BrokerNode:
         *,
         metadata: ClusterMetadata | None = None,
         clock: Clock | None = None,
+        is_unit_ready: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`metadata` defaults to the service at `aquifer.metadata.endpoints`, and `clock` to the system clock."""
+        """`metadata` defaults to the service at `aquifer.metadata.endpoints`, and `clock` to the system clock.
+
+        The health check fails while `is_unit_ready` returns false.
+        """
         self.config = config
+        self.is_ready: Callable[[], bool] = lambda: False
+        self._is_unit_ready = is_unit_ready
         self._clock = clock or SystemClock()
         self._incarnation = str(KafkaUuid.random())
         self.view = ClusterView(self._incarnation)
@@ -190,8 +197,8 @@ class BrokerNode:
         base = await parts.foundation(
             starting, dynamic, clock=self._clock, view=self.view, metadata=metadata, logs=logs
         )
-        is_ready = partial(self._is_ready, logs, Rejoining(self.config.node_id, self.view))
-        base = replace(base, metadata_channel=channel, is_ready=is_ready)
+        self.is_ready = partial(self._is_ready, logs, Rejoining(self.config.node_id, self.view))
+        base = replace(base, metadata_channel=channel, is_ready=self._is_healthy)
         components = await start_components(
             starting,
             base,
@@ -306,6 +313,9 @@ class BrokerNode:
             logger.warning("leadership_not_handed_over", error=str(error))
         else:
             await self.view.wait_until(handed_over, _HANDOVER_WAIT_S)
+
+    def _is_healthy(self) -> bool:
+        return self.is_ready() and self._is_unit_ready()
 
     def _is_ready(self, logs: LogManager, rejoining: Rejoining) -> bool:
         """Whether the cluster can rely on this broker while another one restarts."""

@@ -29,7 +29,7 @@ from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.security import SecurityConfig, parse_security
 from aquifer_broker.config.security_keys import listener_of
 from aquifer_broker.config.settings import fields_from, missing_setting
-from aquifer_broker.config.stateless import STATELESS, check_stateless, log_dirs
+from aquifer_broker.config.stateless import STATELESS, WORKERS, check_stateless, log_dirs
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
 from aquifer_broker.protocol.admission import ConnectionLimits
@@ -102,6 +102,7 @@ class BrokerConfig:
     connection_limits: ConnectionLimits = field(default_factory=ConnectionLimits)
     is_stateless: Annotated[bool, STATELESS] = False
     read_replica_of: Annotated[str | None, READ_REPLICA_OF] = None
+    workers: Annotated[int, WORKERS] = 1
 
     @classmethod
     def parse(cls, properties: Mapping[str, str]) -> Self:

@@ -39,6 +39,13 @@ _NODE: Final = (
         "Makes this a broker without replicas or persistent data, which serves only coordinated topics. The metadata service assigns its id.",
     ),
     define(
+        "aquifer.broker.workers",
+        ConfigType.INT,
+        1,
+        "Number of stateless brokers to run as one unit, each on a core. Worker N adds N to every port. Limits, memory and PUTs count per worker.",
+        validator=between(1, 64),
+    ),
+    define(
         "broker.rack",
         ConfigType.STRING,
         None,

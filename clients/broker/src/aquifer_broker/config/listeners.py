@@ -21,6 +21,9 @@ class Listener:
     host: str
     port: int
 
+    def __str__(self) -> str:
+        return f"{self.name}://{format_host_port(self.host, self.port)}"
+
 
 def parse_listeners(key: str, texts: Sequence[str]) -> tuple[Listener, ...]:
     """Parses listeners.
@@ -65,6 +68,11 @@ def parse_protocol_map(
                 key, ",".join(texts), f"add {listener.name}:PLAINTEXT or {listener.name}:SSL"
             )
     return {listener.name: protocols[listener.name] for listener in listeners}
+
+
+def format_host_port(host: str, port: int) -> str:
+    """Returns `host:port`, with an IPv6 address in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_host_port(key: str, text: str) -> tuple[str, int]:

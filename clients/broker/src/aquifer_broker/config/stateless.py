@@ -9,11 +9,15 @@ from aquifer_core.config.definitions import refusal
 from aquifer_broker.log.dirs.scratch import SCRATCH_NAME
 
 STATELESS: Final = "broker.stateless"
+WORKERS: Final = "aquifer.broker.workers"
 
 
 def check_stateless(values: Mapping[str, Any], given: Mapping[str, str]) -> None:
-    """Raises `InvalidConfigurationError` for a setting that a stateless broker needs or cannot honour."""
+    """Raises `InvalidConfigurationError` for a setting that a stateless broker needs or cannot honour, or that only it can."""
     if not values[STATELESS]:
+        if values[WORKERS] > 1:
+            remedy = f"only stateless brokers run as a unit; set {STATELESS}=true, or start each broker with a disk by itself"
+            raise refusal(WORKERS, given[WORKERS], remedy)
         return
     for key, reason in (
         ("node.id", "gets its id from the metadata service"),

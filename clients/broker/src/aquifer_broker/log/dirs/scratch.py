@@ -23,7 +23,7 @@ _TEMPORARY_PREFIX: Final = "aquifer-broker-"
 def scratch_dirs(parents: Sequence[Path]) -> Iterator[tuple[Path, ...]]:
     """An empty, locked directory `SCRATCH_NAME` in each parent, or without parents in a temporary one. Blocks.
 
-    Nothing else in a parent is ever deleted.
+    Nothing else in a parent is ever deleted. A forked process that leaves the context does not empty the directories in `parents`.
 
     Raises:
         InvalidConfigurationError: A parent is another broker's, or is not writable.
@@ -55,11 +55,13 @@ def _emptied(parent: Path) -> Iterator[Path]:
             remedy = "another process uses it; stop it or use another directory"
             raise refusal(_KEY, str(parent), remedy) from error
         _empty(path)
+        owner = os.getpid()
         try:
             yield path
         finally:
-            with suppress(OSError):  # the next start empties it
-                _empty(path)
+            if os.getpid() == owner:
+                with suppress(OSError):  # the next start empties it
+                    _empty(path)
 
 
 @contextmanager

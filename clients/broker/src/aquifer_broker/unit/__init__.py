@@ -1,0 +1,1 @@
+"""Runs several stateless brokers as one unit: a parent process and its workers."""

@@ -1,0 +1,91 @@
+"""Gives each worker of a unit its own ports: the configured ones, plus its number."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from itertools import combinations
+from operator import attrgetter
+from typing import Final
+
+from aquifer_core.config.definitions import refusal
+
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.listeners import Listener, format_host_port, parse_host_port
+from aquifer_broker.config.stateless import WORKERS
+
+_LISTENERS: Final = "listeners"
+_ADVERTISED: Final = "advertised.listeners"
+_LOG_LISTENER: Final = "aquifer.broker.log.service.listener"
+_LOG_ADVERTISED: Final = "aquifer.broker.log.service.advertised"
+_EVERYWHERE: Final = frozenset({"", "0.0.0.0", "::"})
+_MAX_PORT: Final = 65_535
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Address:
+    """One address in the value of `key`. That of the log service has no listener name."""
+
+    key: str
+    host: str
+    port: int
+    name: str = ""
+
+    def text(self, worker: int = 0) -> str:
+        """The address of a worker. Port 0 stays, because it already picks a free port for each."""
+        address = format_host_port(self.host, self.port and self.port + worker)
+        return f"{self.name}://{address}" if self.name else address
+
+
+def worker_configs(config: BrokerConfig) -> list[BrokerConfig]:
+    """Returns the configuration of each worker.
+
+    Raises:
+        InvalidConfigurationError: Two addresses would share a port, or a port would pass 65535.
+    """
+    bound = _addresses(config, _LISTENERS, config.listeners, _LOG_LISTENER)
+    advertised = _addresses(config, _ADVERTISED, config.advertised_listeners, _LOG_ADVERTISED)
+    _check_ports(bound, config.workers, lambda hosts: len(hosts) == 1 or bool(hosts & _EVERYWHERE))
+    _check_ports(advertised, config.workers, lambda hosts: len(hosts) == 1)
+    return [_moved(config, bound + advertised, worker) for worker in range(config.workers)]
+
+
+def _addresses(
+    config: BrokerConfig, key: str, listeners: Sequence[Listener], log_key: str
+) -> list[_Address]:
+    addresses = [
+        _Address(key=key, name=listener.name, host=listener.host, port=listener.port)
+        for listener in listeners
+    ]
+    if config.values[log_key]:
+        host, port = parse_host_port(log_key, config.values[log_key])
+        addresses.append(_Address(key=log_key, host=host, port=port))
+    return addresses
+
+
+def _check_ports(
+    addresses: Sequence[_Address], workers: int, is_one_host: Callable[[set[str]], bool]
+) -> None:
+    fixed = sorted((address for address in addresses if address.port), key=attrgetter("port"))
+    for address in fixed:
+        if address.port + workers - 1 > _MAX_PORT:
+            remedy = f"{WORKERS}={workers} needs as many consecutive ports; use {_MAX_PORT - workers + 1} or lower"
+            raise refusal(address.key, address.text(), remedy)
+    for low, high in combinations(fixed, 2):
+        # Equal ports stay equal, so they work or fail as in a single broker.
+        if 0 < high.port - low.port < workers and is_one_host({low.host, high.host}):
+            remedy = (
+                f"with {WORKERS}={workers}, {low.text()} takes the ports up to {low.port + workers - 1};"
+                f" keep the ports at least {workers} apart"
+            )
+            raise refusal(high.key, high.text(), remedy)
+
+
+def _moved(config: BrokerConfig, addresses: Sequence[_Address], worker: int) -> BrokerConfig:
+    """Changes the properties too, because dynamic settings are parsed with them, and DescribeConfigs shows them."""
+    changes = {
+        key: ",".join(address.text(worker) for address in addresses if address.key == key)
+        for key in (_LISTENERS, _ADVERTISED, _LOG_LISTENER, _LOG_ADVERTISED)
+        if config.values[key]
+    }
+    moved = BrokerConfig.parse({**config.properties, **changes})
+    # The properties no longer have the values that fallbacks have replaced.
+    return replace(moved, fallbacks=config.fallbacks, security=config.security)
