@@ -137,6 +137,10 @@ class ManagerSettings(ServiceSettings):
     manifest_interval_ms: int = Field(default=30_000, ge=1)
     """How often group offsets are saved in the cluster manifest. Changes to topics and brokers are saved within two seconds."""
 
+    link_source_metadata: RoleSettings = RoleSettings(class_name=_GRPC_METADATA)
+    """The metadata service that the plugin of a link's source uses, if it is not this cluster's. Links then read tiered records from that bucket."""
+    link_source_storage: RoleSettings = RoleSettings(class_name=_GRPC_STORAGE)
+    """The storage service of that plugin."""
     wal_interval_ms: int = Field(default=10_000, ge=1)
     """Interval at which the manager asks leaders which WAL files they still need, and deletes the others."""
     wal_scan_interval_ms: int = Field(default=900_000, ge=1)
@@ -150,6 +154,12 @@ class ManagerSettings(ServiceSettings):
     """Timeout of calls to a broker, except uploads."""
     stop_grace_ms: int = Field(default=10_000, ge=0)
     """Grace period for running tasks on shutdown."""
+
+    @model_validator(mode="after")
+    def _link_source_is_whole(self) -> Self:
+        if bool(self.link_source_metadata.endpoints) != bool(self.link_source_storage.endpoints):
+            raise ValueError("link_source_metadata and link_source_storage both need endpoints")
+        return self
 
     @model_validator(mode="after")
     def _uploads_end_before_they_are_garbage(self) -> Self:

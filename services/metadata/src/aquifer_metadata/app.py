@@ -24,6 +24,7 @@ from aquifer.metadata.v1.journal_service_pb2_grpc import add_JournalServiceServi
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import (
     add_KafkaClusterServiceServicer_to_server,
 )
+from aquifer.metadata.v1.link_service_pb2_grpc import add_LinkServiceServicer_to_server
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import (
     add_MetadataTopicServiceServicer_to_server,
 )
@@ -87,6 +88,7 @@ from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
 from aquifer_metadata.adapters.postgres.journal.release import LogRelease
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
+from aquifer_metadata.adapters.postgres.links.store import SqlLinkStore
 from aquifer_metadata.adapters.postgres.read_replica.source import SqlReadReplicaSource
 from aquifer_metadata.adapters.postgres.read_replica.store import SqlReadReplicaStore
 from aquifer_metadata.adapters.postgres.recovery.appended_segments import SqlRebuiltSegments
@@ -120,6 +122,7 @@ from aquifer_metadata.servicer.group_lag_servicer import GroupLagServicer
 from aquifer_metadata.servicer.group_state_servicer import GroupStateServicer
 from aquifer_metadata.servicer.journal_servicer import JournalServicer
 from aquifer_metadata.servicer.kafka_cluster_servicer import KafkaClusterServicer
+from aquifer_metadata.servicer.links.servicer import LinkServicer
 from aquifer_metadata.servicer.metadata_topic_servicer import MetadataTopicServicer
 from aquifer_metadata.servicer.read_replica_servicer import (
     ReadReplicaServicer,
@@ -204,6 +207,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             *_serve_other_clusters(server, database, signal),
             _serve_trash(settings, server, database, signal),
             _serve_conversions(server, database, signal),
+            _serve_links(settings, server, database, signal),
         ):
             await stack.enter_async_context(loop)
         await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)
@@ -237,10 +241,23 @@ def _topic_defaults(settings: MetadataSettings) -> TopicDefaults:
     )
 
 
+def _topic_store(
+    settings: MetadataSettings, database: Database, signal: ChangeSignal
+) -> SqlTopicStore:
+    return SqlTopicStore(
+        database,
+        signal,
+        _topic_defaults(settings),
+        clock=SystemClock(),
+        trace_id=current_trace_id,
+        trash=_trash_policy(settings),
+    )
+
+
 def _cluster_stores(
     settings: MetadataSettings, database: Database, signal: ChangeSignal
 ) -> ClusterStores:
-    cluster, defaults = settings.cluster, _topic_defaults(settings)
+    cluster = settings.cluster
     return ClusterStores(
         brokers=SqlBrokerStore(
             database,
@@ -248,14 +265,7 @@ def _cluster_stores(
             lease_ms=cluster.broker_lease_ms,
             stateless_lease_ms=cluster.stateless_lease_ms,
         ),
-        topics=SqlTopicStore(
-            database,
-            signal,
-            defaults,
-            clock=SystemClock(),
-            trace_id=current_trace_id,
-            trash=_trash_policy(settings),
-        ),
+        topics=_topic_store(settings, database, signal),
         configs=SqlConfigStore(database, signal, clock=SystemClock(), trace_id=current_trace_id),
         partitions=SqlPartitionStore(
             database, signal, max_replication_factor=cluster.max_replication_factor
@@ -322,6 +332,19 @@ def _serve_conversions(
     servicer = ConversionServicer(SqlConversionStore(database), loop.wake)
     server.add(add_ConversionServiceServicer_to_server, servicer)
     return loop
+
+
+def _serve_links(
+    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
+) -> SupervisedLoop:
+    topics, defaults = _topic_store(settings, database, signal), _topic_defaults(settings)
+    servicer = LinkServicer(
+        SqlLinkStore(
+            database, signal, topics, defaults, clock=SystemClock(), trace_id=current_trace_id
+        )
+    )
+    server.add(add_LinkServiceServicer_to_server, servicer)
+    return SupervisedLoop("link health", servicer.record_findings, interval_s=10.0)
 
 
 def _serve_other_clusters(

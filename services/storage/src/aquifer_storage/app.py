@@ -17,6 +17,7 @@ from aquifer.storage.v1.journal_mirror_service_pb2_grpc import (
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import (
     add_RemoteStorageServiceServicer_to_server,
 )
+from aquifer.storage.v1.secret_service_pb2_grpc import add_SecretServiceServicer_to_server
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import (
     add_SegmentTrashServiceServicer_to_server,
 )
@@ -78,6 +79,7 @@ from aquifer_storage.servicer import RemoteStorageServicer
 from aquifer_storage.servicer.cluster_manifests import ClusterManifestServicer
 from aquifer_storage.servicer.copy_stream import decode_copy_message
 from aquifer_storage.servicer.journal_mirror import JournalMirrorServicer
+from aquifer_storage.servicer.sealed_secrets import SecretServicer
 from aquifer_storage.servicer.trash import SegmentTrashServicer
 from aquifer_storage.servicer.wal_files import PUT_WAL_FILE, WalStorageServicer, decode_put_message
 from aquifer_storage.settings import PREFIX, Backend, CloudSettings, S3Settings, StorageSettings
@@ -125,8 +127,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
         source = await metadata_channel(settings, stack, cluster)
         metadata = None if source is None else GrpcMetadataView(source, deleting.gather_s)
         clusters = StoredClusters(objects, settings.key_prefix)
-        records = OwnerRecords(objects, settings.key_prefix)
-        keys = ObjectKeys(settings.key_prefix)
+        records, keys = OwnerRecords(objects, settings.key_prefix), ObjectKeys(settings.key_prefix)
         identity = owner = None
         if metadata is not None:
             if not settings.read_only:
@@ -227,6 +228,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
             add_ClusterManifestServiceServicer_to_server,
             ClusterManifestServicer(manifests, takeover, mirrors),
         )
+        server.add(add_SecretServiceServicer_to_server, SecretServicer(ring))
         wal = WalFiles(
             objects,
             writer=writer,

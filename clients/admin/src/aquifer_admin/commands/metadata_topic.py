@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
+from aquifer_client._kafka.brokers import address_text
 from aquifer_core.cluster_metadata.metadata_topic import USE_POSTGRESQL, USE_TOPIC
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_admin.health.audit import audit_database
-from aquifer_admin.kafka.settings import ClientSettings, address_text, security_of
+from aquifer_admin.kafka.settings import ClientSettings, security_of
 from aquifer_admin.metadata_topic.apache_kafka import (
     broker_node_addresses,
     export_segments,

@@ -47,6 +47,7 @@ from aquifer_admin.health.tiering import (
     tiering_totals,
 )
 from aquifer_admin.health.trash import TrashSummary, read_trash_summary
+from aquifer_admin.links.status import read_links
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
@@ -175,6 +176,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
             *tiering_findings(due),
             *default_findings(snapshot.defaults, snapshot.topics),
             *(await _conversions(session, snapshot) if is_trusted else ()),
+            *(await _links(session) if is_trusted and health.has_nodes else ()),
             *health.audit.findings,
         ]
     )
@@ -266,6 +268,13 @@ async def _conversions(session: Session, snapshot: Snapshot) -> list[Finding]:
         return await read_stuck_conversions(session.metadata, snapshot)
     except AquiferError as error:
         return [failed_check("conversions", Role.METADATA, error)]
+
+
+async def _links(session: Session) -> list[Finding]:
+    try:
+        return [finding for link in await read_links(session.metadata) for finding in link.findings]
+    except AquiferError as error:
+        return [failed_check("links", Role.METADATA, error)]
 
 
 async def _tiering(

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
+from aquifer_client._kafka.brokers import CLIENT_ID, Address, UnreachableError, address_text
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
@@ -29,13 +30,13 @@ from aquifer_core.text.escaping import shortened
 from confluent_kafka import KafkaError
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.kafka.failures import UnreachableError, extended, refusal, whole
-from aquifer_admin.kafka.settings import CLIENT_ID, Address, ClientSettings, Security, address_text
+from aquifer_admin.kafka.failures import extended, refusal, whole
+from aquifer_admin.kafka.settings import ClientSettings, Security
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 
 if TYPE_CHECKING:
-    from aquifer_admin.kafka.wire import Connections
+    from aquifer_client._kafka.wire import Connections
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -94,7 +95,11 @@ class KafkaCluster:
     """
 
     def __init__(
-        self, connections: "Connections", seeds: Sequence[Address], timeout_s: float, hint: str
+        self,
+        connections: "Connections[Security]",
+        seeds: Sequence[Address],
+        timeout_s: float,
+        hint: str,
     ) -> None:
         self.timeout_s = timeout_s
         self.brokers: dict[int, Address] = {}
@@ -246,7 +251,7 @@ class KafkaCluster:
                 for partition in topic.partitions
             }
 
-        return await self._routed(partitions, self._leaders, ask)
+        return await self.at_leaders(partitions, ask)
 
     async def epoch_ends(self, epochs: Mapping[PartitionKey, int]) -> Results[PartitionKey, int]:
         """The offset at which each leader epoch, or the last one before it, ends in the leader's log; -1 if that is unknown."""
@@ -274,7 +279,15 @@ class KafkaCluster:
                 for partition in topic.partitions
             }
 
-        return await self._routed(epochs, self._leaders, ask)
+        return await self.at_leaders(epochs, ask)
+
+    async def at_leaders(
+        self,
+        partitions: Collection[PartitionKey],
+        ask: Callable[[Address, list[PartitionKey]], Awaitable[Results[PartitionKey, V]]],
+    ) -> Results[PartitionKey, V]:
+        """Calls `ask` with each leader and its partitions, and retries like `retrying`."""
+        return await self._routed(partitions, self._leaders, ask)
 
     async def at_coordinators(
         self,
@@ -372,7 +385,7 @@ async def connect(
     Raises:
         AquiferError: no broker answers, or one of another cluster does.
     """
-    from aquifer_admin.kafka.wire import Connections  # noqa: PLC0415
+    from aquifer_client._kafka.wire import Connections  # noqa: PLC0415
 
     options = session.options
     listeners, cluster_id = {"": list(settings.bootstrap)}, None

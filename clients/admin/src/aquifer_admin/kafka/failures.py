@@ -62,16 +62,6 @@ _KINDS: Final[Mapping[int, ErrorKind]] = {
 }
 
 
-class UnreachableError(UnavailableError):
-    """Nothing answers at the address."""
-
-    default_reason = ErrorReason.PEER_UNAVAILABLE
-
-
-class UnsupportedError(InvalidRequestError):
-    """The broker's release lacks the request."""
-
-
 def refusal(subject: str, code: "ErrorCode", message: str | None = None) -> AquiferError:
     """Returns the error for a code in a response about a subject such as `group 'billing'`."""
     text = f"{subject}: {code.name.upper()}" + (f" ({message})" if message else "")

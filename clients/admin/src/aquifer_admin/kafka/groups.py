@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from aquifer_client._kafka.brokers import Address, UnsupportedError
 from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
 from confluent_kafka import KafkaError
 
@@ -18,8 +19,7 @@ from aquifer_admin.kafka.cluster import (
     by_topic,
     group_subject,
 )
-from aquifer_admin.kafka.failures import UnsupportedError, extended, refusal, whole
-from aquifer_admin.kafka.settings import Address
+from aquifer_admin.kafka.failures import extended, refusal, whole
 from aquifer_admin.output.progress import Progress, unobserved
 
 SHARE: Final = "share"
@@ -333,7 +333,7 @@ def _undescribed(group_id: str, listed: Any) -> Group | AquiferError:
 
 
 def _group(kind: str, described: Any) -> Group:
-    from aquifer_admin.kafka.wire import assigned_partitions  # noqa: PLC0415
+    from aquifer_admin.kafka.assignments import assigned_partitions  # noqa: PLC0415
 
     def held(member: Any) -> Iterable[PartitionKey]:
         if kind != "classic":

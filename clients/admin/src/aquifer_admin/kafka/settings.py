@@ -4,8 +4,10 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Self, TypeAlias
+from typing import Any, Final, Self
 
+from aquifer_client._kafka.brokers import Address
+from aquifer_client._kafka.login import portable
 from aquifer_client.kafka_security import (
     JAVA_NAMES,
     check_spelling,
@@ -21,10 +23,6 @@ from aquifer_rpc.settings import TlsClientSettings
 
 from aquifer_admin.kafka.java_tuning import for_librdkafka, is_java_only, without_membership
 from aquifer_admin.kafka.properties_file import read_properties
-
-Address: TypeAlias = tuple[str, int]
-
-CLIENT_ID: Final = "aquifer"
 
 _BOOTSTRAP: Final = "bootstrap.servers"
 _PROTOCOL: Final = "security.protocol"
@@ -102,6 +100,10 @@ class Security:
                 self._properties[stores.KEY_FILE] = str(tls.key_file)
         self.aiokafka: dict[str, Any] = security_arguments(self._properties)
 
+    def portable(self) -> dict[str, str]:
+        """The same settings for another machine, without any file."""
+        return portable(self._properties)
+
     def librdkafka(self) -> dict[str, Any]:
         """The same settings under librdkafka's names."""
         return librdkafka_security(self._properties)
@@ -110,12 +112,6 @@ class Security:
 def security_of(properties: Mapping[str, str]) -> dict[str, str]:
     """The `security.`, `ssl.` and `sasl.` properties."""
     return {key: value for key, value in properties.items() if key.startswith(_SECURITY)}
-
-
-def address_text(address: Address) -> str:
-    """Formats `host:port`, with an IPv6 address in brackets."""
-    host, port = address
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _implied(properties: Mapping[str, str], tls: TlsClientSettings | None, listener: str) -> str:

@@ -14,6 +14,7 @@ from aquifer.metadata.v1 import database_service_pb2 as database_pb
 from aquifer.metadata.v1 import group_state_service_pb2 as group_state_pb
 from aquifer.metadata.v1 import journal_service_pb2 as journal_pb
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb
+from aquifer.metadata.v1 import link_service_pb2 as link_pb
 from aquifer.metadata.v1 import metadata_topic_service_pb2 as topic_pb
 from aquifer.metadata.v1 import read_replica_service_pb2 as read_replica_pb
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as segments_pb
@@ -29,6 +30,7 @@ from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
 from aquifer.metadata.v1.journal_service_pb2_grpc import JournalServiceStub
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
+from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
 from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicServiceStub
 from aquifer.metadata.v1.read_replica_service_pb2_grpc import ReadReplicaServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
@@ -176,6 +178,12 @@ class Metadata(Peer):
         self.forget_kafka_brokers = Unary(
             self, kafka.ForgetKafkaBrokers, kafka_pb.ForgetKafkaBrokersRequest, once=True
         )
+
+        links = LinkServiceStub(self.channel)
+        self.put_link = Unary(self, links.PutLink, link_pb.PutLinkRequest)
+        self.list_links = Stream(self, links.ListLinks, link_pb.ListLinksRequest)
+        self.delete_link = Unary(self, links.DeleteLink, link_pb.DeleteLinkRequest, once=True)
+        self.promote_link = Unary(self, links.PromoteLink, link_pb.PromoteLinkRequest)
 
         topic = MetadataTopicServiceStub(self.channel)
         self.describe_metadata_topic = Unary(

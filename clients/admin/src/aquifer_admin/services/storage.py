@@ -3,11 +3,13 @@
 from aquifer.storage.v1 import cluster_manifest_service_pb2 as manifest_pb
 from aquifer.storage.v1 import journal_mirror_service_pb2 as mirror_pb
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
+from aquifer.storage.v1 import secret_service_pb2 as secret_pb
 from aquifer.storage.v1 import segment_trash_service_pb2 as trash_pb
 from aquifer.storage.v1 import wal_storage_service_pb2 as wal_pb
 from aquifer.storage.v1.cluster_manifest_service_pb2_grpc import ClusterManifestServiceStub
 from aquifer.storage.v1.journal_mirror_service_pb2_grpc import JournalMirrorServiceStub
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer.storage.v1.secret_service_pb2_grpc import SecretServiceStub
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceStub
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
@@ -54,6 +56,9 @@ class Storage(Peer):
         self.check_store = Stream(self, stub.CheckStore, pb.CheckStoreRequest)
         self.get_capabilities = Unary(self, stub.GetCapabilities, pb.GetCapabilitiesRequest)
         self.list_key_references = Stream(self, stub.ListKeyReferences, pb.ListKeyReferencesRequest)
+
+        secrets = SecretServiceStub(self.channel)
+        self.seal_secret = Unary(self, secrets.SealSecret, secret_pb.SealSecretRequest)
 
         trash = SegmentTrashServiceStub(self.channel)
         self.list_trash = Stream(self, trash.ListTrash, trash_pb.ListTrashRequest)

@@ -6,6 +6,7 @@ from typing import Final
 
 from aquifer_core.errors import PreconditionError
 
+from aquifer_admin.links.status import read_links
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.segments.each_segment import Outcomes
@@ -40,7 +41,7 @@ class KeyUsage:
 
 
 async def read_key_usage(session: Session, progress: Progress = unobserved) -> KeyUsage:
-    """Reads every manifest in the store.
+    """Reads every manifest in the store, and the links.
 
     Raises:
         PreconditionError: a storage service is too old to report its active key.
@@ -55,6 +56,10 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
             counts[reference.key_id, reference.kind] += 1
             examples.setdefault((reference.key_id, reference.kind), reference.object_key)
             advance(1)
+    for link in await read_links(session.metadata):
+        if link.key_id:
+            counts[link.key_id, "link login"] += 1
+            examples.setdefault((link.key_id, "link login"), link.name)
     return KeyUsage(
         active=sorted(active | await _active_keys(session)),
         references=[

@@ -22,6 +22,7 @@ from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_sta
 from aquifer_admin.health.reader import Health, read_health
 from aquifer_admin.health.service_watch import ServiceWatch
 from aquifer_admin.kafka.positions import TopicPositions
+from aquifer_admin.links.status import LinkStatus, read_links
 from aquifer_admin.moves.load import BrokerLoad, read_broker_loads
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.output import documents
@@ -161,6 +162,10 @@ class Queries:
 
     async def trash(self) -> Reading[Trash]:
         return await self._read_of_cluster("trash", lambda: read_trash(self._session))
+
+    async def links(self) -> Reading[list[LinkStatus]]:
+        reading = await self._read_of_cluster("links", lambda: read_links(self._session.metadata))
+        return reading.current
 
     async def usage(self) -> Reading[Usage]:
         """Reads the sizes and costs once for all pages, so that on a large cluster none has to wait for its own."""

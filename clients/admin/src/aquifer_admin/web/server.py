@@ -26,7 +26,7 @@ from opentelemetry.sdk.metrics import MeterProvider
 from aquifer_admin.services.connection import Session
 from aquifer_admin.traces.client import TraceQueries
 from aquifer_admin.web import guards, sign_in
-from aquifer_admin.web.pages import groups, overview, topic, traces, trash
+from aquifer_admin.web.pages import groups, links, overview, topic, traces, trash
 from aquifer_admin.web.queries import Queries
 from aquifer_admin.web.settings import Address, ConsoleSettings
 from aquifer_admin.web.site import SITE, Site
@@ -104,7 +104,7 @@ def _application(site: Site) -> web.Application:
     app.on_response_prepare.append(guards.add_headers)
     app.router.add_get("/healthz", _health)
     app.router.add_static("/static", Path(__file__).with_name("static"))
-    for page in (overview, topic, groups, trash, traces):
+    for page in (overview, topic, groups, links, trash, traces):
         app.add_routes(page.routes)
     if site.visitors is not None:
         app.add_routes(sign_in.routes)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata._links import LINK_FEATURE
 from aquifer_core.cluster_metadata.identity import USED_STORE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
@@ -423,6 +424,7 @@ class BrokerNode:
                 SHARDS_FEATURE,
                 DECLARED_STARTS_FEATURE,
                 DECLARED_FACTOR_FEATURE,
+                LINK_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(
                     (COORDINATED_FEATURE, CONVERSION_FEATURE, VERIFIED_CONVERSION_FEATURE)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from aquifer_client import RemoteRoleConfig
+from aquifer_client._tiered_ranges import TieredRanges
 from aquifer_client.journal._shard_clients import ShardClients
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.topic_metadata.config import TopicManagerConfig
@@ -39,6 +40,7 @@ from aquifer_broker.replication.zone_crossings import zone_crossings
 from aquifer_broker.tiering.conversion import Conversions
 from aquifer_broker.tiering.copy.verification import VerificationPorts
 from aquifer_broker.tiering.led_partitions import LedPartitions
+from aquifer_broker.tiering.linked_logs import LinkedLogs
 from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper, check_topic_unused
 from aquifer_broker.tiering.plugin_properties import metadata_properties, wal_store_properties
 from aquifer_broker.tiering.restore.released_tail import ReleasedTails
@@ -106,6 +108,10 @@ class RemoteStorage:
             clock=base.clock,
         )
         await running.enter_async_context(conversions)
+        ranges = TieredRanges(await _connect_metadata(running, base))
+        await running.enter_async_context(
+            LinkedLogs(ranges, base.partitions, self.tiering.bootstrap)
+        )
         stores = {Sequencer.LEADER: store, Sequencer.BATCH_COORDINATOR: coordinated_store}
         storage = Dependency(
             lambda: store.is_troubled or coordinated_store.is_troubled,

@@ -6,6 +6,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.defaults import ClusterDefault, default_text, relies_on
+from aquifer_core.config._linked import is_being_copied
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.declared import INTERNAL_KEYS, unused_configs
 from aquifer_core.config.definitions import refusal
@@ -109,6 +110,8 @@ def effective_log_config(
         and relies_on(default.key, configs, of_cluster)
         for default in of_cluster
     )
+    if is_being_copied(configs):
+        config = replace(config, is_linked=True)
     implied = implied_configs(configs)
     configs = {key: configs[key] for key in TOPIC_DEFINITIONS if key in configs}
     for key, value in {**configs, **implied}.items():

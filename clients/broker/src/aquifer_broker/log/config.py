@@ -53,6 +53,7 @@ class LogConfig:
     remote_log_retention_minutes: int | None = None
     remote_log_retention_bytes: int | None = None
     is_converting: bool = False
+    is_linked: bool = False
 
     @property
     def compact(self) -> bool:

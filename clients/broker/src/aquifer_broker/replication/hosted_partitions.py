@@ -11,6 +11,7 @@ from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.read_replica import is_replica_topic
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.config._linked import is_being_copied
 from aquifer_core.config.conversion import is_sealed
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -28,6 +29,7 @@ from aquifer_broker.log.tail.remote_only import RemoteOnlyLog
 from aquifer_broker.replication import metrics
 from aquifer_broker.replication.awaited_logs import AwaitedLog, AwaitedLogs
 from aquifer_broker.replication.coordinated import CoordinatedPartition
+from aquifer_broker.replication.linked import LinkedPartition
 from aquifer_broker.replication.partition import Partition, PartitionContext, Role, SubmitIsr
 from aquifer_broker.replication.read_only import ReadOnlyPartition
 from aquifer_broker.replication.replica import Replica
@@ -65,6 +67,7 @@ class HostedPartitions:
         awaited: Logs that are not hosted yet because remote storage may have records that they
             lost.
         catch_up_tails: Set if this broker can reach batch coordinators, or is a read replica's.
+        catch_up_linked: The same for the partitions that a link copies.
     """
 
     def __init__(
@@ -87,6 +90,7 @@ class HostedPartitions:
         """
         self.awaited = AwaitedLogs()
         self.catch_up_tails: CatchUp | None = None
+        self.catch_up_linked: CatchUp | None = None
         self._remote_storage = remote_storage
         self._node_id = node_id
         self._view = view
@@ -198,14 +202,18 @@ class HostedPartitions:
         if self.catch_up_tails is None:
             return set()
         wanted: set[TopicIdPartition] = set()
+        linked: set[TopicIdPartition] = set()
         for name, numbers in topics:
             topic = self._view.topic(name)
             if topic is not None and not kind_of(topic.configs).is_replicated:
                 named = [topic.id_of(number) for number in set(numbers) if topic.partition(number)]
-                wanted.update(named)
+                (linked if is_being_copied(topic.configs) else wanted).update(named)
                 for partition in named if is_coordinated(topic.configs) else ():
                     self._demand(partition)
         behind = await self.catch_up_tails(wanted) if wanted else ()
+        if linked:
+            catch_up = self.catch_up_linked
+            behind = [*behind, *(await catch_up(linked) if catch_up else linked)]
         return {(partition.topic, partition.partition) for partition in behind}
 
     async def start(self) -> None:
@@ -460,13 +468,15 @@ class HostedPartitions:
         info = self._current(topic_id_partition)
         if info is None or self._applied.get(topic_id_partition) == (info, config):
             return
-        if config.is_coordinated != is_coordinated(self._configs_of(topic_id_partition)):
-            return  # It was converted meanwhile, and will be applied again.
+        now = self._configs_of(topic_id_partition)
+        if (config.is_coordinated, config.is_linked) != (is_coordinated(now), is_being_copied(now)):
+            return  # It was converted or promoted meanwhile, and will be applied again.
         self._applied.pop(topic_id_partition, None)
         key = topic_id_partition.topic, topic_id_partition.partition
         has_log = isinstance(self._hosted.get(key), Replica) or topic_id_partition in self.awaited
-        if config.is_coordinated and has_log:
-            # The topic was converted, so all records of this log are tiered.
+        was_linked = isinstance(self._hosted.get(key), LinkedPartition) and not config.is_linked
+        if (config.is_coordinated and has_log) or was_linked:
+            # The topic was converted or promoted, so all records of this log are tiered.
             await self._remove(topic_id_partition, deleted=False)
         is_wanted = topic_id_partition in self._demanded or key in self._hosted
         has_readers = config.is_coordinated and is_wanted
@@ -490,7 +500,8 @@ class HostedPartitions:
             if (current := self._current(topic_id_partition)) is None:
                 return False
             log.losses.gaps = partial(self._gaps_of, topic_id_partition)
-            hosted = self._hosted[key] = CoordinatedPartition(log, current, self._context)
+            kind = LinkedPartition if config.is_linked else CoordinatedPartition
+            hosted = self._hosted[key] = kind(log, current, self._context)
             hosted.was_read = topic_id_partition in self._demanded
             self._demanded.discard(topic_id_partition)
         self._start_if_ready(hosted)

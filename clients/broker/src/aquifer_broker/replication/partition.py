@@ -55,7 +55,7 @@ class Partition(ABC):
 
     Attributes:
         was_read: A consumer has asked for it since this was last cleared.
-        writes_batches: New batches carry `leader_epoch`. False in a read replica.
+        writes_batches: New batches carry `leader_epoch`. False in a read replica, and for a linked topic.
         crossed_zones_s: The monotonic time at which it last served a consumer that would not go to the broker in its rack.
     """
 

@@ -183,7 +183,8 @@ class HangingTransactions:
                         yield state, transaction
 
     def _note_role(self, partition: Partition) -> None:
-        if partition.is_leader:
+        # Another cluster decides the transactions of a partition that is only copied here.
+        if partition.is_leader and partition.writes_batches:
             self._unsettled.watch(partition, partition.log.waiters)
         else:
             self._unsettled.forget(partition)

@@ -1,4 +1,4 @@
-"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin, and it and a read replica serve it."""
+"""`aquifer-standalone demo-kafka`: a real Apache Kafka broker tiers a log through the plugin, it and a read replica serve it, and a link moves it."""
 
 import asyncio
 import shlex
@@ -36,7 +36,7 @@ from aquifer_standalone.kafka.plugin import plugin_jar
 from aquifer_standalone.kafka.tools import KafkaTools
 from aquifer_standalone.programs import run_program
 from aquifer_standalone.read_replica import ReadReplica, ReplicaSettings
-from aquifer_standalone.stack import Stack, StackSettings
+from aquifer_standalone.stack import STATELESS, Stack, StackSettings
 from aquifer_standalone.trace_collector import TraceCollector
 
 TOPIC: Final = "python-sources"
@@ -47,7 +47,8 @@ _QUICK: Final = {
     "log.initial.task.delay.ms": "1000",
     "log.segment.delete.delay.ms": "1000",
 }
-_COMMAND_S: Final = 60.0
+_PROMOTION_S: Final = 600.0
+_COMMAND_S: Final = _PROMOTION_S + 60
 
 
 async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) -> int:
@@ -72,7 +73,9 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
             started = time.monotonic()
             settings = StackSettings(
                 data_dir=folder,
-                brokers=0,
+                brokers=1,
+                stopped_brokers=(1,),
+                broker=STATELESS,
                 otlp_endpoint=collector.endpoint,
                 kafka=KafkaSettings(installation=installation, plugin=plugin, properties=_QUICK),
             )
@@ -81,21 +84,25 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
                 count = len(stack.supervisor.status())
                 console.rule(f"[bold]Apache Kafka {version} on Aquifer")
                 console.print(f"{count} processes ready in {time.monotonic() - started:.1f} s")
-                ok = await _story(stack, stack.kafka, lines, megabytes * MIB)
+                produced = await _story(stack, stack.kafka, lines, megabytes * MIB)
                 trace = await plugin_fetch_trace(collector)
                 console.print(trace_tree(trace))
+                ok = produced is not None and await _move(stack, stack.kafka, produced)
     console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")
     return 0 if ok else 1
 
 
-async def _story(stack: Stack, cluster: KafkaCluster, lines: list[Line], wanted_bytes: int) -> bool:
+async def _story(
+    stack: Stack, cluster: KafkaCluster, lines: list[Line], wanted_bytes: int
+) -> Outcome | None:
+    """Returns what was produced, or None if a client did not get it back."""
     base_ms = time.time_ns() // 1_000_000
     min_bytes, segment_bytes = plan_sizes(wanted_bytes, PARTITIONS)
     await asyncio.to_thread(
-        create_topic, stack.bootstrap, TOPIC, PARTITIONS, replicas=1, segment_bytes=segment_bytes
+        create_topic, cluster.bootstrap, TOPIC, PARTITIONS, replicas=1, segment_bytes=segment_bytes
     )
     produced = await produce_lines(
-        stack.bootstrap,
+        cluster.bootstrap,
         TOPIC,
         lines,
         partitions=PARTITIONS,
@@ -103,18 +110,19 @@ async def _story(stack: Stack, cluster: KafkaCluster, lines: list[Line], wanted_
         min_bytes=min_bytes,
     )
     ends = produced.end_offsets
-    topic_id = await asyncio.to_thread(_topic_id, stack.bootstrap)
+    topic_id = await asyncio.to_thread(_topic_id, cluster.bootstrap)
     async with KafkaTierWatch.open(stack, TOPIC, topic_id, ends) as tiers:
         await show_copying(tiers, produced)
-        cold_start = await show_local_retention(stack.bootstrap, TOPIC, tiers)
-    consumed = await consume_all(stack.bootstrap, TOPIC, produced, cold_start)
+        cold_start = await show_local_retention(cluster.bootstrap, TOPIC, tiers)
+    consumed = await consume_all(cluster.bootstrap, TOPIC, produced, cold_start)
     same = compare(produced, consumed)
     say_where_bytes_came_from(consumed)
     same &= await _consume_with_java(stack, cluster, produced, ends)
     if not (same and await _show_segments(stack)):
-        return False
+        return None
     history = digests_below(repeated(lines, min_bytes), base_ms, cold_start)
-    return await _read_from_replica(stack, Outcome(digests=history, seconds=produced.seconds))
+    same = await _read_from_replica(stack, Outcome(digests=history, seconds=produced.seconds))
+    return produced if same else None
 
 
 async def _read_from_replica(stack: Stack, history: Outcome) -> bool:
@@ -124,13 +132,35 @@ async def _read_from_replica(stack: Stack, history: Outcome) -> bool:
         await stack.supervisor.child(name_of(1)).stop()
         await replica.start()
     console.print("Apache Kafka is stopped; a read replica serves what it has tiered")
-    return compare(history, await consume_all(replica.bootstrap, TOPIC, history, {}))
+    same = compare(history, await consume_all(replica.bootstrap, TOPIC, history, {}))
+    await replica.stop()
+    return same
+
+
+async def _move(stack: Stack, cluster: KafkaCluster, produced: Outcome) -> bool:
+    """Moves the topic to a stateless broker with a link, and reads it there without Kafka."""
+    console.rule("[bold]Move to Aquifer's brokers, with the same offsets")
+    kafka = stack.supervisor.child(name_of(1))
+    with console.status("start Apache Kafka again, and a stateless broker"):
+        await asyncio.gather(kafka.start(), stack.start_broker(1))
+    where = ("--metadata", stack.address("metadata"), "--storage", stack.address("storage"))
+    for arguments in (
+        ("create", "kafka", "--source", cluster.bootstrap, "--topics", TOPIC),
+        ("promote", "kafka", "--wait", f"{_PROMOTION_S:.0f}s"),
+        ("status", "kafka"),
+        ("delete", "kafka"),
+    ):
+        if not await _aquifer("link", *arguments, *where):
+            return False
+    await kafka.stop()
+    console.print("Apache Kafka is stopped; the topic is a coordinated one now, and takes writes")
+    return compare(produced, await consume_all(stack.bootstrap, TOPIC, produced, {}, group="moved"))
 
 
 async def _consume_with_java(
     stack: Stack, cluster: KafkaCluster, produced: Outcome, ends: dict[int, int]
 ) -> bool:
-    tools = KafkaTools(cluster.settings.installation, stack.bootstrap)
+    tools = KafkaTools(cluster.settings.installation, cluster.bootstrap)
     scratch = stack.settings.data_dir / "console-consumer.out"
     with console.status("consume from offset 0 (Java console consumer)"):
         consumed = await consume_with_java(tools, TOPIC, ends, scratch)

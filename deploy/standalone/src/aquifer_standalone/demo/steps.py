@@ -122,7 +122,7 @@ async def produce_lines(
 
 
 async def consume_all(
-    bootstrap: str, topic: str, produced: Outcome, cold_below: dict[int, int]
+    bootstrap: str, topic: str, produced: Outcome, cold_below: dict[int, int], group: str = "demo"
 ) -> Outcome:
     """Consumes everything from offset 0 and prints the rate."""
     with _bar() as bar:
@@ -131,7 +131,7 @@ async def consume_all(
             consume,
             bootstrap,
             topic,
-            f"demo-{os.getpid()}",
+            f"{group}-{os.getpid()}",
             produced.end_offsets,
             cold_below=cold_below,
             progress=lambda moved: bar.update(task, completed=moved),

@@ -15,6 +15,11 @@ REQUEST_PARTITIONS: Final = Bound(
 SOURCE_RANGES: Final = Bound(
     "Partitions in a read replica's request for ranges or log ends", 2_000, "partitions", _SPLIT
 )
+LINKS: Final = Bound("Links", 100, "links", "Delete one.")
+LINK_TOPICS: Final = Bound("Topics of a link", 5_000, "topics", "Split the pattern among links.")
+LINK_DEFINITION: Final = Bound(
+    "Definition of a link, with its login", 1 << 19, "bytes", "Use a smaller trust store."
+)
 DELETED_SEGMENTS: Final = Bound("Segments in a request about deletions", 500, "segments", _SPLIT)
 SEGMENT_CHANGES: Final = Bound("Changes in a RecordSegmentChanges request", 128, "changes", _SPLIT)
 DESCRIBED_LOGS: Final = Bound("Logs in a DescribeLogs request", 2_000, "logs", _SPLIT)

@@ -1,6 +1,7 @@
 """Durable state of classic groups, consumer groups (KIP-848) and share groups (KIP-932)."""
 
 import base64
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
@@ -29,6 +30,15 @@ class StoredGroup(NamedTuple):
 
     version: int = 0
     document: str = ""
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether the group has members, or is a share group. Only a document with members is large enough to be packed."""
+        group = json.loads(self.document or "{}")
+        parts = (group, group.get("classic", {}))
+        return group.get("type") == "share" or any(
+            part.get("members") or part.get("packed") for part in parts
+        )
 
 
 def pack_text(text: str) -> str:

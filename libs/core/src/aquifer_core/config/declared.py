@@ -13,6 +13,7 @@ from typing import Final
 from aquifer_core.bounds.stored import REPLICAS
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.config._linked import LINKED, link_of
 from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import (
@@ -56,7 +57,7 @@ _UNUSED: Final = {key: f"aquifer.unused.{key}" for key in DISKLESS_VALUES}
 
 INTERNAL_KEYS: Final = frozenset(
     {
-        *(CONVERSION, DISKLESS_USED, READ_REPLICA_OF, REPLICATION_FACTOR),
+        *(CONVERSION, DISKLESS_USED, LINKED, READ_REPLICA_OF, REPLICATION_FACTOR),
         *_MARKERS.values(),
         *_IMPLIED_MARKERS.values(),
         *_UNUSED.values(),
@@ -78,7 +79,7 @@ def configs_to_store(
         given: The keys that the change names.
 
     Raises:
-        InvalidConfigurationError: The change sets an invalid replication factor.
+        InvalidConfigurationError: The change sets a link or an invalid replication factor.
     """
     configs = _with_mode_deferred(configs, before, given)
     for key, marker in _IMPLIED_MARKERS.items():
@@ -88,6 +89,7 @@ def configs_to_store(
             configs |= {key: _COORDINATED[key], marker: "true"}
     _set_unused_aside(configs, before or {}, given)
     _keep_factor(configs, before or {})
+    _keep_link(configs, before or {})
     stored = {**configs, **implied_configs(configs, before)}
     for key, marker in _MARKERS.items():
         is_declared = key in configs and (
@@ -194,6 +196,14 @@ def _keep_factor(configs: dict[str, str], before: Mapping[str, str]) -> None:
         configs[REPLICATION_FACTOR] = text
         if declared_factor(configs) is None and text != before.get(REPLICATION_FACTOR):
             raise refusal(REPLICATION_FACTOR, text, f"must be between 1 and {REPLICAS.most}")
+
+
+def _keep_link(configs: dict[str, str], before: Mapping[str, str]) -> None:
+    """Keeps a topic's link through a request that replaces all configs. Only the link itself changes it."""
+    if link_of(configs) not in (None, link_of(before)):
+        raise refusal(LINKED, configs[LINKED], "the cluster manages this config; remove it")
+    if link_of(before):
+        configs[LINKED] = before[LINKED]
 
 
 def _has_factor(stored: Mapping[str, str]) -> bool:

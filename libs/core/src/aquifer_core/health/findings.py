@@ -79,6 +79,11 @@ class FindingCode(StrEnum):
     SEGMENTS_DELETED_EARLY = "segments_deleted_early", "warning", "Apache Kafka has deleted segments well within their retention time in the last day. Unless that was meant, look in the trash."
     SOURCE_UNAVAILABLE = "source_unavailable", "error", "A read replica cannot follow or read its source, or its brokers have stopped reporting. The finding has the cause."
     REPLICA_EMPTY = "replica_empty", "warning", "No tiered topic of a read replica's source matches its pattern. Correct the pattern, or enable tiering."
+    LINK_DOWN = "link_down", "error", "No manager runs a link, or it cannot follow its source. The finding has the cause. A warning once all its topics are promoted."
+    LINK_BLOCKED = "link_blocked", "error", "A link cannot copy a topic, for example because the source has lost records or created it again. The finding has the remedy."
+    LINK_BEHIND = "link_behind", "warning", "A linked topic is over five minutes behind its source. See `aquifer link status`."
+    LINK_TOO_LATE = "link_too_late", "warning", "Records have expired at a link's source in the last day before they were copied. Raise the link's rate, or the source's retention."
+    SOURCE_WRITTEN = "source_written", "error", "The source has records that a promoted topic lacks. Move the producer, copy those records, and delete the link."
     # fmt: on
 
     def found(

@@ -126,6 +126,39 @@ def _reassigned(request: Any, response: Any) -> Iterator[Change]:
         }
 
 
+def _put_link(request: Any, _response: Any) -> Iterator[Change]:
+    link = request.link
+    source = ",".join(f"{address.host}:{address.port}" for address in link.bootstrap)
+    yield {"link": link.name, "source": shortened(source), "pattern": shortened(link.topics)}
+
+
+def _deleted_link(request: Any, response: Any) -> Iterator[Change]:
+    yield {"link": request.name} | describe_target(response.access)
+    yield from ({"link": request.name, "topic": name} for name in response.topics)
+
+
+def _followed_topics(request: Any, response: Any) -> Iterator[Change]:
+    for topic in request.topics:
+        if topic.name not in response.problems:
+            yield {
+                "link": request.run.name,
+                "topic": topic.name,
+                "partitions": topic.partitions,
+                "configs": [config_entry(*config) for config in sorted(topic.configs.items())],
+            }
+
+
+def _copied_access(request: Any, response: Any) -> Iterator[Change]:
+    if changed := describe_target(response):
+        yield {"link": request.run.name} | changed
+
+
+def _promoted_topics(request: Any, _response: Any) -> Iterator[Change]:
+    for final in request.topics:
+        topic = final.topic
+        yield {"link": request.run.name, "topic": topic.name, "losses": list(topic.losses)}
+
+
 def _as_requested(request: Any, _response: Any) -> Iterator[Change]:
     yield describe_target(request)
 
@@ -142,6 +175,11 @@ CHANGES: Final[Mapping[str, Callable[[Any, Any], Iterator[Change]]]] = {
     f"{_PACKAGE}.AccessControlService/AlterAccessControl": _as_requested,
     f"{_PACKAGE}.AccessControlService/AlterClientQuotas": _as_requested,
     f"{_PACKAGE}.AccessControlService/ConfirmAccessControl": _as_requested,
+    f"{_PACKAGE}.LinkService/PutLink": _put_link,
+    f"{_PACKAGE}.LinkService/DeleteLink": _deleted_link,
+    f"{_PACKAGE}.LinkService/FollowTopics": _followed_topics,
+    f"{_PACKAGE}.LinkService/CopyAccess": _copied_access,
+    f"{_PACKAGE}.LinkService/SealLinkedTopics": _promoted_topics,
     f"{_PACKAGE}.AuditService/AcceptGaps": _as_requested,
     f"{_PACKAGE}.AuditService/ReviseGaps": _as_requested,
 }

@@ -292,6 +292,11 @@ MERGE_SEGMENTS_SPAN: Final = Span(
     doc="A manager replaces small segments with one.",
     attributes=(*_RECORDS, ERROR_REASON),
 )
+COPY_LINKED_SEGMENT_SPAN: Final = Span(
+    name="copy linked segment",
+    doc="A manager stores records that a link has read from its source.",
+    attributes=(*_RECORDS, SEGMENT_ID, ERROR_REASON),
+)
 COMPACT_SPAN: Final = Span(
     name="compact",
     doc="A manager compacts a partition's segments.",

@@ -70,6 +70,8 @@ class ManifestWriter:
         self._cluster_id = ""
         self._exported_revision = 0
         self._used_percent = 0
+        self._writing = asyncio.Lock()
+        self._confirmations = 0
         self._last_export = _Export(0, -math.inf)
 
     def findings(self) -> Sequence[Finding]:
@@ -104,13 +106,28 @@ class ManifestWriter:
             self._cluster_id, revision = state.cluster_id, state.revision or state.version
             is_changed = revision != self._exported_revision
             if is_changed or now_s >= self._due_s:
-                due_s = await self._write(state.cluster_id, may_wait=not is_changed)
+                async with self._writing:
+                    due_s = await self._write(state.cluster_id, may_wait=not is_changed)
                 self._exported_revision, self._due_s = revision, due_s or now_s + self._interval_s
         except AquiferError as error:
             if not is_unimplemented(error):
                 raise
             logger.info("cluster_manifest_unsupported", remedy="upgrade metadata and storage")
             self._unsupported_until_s = now_s + self._interval_s
+
+    async def write_now(self) -> None:
+        """Returns once the bucket has a manifest with every change that was made before the call.
+
+        Raises:
+            AquiferError: That is not certain.
+        """
+        request = recovery_pb2.DescribeRecoveryRequest()
+        state = await call_unary(self._recovery.DescribeRecovery, request)
+        async with self._writing:
+            before = self._confirmations
+            await self._write(state.cluster_id, may_wait=False)
+            if self._confirmations == before:
+                raise UnavailableError("the cluster manifest was not written; see `aquifer status`")
 
     async def write_last(self) -> None:
         """Writes the latest group offsets as the manager stops, if the services answer at once."""
@@ -164,6 +181,7 @@ class ManifestWriter:
             self._rewrite_due_s = now_s + _REWRITE_INTERVAL_S
         elif not first.is_unchanged:
             logger.error("cluster_manifest_too_large", used_percent=first.used_percent)
+        self._confirmations += bool(data or first.is_unchanged)
         if first.settled_version and self._clock.monotonic_s() >= self._cleanup_due_s:
             await self._delete_hand_overs(cluster_id, first.settled_version)
         return None

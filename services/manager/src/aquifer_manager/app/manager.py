@@ -41,6 +41,8 @@ from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from aquifer_manager.adapters.index_cache import DiskIndexCache
+from aquifer_manager.adapters.links.leases import CLAIM_INTERVAL_S, Links
+from aquifer_manager.adapters.links.parts import LinkParts
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
 from aquifer_manager.adapters.remote_index import IndexStore
 from aquifer_manager.adapters.store_guard import StoreGuard
@@ -185,7 +187,8 @@ class Manager:
         topic = await _failure_topic(settings, stack)
         failures = DeletionFailures(storage, topic, clock=clock)
         channels = self._service_channels(stack, witness)
-        parts = PartsFactory(
+        require_store = StoreGuard(*channels).require if channels else None
+        factory = PartsFactory(
             settings,
             storage,
             metadata,
@@ -195,9 +198,10 @@ class Manager:
             indexes=remote_indexes,
             clock=clock,
             telemetry=self._telemetry,
-            require_store=StoreGuard(*channels).require if channels else None,
+            require_store=require_store,
             declare_starts=SharedDeclarations(channels[0]).declare if channels else None,
-        ).build()
+        )
+        parts = factory.build()
         self.pool = pool = ReaderPool(
             readers=settings.reader_threads, max_pending=settings.reader_max_pending_tasks
         )
@@ -266,6 +270,23 @@ class Manager:
                 ),
             )
             await self._start_wal(stack, wal, epochs)
+            assert require_store is not None
+            link_parts = LinkParts(
+                channels=(metadata_channel, storage_channel),
+                metadata=metadata,
+                storage=storage,
+                history=await _link_history(settings, stack) or (metadata, storage),
+                deletion=factory.deletion,
+                scratch=factory.scratch_file,
+                require_store=require_store,
+                write_manifest=manifests.write_now,
+                clock=clock,
+                telemetry=self._telemetry,
+            )
+            links = await stack.enter_async_context(Links(link_parts))
+            await stack.enter_async_context(
+                self._loop("links", partial(_if_supported, links.claim), CLAIM_INTERVAL_S)
+            )
         await stack.enter_async_context(self.server)
 
     async def _check_clock(self, stack: AsyncExitStack) -> None:
@@ -431,6 +452,19 @@ async def _metadata(settings: ManagerSettings, stack: AsyncExitStack) -> RemoteL
     await role.configure(configs)
     stack.push_async_callback(role.close)
     return role
+
+
+async def _link_history(
+    settings: ManagerSettings, stack: AsyncExitStack
+) -> tuple[RemoteLogMetadataManager, RemoteStorageManager] | None:
+    """Connects to another cluster's services, with no more rights than its read replicas have."""
+    if not settings.link_source_metadata.endpoints:
+        return None
+    theirs = settings.model_copy(
+        update={"metadata": settings.link_source_metadata, "storage": settings.link_source_storage}
+    )
+    with ClusterIdentity(as_read_replica=True).presented():
+        return await _metadata(theirs, stack), await _storage(theirs, stack)
 
 
 async def _failure_topic(

@@ -109,7 +109,7 @@ class PartsFactory:
             new_leaders=self._new_leaders,
         )
         self._observer = LogObserver(self._registry, brokers, clock=clock)
-        self._deletion = SegmentDeletion(
+        self.deletion = SegmentDeletion(
             storage,
             metadata,
             failures,
@@ -124,7 +124,7 @@ class PartsFactory:
         )
         self._copies = SegmentCopy(
             metadata,
-            self._deletion,
+            self.deletion,
             uploads=self._uploads,
             indexes=indexes,
             clock=clock,
@@ -152,7 +152,7 @@ class PartsFactory:
                 self._registry,
                 self._logs,
                 copies=self._copies,
-                deletion=self._deletion,
+                deletion=self.deletion,
                 limits=self._copy_limits,
                 clock=self._clock,
             ),
@@ -180,7 +180,7 @@ class PartsFactory:
             self._registry,
             self._logs,
             self._metadata,
-            self._deletion,
+            self.deletion,
             self._copies,
             summaries=self._summaries,
             successors=Successors(self._storage, self._metadata),
@@ -201,9 +201,9 @@ class PartsFactory:
             registry=self._registry,
             inputs=Inputs(self._storage, quota, clock),
             replacer=Replacer(
-                metadata, self._storage, self._deletion, self._indexes, self._require_store
+                metadata, self._storage, self.deletion, self._indexes, self._require_store
             ),
-            scratch=self._scratch_file,
+            scratch=self.scratch_file,
             buffer_bytes=settings.compaction_buffer_bytes,
             clock=clock,
             telemetry=self._telemetry,
@@ -216,7 +216,8 @@ class PartsFactory:
             may_merge=settings.merge_segments,
         )
 
-    def _scratch_file(self) -> IO[bytes]:
+    def scratch_file(self) -> IO[bytes]:
+        """Opens an empty file that is gone once it is closed."""
         return tempfile.SpooledTemporaryFile(
             _SCRATCH_MEMORY_BYTES, dir=str(self._settings.data_dir)
         )
@@ -280,7 +281,7 @@ class PartsFactory:
             self._storage,
             self._metadata,
             copies=self._copies,
-            deletion=self._deletion,
+            deletion=self.deletion,
             limits=self._copy_limits,
             clock=self._clock,
         )
@@ -309,7 +310,7 @@ class PartsFactory:
     def _partition_deletion(self) -> PartitionDeletionTask:
         return PartitionDeletionTask(
             self._metadata,
-            self._deletion,
+            self.deletion,
             clock=self._clock,
             telemetry=self._telemetry,
             copy_abandoned_after_ms=self._settings.copy_abandoned_after_ms,

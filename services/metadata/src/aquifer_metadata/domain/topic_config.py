@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from aquifer_core.bounds.stored import LIST_CHANGES
 from aquifer_core.cluster_metadata.topology import ConfigChange, ConfigOperation
+from aquifer_core.config._linked import is_being_copied, link_of
 from aquifer_core.config.definitions import ConfigType
 from aquifer_core.config.sizes import check_value_size
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
@@ -49,6 +50,19 @@ def apply_changes(
         else:
             raise _refused(change.key, "is not a list; set it instead")
     return configs
+
+
+def own_configs(configs: Mapping[str, str]) -> dict[str, str]:
+    """The configs of a linked topic that do not come from its source."""
+    return {key: value for key, value in configs.items() if key.startswith("aquifer.")}
+
+
+def check_link_followed(name: str, before: Mapping[str, str], after: Mapping[str, str]) -> None:
+    """Raises `InvalidConfigurationError` for a change of a config that a link takes from its source."""
+    if (linked := link_of(before)) and is_being_copied(before):
+        changed = dict(before.items() ^ after.items())
+        if changed != own_configs(changed):
+            raise InvalidConfigurationError(linked.refusal(name))
 
 
 def _edited_list(value: str, change: ConfigChange) -> str:

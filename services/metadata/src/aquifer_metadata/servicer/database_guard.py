@@ -25,7 +25,7 @@ _NO_NEW_POSITION: Final = (
     # An idle or waiting process repeats these. Their loss is harmless, and must not cost a rebuild.
     *("Heartbeat", "ClaimBrokerId", "ClaimShards", "ReportClock", "ReportLocalLogs"),
     *("ExpireTransactions", "ApplyWalReport", "AdmitNewCluster", "ReportKafka", "ClaimKafka"),
-    *("ReportReadReplica", "RecordKnownBounds"),
+    *("ReportReadReplica", "RecordKnownBounds", "ClaimLinks"),
     # These commit a position themselves, except in a dry run.
     *("RestoreCluster", "CompleteSegmentRebuild"),
 )

@@ -116,7 +116,7 @@ class ShardLinks:
             link.committer.abandon(stored)
 
     def _add(self, partition: Partition) -> None:
-        if isinstance(partition, CoordinatedPartition):
+        if isinstance(partition, CoordinatedPartition) and partition.writes_batches:
             tip, shard = partition.topic_id_partition, partition.info.shard
             # A topic that is deleted, and created again under its id, may have other shards.
             if self._hosted.get(tip, shard) != shard:

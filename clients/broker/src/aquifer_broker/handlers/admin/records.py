@@ -94,7 +94,7 @@ class DeleteRecordsHandler(ApiHandler):
         if isinstance(hosted := self._services.partitions.serving(*key), ErrorCode):
             return hosted
         log = hosted.log
-        if log.config.compact and not log.config.delete:
+        if log.config.is_linked or (log.config.compact and not log.config.delete):
             return ErrorCode.policy_violation
         if offset == _TO_HIGH_WATERMARK:
             offset = log.high_watermark

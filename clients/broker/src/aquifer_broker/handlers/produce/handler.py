@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 import structlog
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config._linked import Linked, link_of
 from aquifer_core.errors import AquiferError, InvalidRequestError, StaleLeaderEpochError
 from aquifer_core.ids import shared_partition
 from aquifer_rpc.telemetry.sampling import current_rule
@@ -76,6 +77,7 @@ class _Target(NamedTuple):
     key: TopicKey
     topic: TopicInfo | ErrorCode
     kind: TopicKind = TopicKind()
+    linked: Linked | None = None
 
 
 class ProduceHandler:
@@ -193,7 +195,7 @@ class ProduceHandler:
         outcomes: list[_Outcome] = []
         if not (kind.is_diskless and isinstance(topic, TopicInfo) and call.body.acks in _ACKS):
             return outcomes
-        while (start := len(outcomes)) < len(batches) and not view.is_draining:
+        while (start := len(outcomes)) < len(batches) and not (view.is_draining or target.linked):
             if (config := diskless.config_for_runs(topic)) is None:
                 break
             run = batches[start : start + _RUN_BATCHES]
@@ -269,6 +271,8 @@ class ProduceHandler:
         self, call: Call[ProduceRequest], target: _Target, index: int, code: ErrorCode
     ) -> PartitionResponse:
         topic = target.topic
+        if code is ErrorCode.policy_violation and target.linked and isinstance(topic, TopicInfo):
+            return refused(index, code, target.linked.refusal(topic.name))
         if (
             code is ErrorCode.not_leader_or_follower
             and isinstance(topic, TopicInfo)
@@ -282,7 +286,7 @@ class ProduceHandler:
         if (topic.name if topic else key) in INTERNAL_TOPICS:
             return _Target(key, ErrorCode.invalid_topic_exception)
         if topic is not None:
-            return _Target(key, topic, kind_of(topic.configs))
+            return _Target(key, topic, kind_of(topic.configs), link_of(topic.configs))
         if isinstance(key, str):
             return _Target(key, ErrorCode.unknown_topic_or_partition)
         return _Target(key, ErrorCode.unknown_topic_id)
@@ -299,6 +303,10 @@ class ProduceHandler:
         topic = target.topic
         if not isinstance(topic, TopicInfo):
             return topic
+        if target.linked and topic.partition(data.index):
+            # A sealed topic is about to be writable, so its producers retry.
+            is_sealed = target.linked.is_sealed
+            return ErrorCode.not_leader_or_follower if is_sealed else ErrorCode.policy_violation
         services, kind = self._services, target.kind
         if kind.is_diskless and (info := topic.partition(data.index)) is not None:
             # With acks=0 a refusal would lose the batch.

@@ -11,6 +11,7 @@ from aquifer_core.bounds.coordination import (
 )
 from aquifer_core.cluster_metadata.topology import GroupOffset
 from aquifer_core.cluster_metadata.transactions import NO_PRODUCER, ProducerIdentity
+from aquifer_core.config._linked import is_being_copied
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.classic.values import MemberIdentity
@@ -75,7 +76,15 @@ class AddPartitionsToTxnHandler(ApiHandler):
             if (topic := self._services.view.topic(name)) and topic.partition(index)
         }
         results = dict.fromkeys(known, ErrorCode.operation_not_attempted)
-        if len(known) == len(codes):
+        # A linked partition has no log that could take the marker.
+        linked = [
+            partition
+            for partition in known
+            if (topic := self._services.view.topic(partition.topic))
+            and is_being_copied(topic.configs)
+        ]
+        results |= dict.fromkeys(linked, ErrorCode.policy_violation)
+        if len(known) == len(codes) and not linked:
             try:
                 results = await self._services.transactions.coordinator.verify(
                     key, producer, known, add=add

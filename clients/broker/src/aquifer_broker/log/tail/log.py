@@ -199,6 +199,9 @@ class Tail(Log):
         min_one_batch: bool = True,
         isolation: FetchIsolation = FetchIsolation.HIGH_WATERMARK,
     ) -> LogRead:
+        if self.config.is_linked:
+            # A consumer may come from the source with an offset that has yet to be copied.
+            fetch_offset = min(fetch_offset, self.log_end_offset)
         if self._state.local_log_start_offset <= fetch_offset:
             await self._unfolded(fetch_offset)
         if not self._is_online:

@@ -55,7 +55,8 @@ class HostedRoles:
         return hosted
 
     def _config(self, config: LogConfig) -> TopicConfig:
-        if not config.delete:
+        # A linked log starts where its source does.
+        if config.is_linked or not config.delete:
             # Also the manager's own limits give way to a topic's.
             config = replace(
                 config,

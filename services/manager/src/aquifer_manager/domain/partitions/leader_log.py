@@ -133,12 +133,13 @@ class LeaderLogs:
     async def _catch_up(
         self, assignment: Assignment, log: LogDescription, max_segments: int
     ) -> LogDescription:
-        """Handles a broker whose highest remote offset is ahead, as after copies by another manager."""
+        """Handles a broker whose highest remote offset is ahead, as after copies by another manager or a link."""
         work = assignment.work
         highest = await self._highest_remote_offset(assignment, log)
         if work.copied_offset is None or highest <= work.copied_offset:
             return log
         work.copied_offset = highest
+        work.copied_segments += 1
         self._activate(assignment, TaskType.REWRITE)
         self._activate(assignment, TaskType.EXPIRATION)
         return await self.describe(

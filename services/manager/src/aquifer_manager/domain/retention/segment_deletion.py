@@ -4,8 +4,13 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import structlog
 from aquifer_core.capabilities._bulk_deletion import BulkDeletion, DeletionStep
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import (
+    AquiferError,
+    InvalidStateTransitionError,
+    RemoteResourceNotFoundError,
+)
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.remote_log.segment_lifecycle import COPY_FAILED
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -57,6 +62,19 @@ class SegmentDeletion:
         await self.mark(segment, reason=reason, broker_id=broker_id, leader_epoch=leader_epoch)
         await self.delete_objects(segment)
         await self.finish(segment, reason=reason, broker_id=broker_id, leader_epoch=leader_epoch)
+
+    async def roll_back(self, segment: RemoteLogSegmentMetadata) -> None:
+        """Deletes an upload unless it was committed. Expiration deletes it once more, in case it is still in flight."""
+        try:
+            await self.mark(
+                segment, reason=COPY_FAILED, broker_id=segment.broker_id, leader_epoch=None
+            )
+        except RemoteResourceNotFoundError:
+            return  # a database that does not know it proves nothing
+        except InvalidStateTransitionError as error:
+            if error.metadata.get("from") != RemoteLogSegmentState.DELETE_SEGMENT_FINISHED.name:
+                return
+        await self.delete_objects(segment)
 
     def last_failure_ms(self, segment: RemoteLogSegmentMetadata) -> int:
         """Wall-clock time of a segment's last failed deletion here, or 0; used to retry failures last."""

@@ -1,26 +1,23 @@
-"""Assembles a rewritten segment in a scratch file, because its size is declared before it is uploaded."""
+"""Assembles the segment that replaces others."""
 
-import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import IO, Final
+from typing import IO
 
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.formats.indexes.builder import IndexBuilder
-from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, encode_entry
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.ids import RemoteLogSegmentId
-from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata, SegmentRewrite
+from aquifer_core.segment import RemoteLogSegmentMetadata, SegmentRewrite
 
+from aquifer_manager.domain.rewrite.segment_file import SegmentFile
 from aquifer_manager.domain.rewrite.stretches import Stretch
-
-_PIECE_BYTES: Final = 1 << 20
 
 BatchRule = Callable[[RecordBatch], RecordBatch | None]
 """Returns the same batch, a rewritten one, or None to drop it."""
 
 
-class Output:
-    """A rewritten segment that is being assembled. Once all batches are added, it implements `LogSource`.
+class Output(SegmentFile):
+    """A rewritten segment that is being assembled.
 
     Attributes:
         is_changed: The rule has rewritten or dropped a batch.
@@ -35,12 +32,9 @@ class Output:
         index_interval_bytes: int,
     ) -> None:
         """`aborted` has the transactions whose markers are in the inputs."""
+        super().__init__(inputs[0].start, aborted, file, index_interval_bytes)
         self.inputs = inputs
-        self.size_bytes = 0
         self.is_changed = self.has_transactions = False
-        self._file = file
-        self._aborted = {transaction.last_offset: transaction for transaction in aborted}
-        self._indexes = IndexBuilder(inputs[0].start, index_interval_bytes)
 
     def add(self, batches: Iterable[RecordBatch], rule: BatchRule | None) -> None:
         """Appends the batches that the rule keeps. This blocks on the scratch file."""
@@ -49,10 +43,9 @@ class Output:
             kept = batch if rule is None else rule(batch)
             self.is_changed |= kept is not batch
             if kept is None:
-                self._aborted.pop(batch.base_offset, None)
-                continue
-            self._indexes.add(self.size_bytes, kept.last_offset, kept.max_timestamp_ms)
-            self.size_bytes += self._file.write(kept.data)
+                self.aborted.pop(batch.base_offset, None)
+            else:
+                self.append(kept)
 
     def metadata(
         self, rewrite: SegmentRewrite, broker_id: int, now_ms: int
@@ -63,8 +56,8 @@ class Output:
         for segment in segments:
             epochs = {**segment.segment_leader_epochs, **epochs}
         newest_ms = max(stretch.newest_ms for stretch in self.inputs)
-        if self.is_changed and self._indexes.max_timestamp_ms >= 0:
-            newest_ms = self._indexes.max_timestamp_ms
+        if self.is_changed and self.max_timestamp_ms >= 0:
+            newest_ms = self.max_timestamp_ms
         oldest_ms = min(stretch.rewrite.oldest_timestamp_ms for stretch in self.inputs)
         return RemoteLogSegmentMetadata(
             segment_id=RemoteLogSegmentId.generate(segments[0].topic_id_partition),
@@ -75,23 +68,6 @@ class Output:
             event_timestamp_ms=now_ms,
             segment_size_bytes=self.size_bytes,
             segment_leader_epochs=epochs,
-            txn_index_empty=not self._aborted,
+            txn_index_empty=not self.aborted,
             rewrite=replace(rewrite, oldest_timestamp_ms=oldest_ms),
         )
-
-    def data(self, *, producer_snapshot: bytes | None, leader_epochs: bytes) -> LogSegmentData:
-        """The parts to upload, given those of the last input."""
-        offset_index, time_index = self._indexes.finish()
-        return LogSegmentData(
-            log_segment=self,
-            offset_index=offset_index,
-            time_index=time_index,
-            transaction_index=b"".join(map(encode_entry, self._aborted.values())) or None,
-            producer_snapshot=producer_snapshot,
-            leader_epochs=leader_epochs,
-        )
-
-    async def chunks(self) -> AsyncIterator[bytes | memoryview]:
-        await asyncio.to_thread(self._file.seek, 0)
-        while piece := await asyncio.to_thread(self._file.read, _PIECE_BYTES):
-            yield piece

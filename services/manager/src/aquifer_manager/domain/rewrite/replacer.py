@@ -9,15 +9,8 @@ from dataclasses import replace
 
 import structlog
 from aquifer_core.capabilities.segment_replacement import Replacement, SegmentReplacement
-from aquifer_core.errors import (
-    AquiferError,
-    ErrorReason,
-    InvalidStateTransitionError,
-    PreconditionError,
-    RemoteResourceNotFoundError,
-)
+from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 from aquifer_core.ports import RemoteStorageManager
-from aquifer_core.remote_log.segment_lifecycle import COPY_FAILED
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 
@@ -86,14 +79,5 @@ class Replacer:
         return output
 
     async def roll_back(self, output: RemoteLogSegmentMetadata) -> None:
-        """Deletes an output unless it was committed. Expiration deletes it once more, in case its upload is still in flight."""
-        try:
-            await self._deletion.mark(
-                output, reason=COPY_FAILED, broker_id=output.broker_id, leader_epoch=None
-            )
-        except RemoteResourceNotFoundError:
-            return  # a database that does not know it proves nothing
-        except InvalidStateTransitionError as error:
-            if error.metadata.get("from") != RemoteLogSegmentState.DELETE_SEGMENT_FINISHED.name:
-                return
-        await self._deletion.delete_objects(output)
+        """Deletes an output unless it was committed."""
+        await self._deletion.roll_back(output)

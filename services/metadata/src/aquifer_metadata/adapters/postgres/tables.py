@@ -267,6 +267,7 @@ topic = Table(
     Index(
         "topic_paused", "topic_id", postgresql_where=text("configs ? 'aquifer.expiration.paused'")
     ),
+    Index("topic_linked", "topic_id", postgresql_where=text("configs ? 'aquifer.linked.topic'")),
     Index("topic_diskless", "topic_id", postgresql_where=text("configs ? 'diskless.enable'")),
     Index(
         "topic_of_metadata",
@@ -729,4 +730,25 @@ read_replica = Table(
     Column("source_cluster_id", Text, nullable=False),
     Column("reported_at", DateTime(timezone=True), nullable=False),
     Column("report", LargeBinary, nullable=False),
+)
+
+link = Table(
+    "link",
+    metadata,
+    Column("name", Text, primary_key=True),
+    # A `StoredLink` message.
+    Column("document", JSONB, nullable=False),
+)
+
+# What a rebuild does not need of a link. Times are the database's.
+link_run = Table(
+    "link_run",
+    metadata,
+    Column("name", Text, primary_key=True),
+    Column("owner", Text, nullable=False),
+    Column("claimed_ms", BigInteger, nullable=False),
+    Column("report", LargeBinary),
+    Column("reported_ms", BigInteger, nullable=False),
+    Column("promotion", LargeBinary),
+    Column("requested_ms", BigInteger),
 )

@@ -8,6 +8,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP, EXPIRATION_PAUSED, LocalLog
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
+from aquifer_core.config._linked import LINKED
 from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
@@ -315,6 +316,8 @@ def _configs(topic: TopicEvidence) -> dict[str, str]:
         configs |= {DISKLESS_ENABLE: "true", _TIERED: "true", CONVERSION: str(Conversion())}
     elif topic.shows_tiering:
         configs[_TIERED] = "true"
+    if topic.journal:
+        configs.pop(LINKED, None)  # Only a promotion gives a linked topic its logs.
     if topic.is_coordinated:
         configs.pop(CONVERSION, None)
         configs |= {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator", _TIERED: "true"}

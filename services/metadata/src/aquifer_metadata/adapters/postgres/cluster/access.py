@@ -88,13 +88,13 @@ class SqlAccessStore:
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
-            await _apply(
+            await apply_rows(
                 connection,
                 acl,
                 change.removed_acls,
                 [binding._asdict() for binding in change.added_acls],
             )
-            await _apply(
+            await apply_rows(
                 connection,
                 scram_credential,
                 [*change.removed_credentials, *replaced],
@@ -110,22 +110,15 @@ class SqlAccessStore:
     async def sync_quotas(self, cached_version: int | None) -> QuotaState | None:
         if await self._database.read(_quota_version) == cached_version:
             return None
-        return await self._database.snapshot(_quota_state)
+        return await self._database.snapshot(load_quotas)
 
     async def alter_quotas(self, changes: QuotaChanges) -> None:
         for key, bytes_per_s in changes.items():
             key.validate(bytes_per_s)
-        names = client_quota.columns.keys()
-        rows = [
-            dict(zip(names, (*_quota_row_key(key), bytes_per_s), strict=True))
-            for key, bytes_per_s in changes.items()
-            if bytes_per_s is not None
-        ]
 
         async def work(connection: AsyncConnection) -> None:
             transaction = await change_log.begin(connection)
-            await _apply(connection, client_quota, list(map(_quota_row_key, changes)), rows)
-            await advance_quotas(connection)
+            await change_quotas(connection, changes)
             await transaction.finish(force=True)
 
         if changes:
@@ -171,18 +164,31 @@ async def advance_access(
     )
 
 
+async def change_quotas(connection: AsyncConnection, changes: QuotaChanges) -> None:
+    """Stores valid changes of quotas. Call it under the cluster's lock."""
+    names = client_quota.columns.keys()
+    rows = [
+        dict(zip(names, (*_quota_row_key(key), bytes_per_s), strict=True))
+        for key, bytes_per_s in changes.items()
+        if bytes_per_s is not None
+    ]
+    await apply_rows(connection, client_quota, list(map(_quota_row_key, changes)), rows)
+    await advance_quotas(connection)
+
+
 async def advance_quotas(connection: AsyncConnection) -> None:
     """Raises the version of the quotas. It is separate, because raising that of the ACLs could hide a rollback of the ACLs."""
     version = func.greatest(cluster.c.quota_version, _NOW_MICROS) + 1
     await connection.execute(update(cluster).values(quota_version=version))
 
 
-async def _apply(
+async def apply_rows(
     connection: AsyncConnection,
     table: Table,
     removed_keys: Sequence[Sequence[object]],
     added_rows: Sequence[Mapping[str, Any]],
 ) -> None:
+    """Removes and adds ACLs, credentials or quotas. Raises `InvalidRequestError` if there are then too many."""
     if removed_keys:
         names = [column.name for column in table.primary_key]
         await connection.execute(
@@ -225,7 +231,8 @@ async def _quota_version(connection: AsyncConnection) -> int:
     return await connection.scalar(select(cluster.c.quota_version)) or 0
 
 
-async def _quota_state(connection: AsyncConnection) -> QuotaState:
+async def load_quotas(connection: AsyncConnection) -> QuotaState:
+    """Reads all quotas."""
     quotas = {
         QuotaKey(
             row.quota_type,

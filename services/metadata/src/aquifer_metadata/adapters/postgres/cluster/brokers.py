@@ -50,6 +50,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.journal.shard_choice import check_knows_shards
+from aquifer_metadata.adapters.postgres.links.guards import check_serves_links
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_same_kind
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import (
@@ -145,6 +146,7 @@ class SqlBrokerStore:
                 return await self._registered_again(changes, existing, broker_)
             await check_may_register(connection, broker_)
             await check_knows_shards(connection, broker_)
+            await check_serves_links(connection, broker_)
             await check_same_kind(connection, broker_)
             if existing is not None:
                 _refuse_older(existing, broker_)

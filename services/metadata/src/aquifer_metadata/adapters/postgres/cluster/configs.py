@@ -33,7 +33,7 @@ from aquifer_metadata.adapters.postgres.tables import broker, broker_config, top
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.metadata_topic import check_protected_configs
-from aquifer_metadata.domain.topic_config import apply_changes
+from aquifer_metadata.domain.topic_config import apply_changes, check_link_followed
 
 
 class _Origin(TypedDict):
@@ -78,6 +78,7 @@ class SqlConfigStore:
                 configs = configs_to_store(configs, before, {change.key for change in changes})
                 await admit_conversion(connection, resource.name, before=before, after=configs)
                 check_protected_configs(before, configs)
+                check_link_followed(resource.name, before, configs)
                 defaults.check(configs, before)
                 await check_may_compact(connection, configs, before)
                 await self._switch_tiering(

@@ -37,6 +37,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.cluster.topics import insert_topics
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
+from aquifer_metadata.adapters.postgres.links.guards import check_no_link
 from aquifer_metadata.adapters.postgres.remote_log import references, write_statements
 from aquifer_metadata.adapters.postgres.remote_log.ownership import SqlSegmentOwnership
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_values
@@ -91,6 +92,7 @@ class SqlMetadataTopicStore:
                 )
             await _check_name(connection, new.name)
             await check_may_export(connection)
+            await check_no_link(connection)
             if not validate_only:
                 await self._insert(changes, new, TopicState.NEW)
 
@@ -109,6 +111,7 @@ class SqlMetadataTopicStore:
                 changes.deleted_topic_ids.add(topic_id)
             await _check_name(connection, new.name)
             await check_may_export(connection)
+            await check_no_link(connection)
             await self._insert(changes, new, TopicState.EXPORTING)
 
         await self._change(work)

@@ -19,6 +19,7 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicPartition,
 )
+from aquifer_core.config._linked import LINKED
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
@@ -84,8 +85,14 @@ INSERT INTO topic_partition ({_STATE_COLUMNS})
 SELECT {_STATE_COLUMNS} FROM jsonb_populate_recordset(CAST(NULL AS topic_partition), CAST(:rows AS jsonb))
 """)
 
+# A linked topic has no log in the journal yet.
+_LINKED_IDS: Final = text(f"SELECT topic_id FROM topic WHERE configs ? '{LINKED}'").columns(
+    topic.c.topic_id
+)
 IS_COORDINATED: Final = (
-    topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id)) | IS_READ_REPLICA
+    topic_partition.c.topic_id.in_(select(coordinated_log.c.topic_id))
+    | topic_partition.c.topic_id.in_(_LINKED_IDS)
+    | IS_READ_REPLICA
 )
 """Matches partitions that have a single serving broker instead of replicas: coordinated ones, and those of a read replica."""
 

@@ -18,6 +18,7 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicResult,
 )
+from aquifer_core.config._linked import is_being_copied, link_of
 from aquifer_core.config.declared import configs_to_store, with_factor
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import (
@@ -172,35 +173,41 @@ class SqlTopicStore:
 
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
-            named = has_text_of(topic.c.name, names)
-            named |= has_id_of(topic.c.topic_id, map(to_uuid, topic_ids))
-            rows = await connection.execute(select(topic.c.topic_id, topic.c.name).where(named))
-            name_of = {row.topic_id: row.name for row in rows}
-            id_of = {name: topic_id for topic_id, name in name_of.items()}
-            keys = (STATE_CONFIG, REMOTE_STORAGE_ENABLE, TRASH_ENABLE)
-            configs = await load_some_configs(connection, keys, named)
-            gone: dict[uuid.UUID, str] = {}
-
-            def deleted(
-                topic_id: uuid.UUID | None, name: str, asked: KafkaUuid | None
-            ) -> TopicResult:
-                if topic_id is None or topic_id not in name_of or topic_id in gone:
-                    return TopicResult.failed(name, _no_topic(str(asked or name)), asked)
-                name = name_of[topic_id]
-                if error := in_use_error(name, configs[topic_id]):
-                    return TopicResult.failed(name, error, asked)
-                gone[topic_id] = name
-                return TopicResult(name=name, topic_id=from_uuid(topic_id))
-
-            results = [deleted(id_of.get(name), name, None) for name in names]
-            results += [deleted(to_uuid(topic_id), "", topic_id) for topic_id in topic_ids]
-            tiered = {topic_id for topic_id in gone if REMOTE_STORAGE_ENABLE in configs[topic_id]}
-            final = await self._keep(connection, gone, configs)
-            await self._remove(changes, gone, tiered)
-            await deleted_topics.make_due(connection, final)
+            results = await self.delete_within(changes, names, topic_ids)
             return TopicResults(results=tuple(results), version=await changes.finish())
 
         return await self._write(work)
+
+    async def delete_within(
+        self, changes: ClusterTransaction, names: Sequence[str], topic_ids: Sequence[KafkaUuid]
+    ) -> list[TopicResult]:
+        """Deletes topics as part of a larger change."""
+        connection = changes.connection
+        named = has_text_of(topic.c.name, names)
+        named |= has_id_of(topic.c.topic_id, map(to_uuid, topic_ids))
+        rows = await connection.execute(select(topic.c.topic_id, topic.c.name).where(named))
+        name_of = {row.topic_id: row.name for row in rows}
+        id_of = {name: topic_id for topic_id, name in name_of.items()}
+        keys = (STATE_CONFIG, REMOTE_STORAGE_ENABLE, TRASH_ENABLE)
+        configs = await load_some_configs(connection, keys, named)
+        gone: dict[uuid.UUID, str] = {}
+
+        def deleted(topic_id: uuid.UUID | None, name: str, asked: KafkaUuid | None) -> TopicResult:
+            if topic_id is None or topic_id not in name_of or topic_id in gone:
+                return TopicResult.failed(name, _no_topic(str(asked or name)), asked)
+            name = name_of[topic_id]
+            if error := in_use_error(name, configs[topic_id]):
+                return TopicResult.failed(name, error, asked)
+            gone[topic_id] = name
+            return TopicResult(name=name, topic_id=from_uuid(topic_id))
+
+        results = [deleted(id_of.get(name), name, None) for name in names]
+        results += [deleted(to_uuid(topic_id), "", topic_id) for topic_id in topic_ids]
+        tiered = {topic_id for topic_id in gone if REMOTE_STORAGE_ENABLE in configs[topic_id]}
+        final = await self._keep(connection, gone, configs)
+        await self._remove(changes, gone, tiered)
+        await deleted_topics.make_due(connection, final)
+        return results
 
     async def add_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool
@@ -450,6 +457,8 @@ async def _grown(
     try:
         if refusal := in_use_error(existing.name, existing.configs):
             raise refusal
+        if linked := link_of(existing.configs):
+            raise InvalidRequestError(linked.refusal(existing.name))
         added = await factory.of_grown(changes.connection, existing, new)
     except AquiferError as error:
         return TopicResult.failed(new.name, error)
@@ -530,7 +539,7 @@ async def insert_topics(changes: ClusterTransaction, topics: Collection[TopicInf
         [
             (topic_id, partition.partition)
             for topic_id, made in by_id.items()
-            if is_coordinated(made.configs)
+            if is_coordinated(made.configs) and not is_being_copied(made.configs)
             for partition in made.partitions
         ],
     )

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from aquifer_core.config._linked import LINKED
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.journal.store import LEASE_S
@@ -22,7 +23,7 @@ SELECT cluster_id,
    WHERE seen_at > now() - interval '{LEASE_S} seconds' AND impediment <> '') AS impediments,
   ARRAY(
     SELECT DISTINCT t.name FROM topic t JOIN topic_partition p USING (topic_id)
-    WHERE trim(t.configs ->> '{DISKLESS_MODE}') = 'coordinator' AND NOT EXISTS (
+    WHERE trim(t.configs ->> '{DISKLESS_MODE}') = 'coordinator' AND NOT t.configs ? '{LINKED}' AND NOT EXISTS (
       SELECT FROM coordinated_log l JOIN journal_shard USING (shard)
       WHERE (l.topic_id, l.partition) = (p.topic_id, p.partition))
     ORDER BY 1 LIMIT 5) AS topics_without_log

@@ -117,14 +117,9 @@ class SqlReadReplicaSource:
         return await self._database.read(work)
 
     async def ranges(self, partitions: Sequence[tuple[KafkaUuid, int]]) -> list[SourceRange]:
-        values = {
-            "topic_ids": [to_uuid(topic_id) for topic_id, _ in partitions],
-            "partitions": [number for _, number in partitions],
-        }
-
         async def work(connection: AsyncConnection) -> list[SourceRange]:
             await check_not_recovering(connection)
-            return list(map(_range, await connection.execute(_RANGES, values)))
+            return await load_ranges(connection, partitions)
 
         return await self._database.read(work)
 
@@ -144,6 +139,17 @@ class SqlReadReplicaSource:
             RecentReport(row.report, row.age_ms, list(map(from_uuid, row.topic_ids)))
             for row in await self._database.rows(_RECENT_REPORTS, values)
         ]
+
+
+async def load_ranges(
+    connection: AsyncConnection, partitions: Sequence[tuple[KafkaUuid, int]]
+) -> list[SourceRange]:
+    """Returns the tiered offsets of partitions, which are given as topic id and number."""
+    values = {
+        "topic_ids": [to_uuid(topic_id) for topic_id, _ in partitions],
+        "partitions": [number for _, number in partitions],
+    }
+    return list(map(_range, await connection.execute(_RANGES, values)))
 
 
 def _chosen(cluster_id: str, clusters: Sequence[Row[Any]]) -> Row[Any]:

@@ -6,6 +6,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import LocalLog
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config._linked import is_being_copied
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -172,7 +173,7 @@ async def _align_logs(
     partitions = [
         (to_uuid(topic.topic_id), partition.partition)
         for candidate, topic in zip(evidence, topics, strict=True)
-        if candidate.is_coordinated
+        if candidate.is_coordinated and not is_being_copied(topic.configs)
         for partition in topic.partitions
     ]
     await keep_only_logs_of(connection, {topic_id for topic_id, _ in partitions})

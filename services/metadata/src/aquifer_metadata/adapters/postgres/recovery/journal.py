@@ -8,6 +8,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.config._linked import is_being_copied
 from aquifer_core.config.topic import is_compacted_remotely, is_coordinated
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
 from aquifer_core.journal._shards import FIRST_SHARD
@@ -70,7 +71,8 @@ def known_logs(
             accepted[key, gap.partition].append(gap._asdict())
     logs = []
     for topic in newest.topics:
-        for partition in topic.partitions if is_coordinated(topic.configs) else ():
+        has_logs = is_coordinated(topic.configs) and not is_being_copied(topic.configs)
+        for partition in topic.partitions if has_logs else ():
             old = written.get((topic.topic_id, partition.partition))
             starts = (
                 partition.log_start_offset,

@@ -153,6 +153,11 @@ class _ClientQuota(BaseModel):
     bytes_per_second: float
 
 
+class _Link(BaseModel):
+    name: str
+    document: dict[str, Any]
+
+
 class ClusterManifest(_Header):
     """The cluster metadata that segments cannot supply. Leaders and ISRs are omitted: a stale copy of them is unsafe.
 
@@ -179,6 +184,7 @@ class ClusterManifest(_Header):
     deleted_topics: list[_DeletedTopic] = []
     acls: list[_Acl] = []
     client_quotas: list[_ClientQuota] = []
+    links: list[_Link] = []
     defaults: dict[str, str] = {}
     gaps: list[_Gap] = []
     bounds: list[_Bounds] = []
@@ -194,6 +200,7 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
     "deleted_topics": tables.deleted_topic,
     "acls": tables.acl,
     "client_quotas": tables.client_quota,
+    "links": tables.link,
 }
 """Manifest fields that hold the rows of a table. A restore replaces the table's contents."""
 

@@ -36,7 +36,7 @@ _SWEEP_INTERVAL_S: Final = 6 * 3600.0
 """Everything is read again this often, in case something was changed with the triggers disabled."""
 _KEYS_PER_STEP: Final = 100
 _ROWS_PER_STEP: Final = 2000
-_SETTINGS: Final = ("broker_configs", "task_pauses", "acls", "client_quotas")
+_SETTINGS: Final = ("broker_configs", "task_pauses", "acls", "client_quotas", "links")
 _MODELS: Final[Mapping[str, type[BaseModel]]] = {
     name: get_args(manifest.ClusterManifest.model_fields[name].annotation)[0]
     for name in ("topics", "bounds", "gaps", *manifest.COPIED_TABLES)

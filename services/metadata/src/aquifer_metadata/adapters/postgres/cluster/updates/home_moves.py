@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo
+from aquifer_core.config._linked import LINKED
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -38,7 +39,8 @@ SELECT topic_id, name, coalesce(numbers, '{{}}'), coalesce(homes, '{{}}'), coale
 FROM (
   SELECT topic_id, name FROM topic t
   WHERE (CAST(:after AS uuid) IS NULL OR topic_id > :after) AND (
-    EXISTS (SELECT FROM read_replica) OR (SELECT true FROM coordinated_log l WHERE l.topic_id = t.topic_id LIMIT 1))
+    EXISTS (SELECT FROM read_replica) OR configs ? '{LINKED}'
+    OR (SELECT true FROM coordinated_log l WHERE l.topic_id = t.topic_id LIMIT 1))
   ORDER BY topic_id LIMIT {_TOPICS_PER_STEP}) t, LATERAL (
   SELECT array_agg(partition ORDER BY partition) AS numbers, array_agg(leader ORDER BY partition) AS homes,
     array_agg(partition) FILTER (WHERE NOT ({_IS_PLAIN})) AS unusual

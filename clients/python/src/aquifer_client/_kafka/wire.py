@@ -15,7 +15,7 @@ import typing
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from aiokafka import errors  # type: ignore[import-untyped]
 from aiokafka.conn import AIOKafkaConnection, OAuthAuthenticator  # type: ignore[import-untyped]
@@ -29,13 +29,16 @@ from aquifer_core.errors import (
 )
 from aquifer_core.text.escaping import shortened
 from kio.index import load_request_schema, load_response_from_request
-from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssignment
 from kio.schema.index import api_key_map
 from kio.serial import entity_reader, entity_writer
-from kio.serial.errors import SerialError
 
-from aquifer_admin.kafka.failures import UnreachableError, UnsupportedError
-from aquifer_admin.kafka.settings import CLIENT_ID, Address, Security, address_text
+from aquifer_client._kafka.brokers import (
+    CLIENT_ID,
+    Address,
+    UnreachableError,
+    UnsupportedError,
+    address_text,
+)
 
 # It would be printed for every connection, and only a user who set SASL_PLAINTEXT can get it.
 logging.getLogger("aiokafka.conn").addFilter(lambda record: "in the clear" not in str(record.msg))
@@ -55,8 +58,10 @@ _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
     "describe_configs": (4,),
     "describe_groups": (5,),
     "describe_log_dirs": (4,),
+    "describe_producers": (0,),
     "describe_share_group_offsets": (1, 0),
     "describe_user_scram_credentials": (0,),
+    "fetch": (13,),
     "find_coordinator": (4,),
     "list_groups": (5, 4),
     "list_offsets": (9, 8, 7),
@@ -69,10 +74,30 @@ _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
 """By preference. All are flexible versions, and the versions of a request have the same fields."""
 
 
-class Connections:
+class Login(Protocol):
+    """A security protocol, with the `security_arguments` for it."""
+
+    protocol: str
+    aiokafka: dict[str, Any]
+
+
+L = TypeVar("L", bound=Login)
+
+
+class Connections(Generic[L]):
     """One connection per address, opened on first use and after a failure."""
 
-    def __init__(self, security: Security, timeout_s: float) -> None:
+    def __init__(
+        self,
+        security: L,
+        timeout_s: float,
+        *,
+        address_option: str = "--bootstrap",
+        if_silent: str = "check the address, or increase --timeout",
+    ) -> None:
+        """`address_option` and `if_silent` go into the remedies of errors."""
+        self._address_option = address_option
+        self._if_silent = if_silent
         self.security = security
         self._timeout_s = timeout_s
         self._tokens = security.aiokafka.get("sasl_oauth_token_provider")
@@ -166,12 +191,12 @@ class Connections:
             raise closed from error
         except TimeoutError as error:
             raise UnreachableError(
-                f"{where}: no response in {self._timeout_s:g} s; check the address, or increase --timeout",
+                f"{where}: no response in {self._timeout_s:g} s; {self._if_silent}",
                 reason=ErrorReason.DEADLINE_EXCEEDED,
             ) from error
         except (OSError, UnicodeError) as error:
             raise UnreachableError(
-                f"{where}: unreachable ({_cause(error)}); start it, or set its address with --bootstrap"
+                f"{where}: unreachable ({_cause(error)}); start it, or set its address with {self._address_option}"
             ) from error
         except errors.KafkaError as error:
             if getattr(error, "errno", None) != 58:  # SASL_AUTHENTICATION_FAILED
@@ -184,16 +209,6 @@ class Connections:
             raise UnauthenticatedError(
                 f"{where}: it refused the login; check the user and password in --command-config"
             ) from error
-
-
-def assigned_partitions(assignment: bytes) -> list[tuple[str, int]]:
-    """Parses a classic consumer's assignment; empty if it has another format."""
-    try:
-        # The version comes first, and later versions only append fields.
-        parsed, _ = entity_reader(ConsumerProtocolAssignment)(assignment, 2)
-    except (SerialError, ValueError):
-        return []
-    return [(topic.topic, n) for topic in parsed.assigned_partitions for n in topic.partitions]
 
 
 class _Connection(AIOKafkaConnection):  # type: ignore[misc]

@@ -1,0 +1,1 @@
+"""Links, which copy the topics of a Kafka cluster with their offsets."""

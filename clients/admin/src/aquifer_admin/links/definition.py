@@ -1,0 +1,83 @@
+"""Creates and changes links."""
+
+import json
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata._links import DEFAULT_DELAY_MS, PLAIN_PROPERTIES, login_purpose
+from aquifer_core.errors import InvalidRequestError
+
+from aquifer_admin.kafka.settings import Security
+from aquifer_admin.links.source import connect_source, source_settings
+from aquifer_admin.links.status import read_link, requiring_links
+from aquifer_admin.services.connection import Session
+
+
+class LinkOptions(NamedTuple):
+    """What an operator sets. None keeps the link's value, or the default."""
+
+    source: str | None
+    command_config: Path | None
+    topics: str | None
+    max_bytes_per_second: int | None
+    delay_ms: int | None
+    skipped: Sequence[str] | None
+
+
+async def create_link(session: Session, name: str, options: LinkOptions) -> None:
+    """Creates a link to the cluster that answers at the source's address."""
+    link = pb.Link(name=name, topics=".*", delay_ms=DEFAULT_DELAY_MS)
+    _apply(link, options)
+    with requiring_links():
+        sealed = await _sign_in(session, link, options)
+        await session.metadata.put_link(link=link, sealed_properties=sealed)
+
+
+async def alter_link(session: Session, name: str, options: LinkOptions) -> None:
+    """Changes a link. Another address needs the login again."""
+    link = (await read_link(session.metadata, name)).link
+    _apply(link, options)
+    if options.source is None and options.command_config is None:
+        link.ClearField("properties")
+        link.ClearField("key_id")
+        await session.metadata.put_link(link=link, replace=True, keep_properties=True)
+    else:
+        sealed = await _sign_in(session, link, options)
+        await session.metadata.put_link(link=link, replace=True, sealed_properties=sealed)
+
+
+def _apply(link: pb.Link, options: LinkOptions) -> None:
+    if options.topics is not None:
+        link.topics = options.topics
+    if options.max_bytes_per_second is not None:
+        link.max_bytes_per_second = options.max_bytes_per_second
+    if options.delay_ms is not None:
+        link.delay_ms = options.delay_ms
+    if options.skipped is not None:
+        link.skipped[:] = sorted(set(options.skipped))
+
+
+async def _sign_in(session: Session, link: pb.Link, options: LinkOptions) -> bytes:
+    """Tries the login at the source, and puts it into the link. One with a secret is returned sealed instead."""
+    settings = source_settings(link, options.source, options.command_config)
+    if not settings.bootstrap:
+        raise InvalidRequestError("name the brokers to copy from with --source HOST:PORT")
+    login = Security(settings.security, None).portable()
+    async with connect_source(session, settings, link.source_cluster_id) as source:
+        link.source_cluster_id = source.cluster_id or ""
+    link.ClearField("bootstrap")
+    link.ClearField("properties")
+    link.ClearField("key_id")
+    link.bootstrap.extend(
+        pb.BrokerAddress(host=host, port=port) for host, port in settings.bootstrap
+    )
+    if login.keys() <= PLAIN_PROPERTIES:
+        link.properties.update(login)
+        return b""
+    sealed = await session.storage.seal_secret(
+        purpose=login_purpose(link.name, settings.bootstrap), secret=json.dumps(login).encode()
+    )
+    link.key_id = sealed.key_id
+    return sealed.sealed

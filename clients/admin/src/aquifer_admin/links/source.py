@@ -1,0 +1,59 @@
+"""Connects to the source of a link."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.errors import ErrorReason, InvalidRequestError, PreconditionError
+
+from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.kafka.settings import ClientSettings, Security
+from aquifer_admin.services.connection import Session
+
+
+@asynccontextmanager
+async def connect_source(
+    session: Session, settings: ClientSettings, cluster_id: str = ""
+) -> AsyncIterator[KafkaCluster]:
+    """Connects with nothing but these settings, so that the source never gets a credential of this cluster.
+
+    Raises:
+        PreconditionError: Its brokers have another cluster id than the one given.
+    """
+    from aquifer_client._kafka.wire import Connections  # noqa: PLC0415
+
+    timeout_s = session.options.timeout_s
+    connections = Connections(
+        Security(settings.security, None), timeout_s, address_option="--source"
+    )
+    try:
+        source = KafkaCluster(
+            connections, settings.bootstrap, timeout_s, "the source has deleted it"
+        )
+        await source.describe(())
+        if cluster_id not in ("", source.cluster_id):
+            raise PreconditionError(
+                f"the link follows cluster {cluster_id}, but these brokers are of cluster {source.cluster_id}; check --source",
+                reason=ErrorReason.INVALID_CONFIGURATION,
+            )
+        yield source
+    finally:
+        await connections.close()
+
+
+def source_settings(link: pb.Link, source: str | None, file: Path | None) -> ClientSettings:
+    """Completes the values of `--source` and `--command-config` from a link.
+
+    Raises:
+        InvalidRequestError: The link's login is needed, and is sealed. Only managers can read it.
+    """
+    if file is None and link.key_id:
+        raise InvalidRequestError(
+            f"only managers can read the login of link {link.name!r}; give one for the source with --command-config"
+        )
+    given = ClientSettings.read(source, file)
+    return ClientSettings(
+        bootstrap=given.bootstrap or tuple((row.host, row.port) for row in link.bootstrap),
+        security=given.security if file else dict(link.properties),
+    )

@@ -1,0 +1,154 @@
+"""Reads links with the progress of their topics."""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_client._kafka.brokers import address_text
+from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.health.findings import Finding
+from aquifer_rpc.convert.health import finding_from_pb
+
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import if_supported, is_unsupported
+
+POLL_S: Final = 0.2
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicStatus:
+    """A topic of a link. Offsets are sums over its partitions.
+
+    Attributes:
+        state: A topic is `promoting` from the end of its copy until it takes writes, and `refused` if it has no copy.
+        lag: The offsets that the source has and the copy lacks; None until the source has been read.
+        behind_ms: The age of the newest state of the source that the copy has whole; None if that is unknown.
+        notes: What keeps it from a promotion, or what a forced one has left behind.
+    """
+
+    topic: str
+    state: Literal["copying", "promoting", "promoted", "refused"]
+    copied_offsets: int
+    lag: int | None
+    behind_ms: int | None
+    notes: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LinkStatus:
+    """A link. The bytes count from when its present manager took it.
+
+    Attributes:
+        name: Empty for topics whose link no longer exists.
+        key_id: The key that its login is sealed with; None if the login has no secret.
+    """
+
+    name: str
+    source: str
+    source_cluster_id: str
+    pattern: str
+    max_bytes_per_second: int | None
+    delay_ms: int
+    skipped: Sequence[str]
+    key_id: str | None
+    broker_bytes: int
+    bucket_bytes: int
+    not_copied: Sequence[str]
+    topics: Sequence[TopicStatus]
+    findings: Sequence[Finding]
+
+
+@contextmanager
+def requiring_links() -> Iterator[None]:
+    """Adds the remedy to the error of a service whose release has no links."""
+    try:
+        yield
+    except AquiferError as error:
+        if is_unsupported(error):
+            remedy = "its release has no links, so finish the upgrade"
+            raise InvalidRequestError(f"{error.message}; {remedy}") from error
+        raise
+
+
+async def read_links(metadata: Metadata) -> list[LinkStatus]:
+    """Lists all links. A service of an older release has none."""
+    return list(map(link_status, await if_supported(metadata.list_links()) or ()))
+
+
+async def read_link(metadata: Metadata, name: str, wait_s: float = 0) -> pb.ListLinksResponse:
+    """Reads one link, and waits up to a time for its first report.
+
+    Raises:
+        RemoteResourceNotFoundError: It does not exist.
+    """
+    if not name:
+        raise InvalidRequestError("the name of a link cannot be empty")
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + wait_s
+    while True:
+        with requiring_links():
+            [found] = await metadata.list_links(name=name)
+        if found.HasField("report") or loop.time() >= deadline_s:
+            return found
+        await asyncio.sleep(POLL_S)
+
+
+def link_status(found: pb.ListLinksResponse) -> LinkStatus:
+    """Joins what is stored of a link with its manager's report."""
+    link, report = found.link, found.report
+    return LinkStatus(
+        name=link.name,
+        source=",".join(address_text((row.host, row.port)) for row in link.bootstrap),
+        source_cluster_id=link.source_cluster_id,
+        pattern=link.topics,
+        max_bytes_per_second=link.max_bytes_per_second or None,
+        delay_ms=link.delay_ms,
+        skipped=list(link.skipped),
+        key_id=link.key_id or None,
+        broker_bytes=report.broker_bytes,
+        bucket_bytes=report.bucket_bytes,
+        not_copied=list(report.not_copied),
+        topics=sorted(_topics(found), key=lambda row: row.topic),
+        findings=list(map(finding_from_pb, found.findings)),
+    )
+
+
+def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
+    reported = {row.topic_id: row for row in found.report.topics}
+    unseen = pb.TopicProgress(blocker="the link has not read the source yet")
+    copying = {topic.name: topic.topic_id for topic in found.topics if not topic.sealed}
+    sealed = {topic.name for topic in found.topics if topic.sealed}
+    for name, topic_id in copying.items():
+        row = reported.get(topic_id, unseen)
+        yield TopicStatus(
+            topic=name,
+            state="copying",
+            copied_offsets=row.copied_offsets,
+            lag=row.lag if row.seen_ms else None,
+            behind_ms=max(0, found.now_ms - row.complete_ms) if row.complete_ms else None,
+            notes=list(filter(None, [row.problem or row.blocker])),
+        )
+    for promoted in found.promoted:
+        row = reported.get(promoted.topic_id, unseen)
+        if promoted.name not in copying:
+            yield TopicStatus(
+                topic=promoted.name,
+                state="promoting" if promoted.name in sealed else "promoted",
+                copied_offsets=promoted.copied_offsets,
+                lag=row.lag if row.seen_ms else None,
+                behind_ms=None,
+                notes=list(promoted.losses),
+            )
+    for row in found.report.topics:
+        if not row.topic_id and row.name not in copying:
+            yield TopicStatus(
+                topic=row.name,
+                state="refused",
+                copied_offsets=0,
+                lag=None,
+                behind_ms=None,
+                notes=[row.problem],
+            )

@@ -1,0 +1,28 @@
+"""A coordinated partition that a link copies from another cluster."""
+
+from aquifer_core.config.definitions import LONG_MAX
+
+from aquifer_broker.replication.coordinated import CoordinatedPartition
+from aquifer_broker.replication.partition import Role
+
+
+class LinkedPartition(CoordinatedPartition):
+    """Serves the copied segments. Its leader epoch is above those of its batches and its lineage, which are the source's."""
+
+    writes_batches = False
+
+    def start(self, *, may_lead: bool) -> None:
+        """Takes the role that is due. The home leads so that its manager merges, compacts and deletes the segments."""
+        leads = may_lead and self.is_assigned_leader
+        self._become(Role.INACTIVE if not self.is_ready else Role.LEADER if leads else Role.READER)
+
+    def end_offset_for_epoch(self, epoch: int) -> tuple[int, int]:
+        """The last copied epoch and the later ones have no end yet, so a consumer that is ahead of the copy keeps its position."""
+        latest = self.log.latest_epoch
+        if (
+            latest is None
+            or epoch >= latest
+            or self.log.log_start_offset == self.log.log_end_offset
+        ):
+            return epoch, LONG_MAX
+        return self.log.end_offset_for_epoch(epoch)

@@ -1,0 +1,220 @@
+"""Keeps the logs of linked partitions in step with the segments that their link adds."""
+
+import asyncio
+from collections.abc import Callable, Collection
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from typing import Final, Self
+
+import structlog
+from aquifer_client._tiered_ranges import TieredRanges
+from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.cluster_metadata.read_replica import SourceRange
+from aquifer_core.errors import AquiferError, NotLeaderError, UnavailableError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.log.waiters import LogWaiters
+from aquifer_broker.replication.follower import RemoteBootstrap
+from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
+from aquifer_broker.replication.linked import LinkedPartition
+from aquifer_broker.replication.partition import Partition
+
+logger = structlog.get_logger(__name__)
+
+_INTERVAL_S: Final = 0.5
+_CATCH_UP_S: Final = 5.0
+_IDLE_S: Final = 60.0
+_LOADS: Final = 32
+
+_Key = tuple[KafkaUuid, int]
+
+
+@dataclass(slots=True, eq=False)
+class _Followed:
+    """A hosted partition. It implements `Journal` for the partition's tail, which has no entries.
+
+    Attributes:
+        extent: The range that the log has; None at first.
+        current_in: The last pass whose range the log has.
+    """
+
+    logs: "LinkedLogs"
+    partition: LinkedPartition
+    extent: SourceRange | None = None
+    current_in: int = 0
+    is_loading: bool = False
+
+    async def catch_up(self) -> None:
+        if await self.logs.catch_up([self.partition.topic_id_partition]):
+            raise UnavailableError(
+                f"the latest segments of {self.partition.topic_id_partition} cannot be looked up;"
+                " check the metadata and storage services"
+            )
+
+    async def raise_start(self, offset: int) -> None:
+        """The manager has recorded the start before it tells the broker."""
+        await self.catch_up()
+
+    async def await_acknowledged(self) -> None:
+        return
+
+    async def await_mirror(self) -> None:
+        return
+
+    async def entries(self, offsets: range) -> bytes:
+        return b""
+
+
+class LinkedLogs:
+    """Follows the segments of the linked partitions on this broker, as an async context manager. Without any, it sends nothing."""
+
+    def __init__(
+        self, ranges: TieredRanges, partitions: HostedPartitions, bootstrap: RemoteBootstrap
+    ) -> None:
+        self._ranges = ranges
+        self._partitions = partitions
+        self._bootstrap = bootstrap
+        self._logs: dict[_Key, _Followed] = {}
+        self._due: set[_Key] = set()
+        self._passes = 0
+        self._progress = LogWaiters()
+        self._loads = asyncio.Semaphore(_LOADS)
+        self._tasks = TaskOwner(lambda error: logger.error("linked_log_failed", exc_info=error))
+        self._loop = SupervisedLoop(
+            "linked logs", self._follow, interval_s=_INTERVAL_S, backoff_max_s=1.0
+        )
+        self._running = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        self._running.push_async_callback(self._tasks.close)
+        await self._running.enter_async_context(self._loop)
+        await self._running.enter_async_context(
+            SupervisedLoop("idle linked logs", self._evict_idle, interval_s=_IDLE_S)
+        )
+        self._partitions.add_listener(
+            LeadershipListener(on_hosted=self._add, on_stopped=self._remove)
+        )
+        self._partitions.catch_up_linked = self.catch_up
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._running.aclose()
+
+    async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
+        """Waits until logs have the segments that were finished before the call. Returns the partitions that do not."""
+        wanted_in = self._passes + 1
+
+        def is_current(partition: TopicIdPartition) -> Callable[[], bool]:
+            key = _key(partition)
+            return lambda: key in self._logs and self._logs[key].current_in >= wanted_in
+
+        self._due.update(map(_key, partitions))
+        self._loop.wake()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CATCH_UP_S):
+                for partition in partitions:
+                    await self._progress.wait_until(is_current(partition))
+        return {partition for partition in partitions if not is_current(partition)()}
+
+    def _add(self, partition: Partition) -> None:
+        if not isinstance(partition, LinkedPartition):
+            return
+        key = _key(partition.topic_id_partition)
+        if key not in self._logs or self._logs[key].partition is not partition:
+            partition.log.journal = self._logs[key] = _Followed(self, partition)
+        self._due.add(key)
+        self._loop.wake()
+
+    def _remove(self, partition: TopicIdPartition, _is_deleted: bool) -> None:
+        self._logs.pop(_key(partition), None)
+
+    async def _evict_idle(self) -> None:
+        for followed in list(self._logs.values()):
+            partition = followed.partition
+            if not (partition.was_read or partition.is_assigned):
+                self._partitions.discard_tail(partition, reopen=False)
+            partition.was_read = False
+
+    async def _follow(self) -> None:
+        if not self._logs:
+            self._due.clear()
+            return
+        changed = await self._ranges.changed()
+        self._due.update(self._logs if changed is None else changed)
+        self._due &= self._logs.keys()
+        keys = [key for key in self._due if not self._logs[key].is_loading]
+        chosen = [self._logs[key] for key in keys]
+        self._due.difference_update(keys)
+        self._passes += 1
+        try:
+            extents = await self._ranges.of([one.partition.topic_id_partition for one in chosen])
+        except BaseException:
+            self._due.update(keys)
+            raise
+        for followed in chosen:
+            followed.is_loading = True
+            extent = extents[followed.partition.topic_id_partition]
+            self._tasks.start(self._update(followed, extent, self._passes))
+
+    async def _update(self, followed: _Followed, extent: SourceRange, read_in: int) -> None:
+        partition = followed.partition
+        log = partition.log
+        try:
+            # A higher epoch may be that of a promotion, after which the log has records that no segment has.
+            if not extent.is_known or extent.leader_epoch > partition.leader_epoch:
+                self._due.add(_key(partition.topic_id_partition))
+                return
+            async with self._loads:
+                await self._load(followed, extent)
+        except (AquiferError, TimeoutError) as error:
+            self._due.add(_key(partition.topic_id_partition))
+            cause = str(error) or "timed out"
+            if cause != log.losses.load_failure and self._is_hosted(followed):
+                logger.warning(
+                    "copy_not_updated", partition=str(log.topic_id_partition), error=cause
+                )
+            log.losses.load_failure = cause
+        else:
+            followed.extent, followed.current_in, log.losses.load_failure = extent, read_in, ""
+            if self._is_hosted(followed) and not partition.is_ready:
+                partition.is_ready = True
+                self._partitions.reconsider(partition)
+            self._progress.wake()
+        finally:
+            followed.is_loading = False
+
+    async def _load(self, followed: _Followed, extent: SourceRange) -> None:
+        """Gives a log its bounds, and the lineage and the open transactions of its last segment."""
+        log, before = followed.partition.log, followed.extent
+        start, end = extent.start_offset, extent.end_offset
+
+        def admit() -> None:
+            if not self._is_hosted(followed):
+                raise NotLeaderError(f"{log.topic_id_partition} has left this broker")
+
+        if before is not None and (before.start_offset, before.end_offset) == (start, end):
+            return
+        if start == end:
+            # Retention deletes the remaining segments only if it knows their epoch.
+            epochs = [LeaderEpochEntry(extent.last_epoch, end)] if extent.last_epoch >= 0 else []
+            await log.restart_from_remote(
+                end, log_start_offset=end, epochs=epochs, producer_snapshot=None, admit=admit
+            )
+        elif before is None or before.end_offset != end or start < log.log_start_offset:
+            await self._bootstrap(
+                log, offset=end - 1, epoch=extent.last_epoch, log_start_offset=start, admit=admit
+            )
+        log.move_log_start(start, "the source's log start")
+        log.leader_epochs.truncate_from_start(start)
+        log.diskless.release(end)
+        log.journal_released_offset = end
+        log.waiters.note_change()
+
+    def _is_hosted(self, followed: _Followed) -> bool:
+        return self._logs.get(_key(followed.partition.topic_id_partition)) is followed
+
+
+def _key(partition: TopicIdPartition) -> _Key:
+    return partition.topic_id, partition.partition

@@ -1,0 +1,1 @@
+"""Sends single Kafka requests, for the `aquifer` command and for links."""

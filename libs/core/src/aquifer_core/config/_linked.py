@@ -1,0 +1,51 @@
+"""The state of a coordinated topic that a link copies from another cluster.
+
+It is kept among the topic's configs, so brokers see it in step with the homes, and the cluster manifest and the trash have it.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from aquifer_core.text.escaping import shell_arguments
+
+LINKED: Final = "aquifer.linked.topic"
+
+_STATES: Final = ("copying", "sealed")
+
+
+class Linked(NamedTuple):
+    """The link of a topic that takes no writes yet.
+
+    Attributes:
+        is_sealed: Copying has ended, and the topic has its logs in the journal. It becomes writable once the bucket records that.
+    """
+
+    link: str
+    source_topic_id: str
+    is_sealed: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.link},{self.source_topic_id},{_STATES[self.is_sealed]}"
+
+    def refusal(self, topic: str) -> str:
+        """Says why the topic cannot be changed, and what to do."""
+        return (
+            f"topic {topic!r} is a read-only copy that link {self.link!r} keeps; change it at the source,"
+            f" or first run `aquifer link promote {shell_arguments(self.link, topic)}`"
+        )
+
+
+def link_of(stored: Mapping[str, str]) -> Linked | None:
+    """Returns a topic's link, or None. Releases before 0.5.0 let users store any text under the key."""
+    if (text := stored.get(LINKED)) is None:
+        return None
+    match text.split(","):
+        case [link, source_topic_id, state] if state in _STATES:
+            return Linked(link, source_topic_id, state == _STATES[True])
+    return None
+
+
+def is_being_copied(stored: Mapping[str, str]) -> bool:
+    """Whether a link still adds to the topic. It then has only segments, and no log in the journal."""
+    linked = link_of(stored)
+    return linked is not None and not linked.is_sealed

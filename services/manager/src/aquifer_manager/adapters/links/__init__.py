@@ -1,0 +1,1 @@
+"""Runs links. docs/internals/links.md explains how they work."""

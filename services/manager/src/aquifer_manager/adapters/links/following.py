@@ -1,0 +1,286 @@
+"""Keeps a link's topics in step with the source's, and watches the source of the promoted ones."""
+
+import math
+import re
+from collections.abc import Collection, Mapping
+from typing import Final
+
+import structlog
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.bounds.services import LINK_TOPICS
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
+from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
+from aquifer_core.runtime.backoff import Backoff
+from aquifer_core.text.escaping import shortened
+from aquifer_rpc.client.calls import call_unary
+
+from aquifer_manager.adapters.links.clients import named
+from aquifer_manager.adapters.links.partition import Failure
+from aquifer_manager.adapters.links.parts import LinkContext
+from aquifer_manager.adapters.links.source import Source, SourceLog, SourceTopic
+from aquifer_manager.adapters.links.topic import TopicCopy
+from aquifer_manager.domain.links.configs import LinkedConfigs
+
+logger = structlog.get_logger(__name__)
+
+_PARTITIONS_PER_REQUEST: Final = 2_000
+_EPOCH_STEP: Final = 1 << 19
+"""A source's leader epoch is rounded up to a multiple of this, so that an election there changes nothing here."""
+_RECOPIES: Final = Backoff.between(1.0, 600.0)
+
+
+class Topics:
+    """The topics of a link.
+
+    Attributes:
+        copying: By name.
+        sealed: The ids of the topics that wait to be opened.
+        promoted: The sealed and the writable topics, by name.
+        source_partitions: How many partitions the source has, in all its topics.
+        has_news: A topic was created or changed, which the next `adopt` shows.
+    """
+
+    def __init__(self, context: LinkContext) -> None:
+        self.copying: dict[str, TopicCopy] = {}
+        self.sealed: list[str] = []
+        self.promoted: dict[str, pb.PromotedTopic] = {}
+        self.source_partitions = 0
+        self.has_news = False
+        self._context = context
+        self._earlier: dict[str, pb.TopicProgress] = {}
+        self._watched: dict[str, pb.TopicProgress] = {}
+        self._followed: dict[str, pb.FollowedTopic] = {}
+        self._refused: dict[str, Failure] = {}
+        self._recopies: dict[str, tuple[int, float]] = {}
+        self._cursor_is_behind = False
+
+    def is_linked(self, name: str) -> bool:
+        """Whether the link copies a topic of this name, or would."""
+        return name in self.copying or re.fullmatch(self._context.link.topics, name) is not None
+
+    def continuing(self, at_ms: int) -> dict[str, str]:
+        """The ids of the promoted topics, by name, whose source has had no further record up to a time."""
+        return {
+            name: watched.topic_id
+            for name, watched in self._watched.items()
+            if watched.seen_ms >= at_ms and watched.complete_ms >= at_ms
+        }
+
+    def adopt(self, state: pb.SyncLinkResponse) -> None:
+        """Takes the link's topics from the database."""
+        self._earlier |= {progress.topic_id: progress for progress in state.report.topics}
+        before, self.copying = self.copying, {}
+        for topic in state.topics:
+            known = before.get(topic.name)
+            if topic.sealed:
+                continue
+            if known is None or known.topic_id != topic.topic_id:
+                known = TopicCopy(self._context, topic, self._earlier.pop(topic.topic_id, None))
+            known.grow(topic.partitions)
+            self.copying[topic.name] = known
+            self._refused.pop(topic.name, None)
+        for name, gone in before.items():
+            if self.copying.get(name) is not gone:
+                self._followed.pop(name, None)
+                for partition in gone.partitions:
+                    partition.is_held = True
+        self.sealed = [topic.topic_id for topic in state.topics if topic.sealed]
+        self.promoted = {row.name: row for row in state.promoted if row.name not in self.copying}
+        self._watched = {
+            name: self._watched.get(name)
+            or self._earlier.pop(row.topic_id, None)
+            or pb.TopicProgress(name=name, topic_id=row.topic_id)
+            for name, row in self.promoted.items()
+        }
+
+    async def refresh_copies(self) -> None:
+        """Reads the bounds of the copies that are new, or that something else has changed, such as a rebuild."""
+        if not self.copying:
+            return
+        ranges, was_behind = self._context.ranges, self._cursor_is_behind
+        self._cursor_is_behind = True
+        changed = await ranges.changed()
+        keys = None if changed is None or was_behind else set(changed)
+        copies = [
+            copy
+            for topic in self.copying.values()
+            for copy in topic.partitions
+            if not copy.is_busy
+            and (
+                copy.extent is None
+                or keys is None
+                or (copy.where.topic_id, copy.where.partition) in keys
+            )
+        ]
+        extents = await ranges.of([copy.where for copy in copies])
+        for copy in copies:
+            copy.adopt(extents[copy.where])
+        self._cursor_is_behind = False
+
+    async def look(
+        self, source: Source, hurried: Collection[str], *, only_hurried: bool, with_configs: bool
+    ) -> None:
+        """Reads the source's topics and offsets, and passes on what has changed. `hurried` are about to be promoted."""
+        at_ms = self._context.clock.now_ms()
+        found = await source.topics(hurried if only_hurried else None)
+        copies = [
+            copy for name, copy in self.copying.items() if not only_hurried or name in hurried
+        ]
+        for copy in copies:
+            copy.find(found.get(copy.name))
+        new = []
+        if not only_hurried:
+            self.source_partitions = sum(len(topic.partitions) for topic in found.values())
+            new = self._new(found, retry=with_configs)
+        await self._follow(source, copies, new, hurried, with_configs=with_configs)
+        watched = [] if only_hurried else [found[name] for name in self.promoted if name in found]
+        described = [*watched, *(copy.source for copy in copies if copy.source)]
+        logs = await source.logs(partition for topic in described for partition in topic.partitions)
+        for copy in copies:
+            if copy.source is not None:
+                copy.observe(logs, at_ms)
+        for topic in watched:
+            listed = [logs[partition] for partition in topic.partitions]
+            self._watch(topic, [log for log in listed if isinstance(log, SourceLog)], at_ms)
+
+    def progress(self) -> list[pb.TopicProgress]:
+        """Returns the topics' part of the report."""
+        now_s = self._context.clock.monotonic_s()
+        refused = (
+            pb.TopicProgress(name=name, problem=shortened(cause, 400))
+            for name, failure in self._refused.items()
+            if (cause := failure.lasting(now_s))
+        )
+        return [
+            *(copy.progress() for copy in self.copying.values()),
+            *self._watched.values(),
+            *refused,
+        ]
+
+    def notes(self) -> list[str]:
+        """What is not copied."""
+        unknown = {
+            key for copy in self.copying.values() if copy.configs for key in copy.configs.unknown
+        }
+        return named("topic configs that this cluster lacks", unknown)
+
+    def _new(self, found: Mapping[str, SourceTopic], *, retry: bool) -> list[SourceTopic]:
+        """Chooses the topics to create. One that was refused is tried again only with `retry`."""
+        new = [
+            topic
+            for name, topic in sorted(found.items())
+            if not (
+                topic.is_internal
+                or name == DEFAULT_NAME
+                or name in self.copying
+                or name in self.promoted
+            )
+            and self.is_linked(name)
+        ]
+        room = max(0, LINK_TOPICS.most - len(self.copying) - len(self.promoted))
+        names = {topic.name for topic in new[: room + 1]}
+        self._refused = {name: failure for name, failure in self._refused.items() if name in names}
+        if new[room:]:
+            self._refuse(new[room].name, LINK_TOPICS.refusal(LINK_TOPICS.most + len(new) - room))
+        return [topic for topic in new[:room] if retry or topic.name not in self._refused]
+
+    async def _follow(
+        self,
+        source: Source,
+        copies: Collection[TopicCopy],
+        new: Collection[SourceTopic],
+        hurried: Collection[str],
+        *,
+        with_configs: bool,
+    ) -> None:
+        present = [(copy, copy.source) for copy in copies if copy.source is not None]
+        unread = [copy.name for copy, _ in present if with_configs or copy.configs is None]
+        configs = await source.configs([*unread, *(topic.name for topic in new)])
+        wanted = []
+        for topic in new:
+            if not topic.topic_id:
+                cause = "the source gives it no id; raise the source's inter.broker.protocol.version to 3.1 or later"
+                self._refuse(topic.name, InvalidRequestError(cause))
+            elif isinstance(read := configs.get(topic.name), LinkedConfigs):
+                wanted.append(_followed(topic, read))
+            else:
+                self._refuse(topic.name, read or UnavailableError("the source omits its configs"))
+        for copy, topic in present:
+            if isinstance(read := configs.get(copy.name), AquiferError):
+                self._refuse(copy.name, read)
+                self._followed.pop(copy.name, None)
+            elif (known := read or copy.configs) is not None and (read or not copy.following.cause):
+                copy.configs, followed = known, _followed(topic, known)
+                if copy.is_outdated and self._may_recopy(
+                    copy.name, is_hurried=copy.name in hurried
+                ):
+                    followed.outdated_topic_id = copy.topic_id
+                if followed != self._followed.get(copy.name):
+                    wanted.append(followed)
+        await self._send_all(wanted)
+
+    async def _send_all(self, wanted: list[pb.FollowedTopic]) -> None:
+        while wanted:
+            count = partitions = 0
+            while count < len(wanted) and partitions < _PARTITIONS_PER_REQUEST:
+                partitions += 20 + wanted[count].partitions
+                count += 1
+            await self._send(wanted[:count])
+            del wanted[:count]
+
+    async def _send(self, topics: list[pb.FollowedTopic]) -> None:
+        request = pb.FollowTopicsRequest(run=self._context.run, topics=topics)
+        problems = (await call_unary(self._context.service.FollowTopics, request)).problems
+        for topic in topics:
+            if topic.name in problems:
+                self._refuse(topic.name, InvalidRequestError(problems[topic.name]))
+                self._followed.pop(topic.name, None)
+            else:
+                self._refuse(topic.name, None)
+                self._followed[topic.name], self.has_news = topic, True
+
+    def _refuse(self, name: str, error: AquiferError | None) -> None:
+        """Records why a topic cannot follow its source, or that it can."""
+        now_s = self._context.clock.monotonic_s()
+        if (copy := self.copying.get(name)) is not None:
+            copy.following.note(error, now_s)
+        elif error is None:
+            self._refused.pop(name, None)
+        else:
+            self._refused.setdefault(name, Failure()).note(error, now_s)
+
+    def _may_recopy(self, name: str, *, is_hurried: bool) -> bool:
+        """Whether to start a topic again now. The pauses grow, which spares a source whose tombstones always go too soon."""
+        now_s = self._context.clock.monotonic_s()
+        count, due_s = self._recopies.get(name, (0, -math.inf))
+        if now_s < due_s and not is_hurried:
+            return False
+        self._recopies[name] = (count + 1, now_s + _RECOPIES.delay_s(count + 1))
+        logger.warning("linked_topic_outdated", link=self._context.run.name, topic=name)
+        return True
+
+    def _watch(self, topic: SourceTopic, logs: Collection[SourceLog], at_ms: int) -> None:
+        """Compares a promoted topic's source with what was copied. A producer can also create the topic there again."""
+        if len(logs) < len(topic.partitions):
+            return
+        promoted, progress = self.promoted[topic.name], pb.TopicProgress(name=topic.name)
+        is_same = topic.topic_id == promoted.source_topic_id
+        progress.topic_id, progress.seen_ms = promoted.topic_id, at_ms
+        progress.copied_offsets = promoted.copied_offsets
+        progress.source_offsets = sum(log.end for log in logs)
+        progress.lag = max(0, progress.source_offsets - (promoted.copied_offsets if is_same else 0))
+        if is_same and progress.source_offsets == promoted.copied_offsets and not promoted.losses:
+            progress.complete_ms = at_ms
+        self._watched[topic.name] = progress
+
+
+def _followed(topic: SourceTopic, configs: LinkedConfigs) -> pb.FollowedTopic:
+    epoch = max(0, *(partition.leader_epoch for partition in topic.partitions))
+    return pb.FollowedTopic(
+        name=topic.name,
+        source_topic_id=topic.topic_id,
+        partitions=len(topic.partitions),
+        leader_epoch=(epoch // _EPOCH_STEP + 1) * _EPOCH_STEP,
+        replication_factor=topic.replication_factor,
+        configs=configs.copied,
+    )

@@ -1,0 +1,62 @@
+"""What the links of a manager share, and what the parts of one link do."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import IO, Final
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
+from aquifer_client._tiered_ranges import TieredRanges
+from aquifer_core.errors import ErrorReason
+from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_rpc.channel import Channel
+
+from aquifer_manager.domain.ports import Telemetry
+from aquifer_manager.domain.quota import ByteQuota
+from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
+
+PATIENCE_S: Final = 30.0
+"""A failure that a change of leader or a restart can cause is reported once it has lasted this long."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LinkParts:
+    """The components that all links use.
+
+    Attributes:
+        channels: To the metadata service and to the storage service.
+        history: The services that may have a source's tiered segments. They are only read.
+        scratch: Opens an empty file that is gone once it is closed.
+        require_store: Raises if storage uses the wrong store.
+        write_manifest: Returns once the bucket has the present cluster metadata.
+    """
+
+    channels: tuple[Channel, Channel]
+    metadata: RemoteLogMetadataManager
+    storage: RemoteStorageManager
+    history: tuple[RemoteLogMetadataManager, RemoteStorageManager]
+    deletion: SegmentDeletion
+    scratch: Callable[[], IO[bytes]]
+    require_store: Callable[[], Awaitable[None]]
+    write_manifest: Callable[[], Awaitable[None]]
+    clock: Clock
+    telemetry: Telemetry
+
+
+class LinkContext:
+    """One link on this manager.
+
+    Attributes:
+        link: The definition; empty until it has been read.
+        broker_bytes, bucket_bytes: What has been read from the source's brokers, and from its segments.
+    """
+
+    def __init__(self, parts: LinkParts, run: pb.LinkRun) -> None:
+        self.parts: Final = parts
+        self.run: Final = run
+        self.clock: Final = parts.clock
+        self.service: Final = LinkServiceStub(parts.channels[0])
+        self.ranges: Final = TieredRanges(parts.channels[0])
+        self.quota: Final = ByteQuota(None, reason=ErrorReason.COPY_QUOTA, clock=parts.clock)
+        self.link = pb.Link()
+        self.broker_bytes = self.bucket_bytes = 0

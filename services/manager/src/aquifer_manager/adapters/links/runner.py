@@ -1,0 +1,268 @@
+"""Runs one link in rounds: it reads the link's state, looks at the source, starts copies, advances a promotion, and reports."""
+
+import asyncio
+import json
+import math
+from collections.abc import Awaitable
+from contextlib import AsyncExitStack
+from typing import Final, Self
+
+import structlog
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer.storage.v1.secret_service_pb2 import OpenSecretRequest
+from aquifer.storage.v1.secret_service_pb2_grpc import SecretServiceStub
+from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.cluster_metadata._links import GROUPS, login_purpose
+from aquifer_core.errors import AquiferError
+from aquifer_core.text.escaping import shortened
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_manager.adapters.links.clients import Access, GroupOffsets
+from aquifer_manager.adapters.links.following import Topics
+from aquifer_manager.adapters.links.partition import PartitionCopy
+from aquifer_manager.adapters.links.parts import LinkContext, LinkParts
+from aquifer_manager.adapters.links.promotion import Promotion
+from aquifer_manager.adapters.links.source import Login, Source
+from aquifer_manager.adapters.links.topic import TopicCopy
+
+logger = structlog.get_logger(__name__)
+
+_COPIERS: Final = 16
+_ROUND_S: Final = 1.0
+_HURRIED_ROUND_S: Final = 0.25
+_DETAILS_S: Final = 5.0
+"""The shortest time between two readings of the configs, groups and ACLs."""
+_EVERYTHING_S: Final = 300.0
+"""Group offsets and ACLs are stored this often even if the source has not changed them, since they may have gone here."""
+_ENTRY_S: Final = 0.001
+"""The pause between two readings grows by this for each partition or offset in them, which bounds the load on both sides."""
+_CONTROL_TIMEOUT_S: Final = 10.0
+_FETCH_TIMEOUT_S: Final = 60.0
+_MAX_BLOCKERS: Final = 20
+
+
+class LinkRunner:
+    """Runs a link while its context is open. It keeps nothing that a successor needs."""
+
+    def __init__(self, parts: LinkParts, run: pb.LinkRun) -> None:
+        self._context = context = LinkContext(parts, run)
+        self._topics = Topics(context)
+        self._groups = GroupOffsets(context)
+        self._access = Access(context)
+        self._source: Source | None = None
+        self._copiers: asyncio.Queue[Source] = asyncio.Queue()
+        self._connections = AsyncExitStack()
+        self._steps = TaskOwner(lambda error: logger.error("link_step_failed", exc_info=error))
+        self._promotion: Promotion | None = None
+        self._version = 0
+        self._sealed_login = b""
+        self._report: pb.LinkReport | None = None
+        self._source_problem = self._groups_problem = self._access_problem = ""
+        self._look_due_s = self._details_due_s = self._everything_due_s = (
+            self._report_due_s
+        ) = -math.inf
+        self._loop = SupervisedLoop(
+            "manager link", self._round, interval_s=_ROUND_S, backoff_max_s=2.0
+        )
+
+    async def __aenter__(self) -> Self:
+        await self._loop.__aenter__()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._loop.__aexit__()
+        await self._disconnect()
+
+    async def _round(self) -> None:
+        topics = self._topics
+        await self._sync()
+        own_problem = await _failure(self._record())
+        await topics.refresh_copies()
+        promotion = self._promotion if self._promotion and self._promotion.chosen else None
+        is_due = self._context.clock.monotonic_s() >= self._look_due_s
+        if is_due or promotion:
+            self._source_problem = await _failure(self._look(promotion, is_due=is_due))
+        blockers = [own_problem or "the promotion is stored in the bucket"] if topics.sealed else []
+        if promotion:
+            blockers = await self._advance(promotion) or blockers
+        self._start_copies(promotion)
+        if is_due or self._promotion or self._context.clock.monotonic_s() >= self._report_due_s:
+            self._report = self._reported(own_problem, blockers)
+        if promotion or topics.has_news:
+            topics.has_news = False
+            await asyncio.sleep(_HURRIED_ROUND_S if blockers else 0)
+            self._loop.wake()
+
+    async def _sync(self) -> None:
+        context = self._context
+        request = pb.SyncLinkRequest(run=context.run, report=self._report, version=self._version)
+        state = await call_unary(context.service.SyncLink, request)
+        if state.HasField("link"):
+            if (state.link, state.sealed_properties) != (context.link, self._sealed_login):
+                await self._disconnect()
+                context.link, self._sealed_login = state.link, state.sealed_properties
+                context.quota.set_rate(state.link.max_bytes_per_second or None)
+                self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
+            before = {copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()}
+            self._topics.adopt(state)
+            if any(
+                before.get(copy.topic_id) != len(copy.partitions)
+                for copy in self._topics.copying.values()
+            ):
+                self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
+        self._version, self._report = state.version, None
+        requested = state.promotion if state.HasField("promotion") else None
+        if self._promotion and self._promotion.request != requested:
+            self._promotion.release()
+            self._promotion = None
+        if requested and not self._promotion:
+            self._promotion = Promotion(context, self._topics, requested)
+
+    async def _record(self) -> None:
+        """Has the bucket record new and sealed topics, before the former get a segment and the latter a write."""
+        context, topics = self._context, self._topics
+        new = [copy for copy in topics.copying.values() if not copy.is_recorded]
+        if new or topics.sealed:
+            await context.parts.write_manifest()
+        for copy in new:
+            copy.is_recorded = True
+        if topics.sealed:
+            request = pb.OpenLinkedTopicsRequest(run=context.run, topic_ids=topics.sealed)
+            await call_unary(context.service.OpenLinkedTopics, request)
+            topics.sealed = []
+
+    async def _look(self, promotion: Promotion | None, *, is_due: bool) -> None:
+        """Reads the source. Group offsets go before the logs, so that no offset is stored for records that the link has not seen."""
+        context, topics, clock = self._context, self._topics, self._context.clock
+        now_s = clock.monotonic_s()
+        self._look_due_s = now_s + _ROUND_S / 2 if is_due else self._look_due_s
+        source = self._source = self._source or await self._connect()
+        if self._source_problem or not source.brokers:
+            await source.topics(())
+        is_last = promotion is not None and promotion.is_ripe
+        with_details = is_last or (is_due and now_s >= self._details_due_s)
+        with_groups = with_details and GROUPS not in context.link.skipped
+        if with_details:
+            self._groups_problem = await _failure(self._groups.read(source)) if with_groups else ""
+        at_ms = clock.now_ms()
+        hurried = [copy.name for copy in promotion.chosen] if promotion else []
+        await topics.look(
+            source, hurried, only_hurried=not (is_due or is_last), with_configs=with_details
+        )
+        if is_due:
+            self._look_due_s += topics.source_partitions * _ENTRY_S
+        if not with_details:
+            return
+        everything = is_last or now_s >= self._everything_due_s
+        if with_groups and not self._groups_problem:
+            copying = {
+                name: copy.topic_id
+                for name, copy in topics.copying.items()
+                if copy.source is not None and not copy.problem()
+            }
+            self._groups_problem = await _failure(
+                self._groups.store(copying, topics.continuing(at_ms), everything=everything)
+            )
+        if topics.copying:
+            self._access_problem = await _failure(
+                self._access.copy(source, topics.is_linked, anyway=everything)
+            )
+        if everything and not self._groups_problem:
+            self._everything_due_s = now_s + _EVERYTHING_S
+        entries = self._groups.count + 10 * len(topics.copying)
+        self._details_due_s = now_s + max(_DETAILS_S, entries * _ENTRY_S)
+
+    async def _advance(self, promotion: Promotion) -> list[str]:
+        doubts = [self._source_problem]
+        if promotion.is_ripe and not self._source_problem:
+            unsettled = (self._groups.unsettled(copy.name) for copy in promotion.chosen)
+            doubts = [*self._client_problems(), *dict.fromkeys(unsettled)]
+        source = None if self._source_problem else self._source
+        try:
+            return await promotion.advance(source, list(filter(None, doubts)))
+        except AquiferError as error:
+            return [error.message]
+
+    def _start_copies(self, promotion: Promotion | None) -> None:
+        for topic in self._topics.copying.values() if self._source else ():
+            if topic.is_recorded and topic.source is not None and not topic.is_outdated:
+                delay_s = 0 if promotion and topic.name in promotion.names else topic.delay_s
+                for partition in topic.partitions:
+                    if topic.configs is not None and partition.is_due(delay_s):
+                        self._start_copy(topic, partition)
+
+    def _start_copy(self, topic: TopicCopy, partition: PartitionCopy) -> None:
+        copiers = self._copiers
+
+        async def copy() -> None:
+            has_more = True
+            while has_more and topic.configs is not None:
+                # Taking a connection anew for each segment gives the other partitions their turn.
+                source = await copiers.get()
+                try:
+                    has_more = await partition.step(source, topic.configs)
+                finally:
+                    copiers.put_nowait(source)
+                await asyncio.sleep(0)
+
+        def ended(_: object) -> None:
+            partition.is_busy = False
+
+        partition.is_busy = True
+        self._steps.start(copy()).add_done_callback(ended)
+
+    async def _connect(self) -> Source:
+        link, (_, storage) = self._context.link, self._context.parts.channels
+        addresses = [(address.host, address.port) for address in link.bootstrap]
+        properties = dict(link.properties)
+        if self._sealed_login:
+            request = OpenSecretRequest(
+                purpose=login_purpose(link.name, addresses), sealed=self._sealed_login
+            )
+            properties = json.loads(
+                (await call_unary(SecretServiceStub(storage).OpenSecret, request)).secret
+            )
+        login = await asyncio.to_thread(Login, properties)
+
+        def connections(timeout_s: float) -> Source:
+            source = Source(login, addresses, link.source_cluster_id, timeout_s)
+            self._connections.push_async_callback(source.close)
+            return source
+
+        self._copiers = asyncio.Queue()
+        for _ in range(_COPIERS):
+            self._copiers.put_nowait(connections(_FETCH_TIMEOUT_S))
+        return connections(_CONTROL_TIMEOUT_S)
+
+    async def _disconnect(self) -> None:
+        await self._steps.cancel()
+        await self._connections.aclose()
+        self._source = None
+
+    def _client_problems(self) -> list[str]:
+        problems = {"group offsets": self._groups_problem, "ACLs and quotas": self._access_problem}
+        return [f"{what}: {cause}" for what, cause in problems.items() if cause]
+
+    def _reported(self, own_problem: str, blockers: list[str]) -> pb.LinkReport:
+        context = self._context
+        self._report_due_s = context.clock.monotonic_s() + _DETAILS_S
+        notes = [*self._client_problems(), *self._groups.notes(), *self._access.notes]
+        return pb.LinkReport(
+            problem=own_problem or self._source_problem,
+            topics=self._topics.progress(),
+            not_copied=[*notes, *self._topics.notes()],
+            broker_bytes=context.broker_bytes,
+            bucket_bytes=context.bucket_bytes,
+            promotion_id=self._promotion.request.id if self._promotion else "",
+            blockers=[shortened(blocker, 1000) for blocker in blockers[:_MAX_BLOCKERS]],
+        )
+
+
+async def _failure(work: Awaitable[None]) -> str:
+    """Awaits a part of a round that the others do not depend on, and returns why it has failed, or an empty text."""
+    try:
+        await work
+    except AquiferError as error:
+        return error.message
+    return ""

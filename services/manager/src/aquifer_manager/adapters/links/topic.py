@@ -1,0 +1,160 @@
+"""The state of one topic that a link copies."""
+
+import math
+from collections.abc import Mapping
+from typing import Final
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.errors import AquiferError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.text.escaping import shortened
+
+from aquifer_manager.adapters.links.partition import Failure, PartitionCopy, conflict_remedy
+from aquifer_manager.adapters.links.parts import LinkContext
+from aquifer_manager.adapters.links.source import SourceLog, SourcePartition, SourceTopic
+from aquifer_manager.domain.links.configs import LinkedConfigs
+
+QUIET_MS: Final = 3_000
+"""How long the source's end offsets must stay the same before a promotion."""
+
+_MAX_TEXT: Final = 400
+
+
+class TopicCopy:
+    """A topic that is being copied.
+
+    Attributes:
+        source: The topic at the source; None if it was not there at the last look.
+        configs: None until they are read.
+        following: The outcome of giving the copy the source's configs and partitions.
+        is_recorded: The bucket has a manifest with this topic. Until then, a rebuild would take its segments for a writable topic's.
+    """
+
+    def __init__(
+        self, context: LinkContext, topic: pb.LinkedTopic, earlier: pb.TopicProgress | None
+    ) -> None:
+        """`earlier` is what another manager has reported of this copy."""
+        self.name: Final = topic.name
+        self.topic_id: Final = topic.topic_id
+        self.source_topic_id: Final = topic.source_topic_id
+        self.partitions: Final[list[PartitionCopy]] = []
+        self.source: SourceTopic | None = None
+        self.configs: LinkedConfigs | None = None
+        self.following: Final = Failure()
+        self.is_recorded = False
+        self._context = context
+        self._earlier = earlier or pb.TopicProgress()
+        self._conflict = ""
+        self._ends: list[int] = []
+        self._quiet_since_ms = self._expired_ms = self._expired_offsets = 0
+        self.grow(topic.partitions)
+
+    @property
+    def seen_ms(self) -> int:
+        """When this manager last saw all of the source's partitions; 0 if it never has."""
+        return min(partition.seen_ms for partition in self.partitions)
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the topic has to be copied again."""
+        return any(partition.is_outdated for partition in self.partitions)
+
+    @property
+    def delay_s(self) -> float:
+        """The shortest time between two segments. Tombstones are fetched well before they can go."""
+        tombstone_ms = self.configs.tombstone_ms if self.configs else None
+        limit_ms = math.inf if tombstone_ms is None else tombstone_ms / 4
+        return min(self._context.link.delay_ms, limit_ms) / 1000
+
+    def grow(self, count: int) -> None:
+        """Adds the partitions up to a count."""
+        topic_id = KafkaUuid.parse(self.topic_id)
+        self.partitions.extend(
+            PartitionCopy(
+                self._context,
+                TopicIdPartition(topic_id, self.name, number),
+                self._earlier.complete_ms,
+            )
+            for number in range(len(self.partitions), count)
+        )
+
+    def find(self, source: SourceTopic | None) -> None:
+        """Takes the source's topic of this name. One with another id is another history."""
+        is_same = source is not None and source.topic_id == self.source_topic_id
+        self.source, self._conflict = source if is_same else None, ""
+        if source is None:
+            self._conflict = "the source has deleted it, or the link's user may not describe it; delete the copy too, or promote it with --force"
+        elif not is_same:
+            self._conflict = f"the source has created it again; {conflict_remedy(self.name)}"
+
+    def observe(self, logs: Mapping[SourcePartition, SourceLog | AquiferError], at_ms: int) -> None:
+        """Takes the offsets that the source has listed after a time."""
+        assert self.source is not None
+        for partition, theirs in zip(self.partitions, self.source.partitions, strict=False):
+            partition.observe(logs[theirs], at_ms)
+        ends = [partition.seen.end if partition.seen else -1 for partition in self.partitions]
+        if ends != self._ends:
+            self._ends, self._quiet_since_ms = ends, self._context.clock.now_ms()
+
+    def problem(self) -> str:
+        """Why copying has stopped, or an empty text."""
+        now_s = self._context.clock.monotonic_s()
+        if cause := self._conflict or self.following.lasting(now_s):
+            return cause
+        for partition in self.partitions:
+            if cause := partition.copying.lasting(now_s) or partition.listing.lasting(now_s):
+                return f"partition {partition.where.partition}: {cause}"
+        return ""
+
+    def blocker(self) -> str:
+        """Why the topic cannot be promoted without force, or an empty text."""
+        return self.problem() or self.following.cause or self._unready() or self._unsettled()
+
+    def progress(self) -> pb.TopicProgress:
+        """Returns the topic's part of the report. What this manager has not seen comes from the earlier report."""
+        earlier, partitions = self._earlier, self.partitions
+        expired_offsets = sum(partition.expired_offsets for partition in partitions)
+        if expired_offsets != self._expired_offsets:
+            self._expired_offsets, self._expired_ms = expired_offsets, self._context.clock.now_ms()
+        progress = pb.TopicProgress(
+            name=self.name,
+            topic_id=self.topic_id,
+            copied_offsets=sum(one.extent.end_offset for one in partitions if one.extent),
+            source_offsets=sum(self._ends) if self.seen_ms else earlier.source_offsets,
+            seen_ms=self.seen_ms or earlier.seen_ms,
+            complete_ms=min(partition.complete_ms for partition in partitions),
+            problem=shortened(self.problem(), _MAX_TEXT),
+            expired_offsets=earlier.expired_offsets + expired_offsets,
+            expired_ms=self._expired_ms or earlier.expired_ms,
+        )
+        progress.lag = self._lag() if self.seen_ms else max(earlier.lag, self._lag())
+        if not progress.problem:
+            progress.blocker = shortened(self.blocker(), _MAX_TEXT)
+        return progress
+
+    def _unready(self) -> str:
+        if self.source is None or self.configs is None or not self.is_recorded:
+            return "the link has not read the source yet"
+        if len(self.source.partitions) != len(self.partitions):
+            return f"it has {len(self.source.partitions)} partitions at the source, and {len(self.partitions)} here"
+        if self.is_outdated:
+            return "it is copied again, because the source may have removed a tombstone before the link saw it"
+        return ""
+
+    def _unsettled(self) -> str:
+        for partition in self.partitions:
+            number, seen = partition.where.partition, partition.seen
+            if (cause := partition.listing.cause or partition.copying.cause) or seen is None:
+                return f"partition {number}: {cause or 'it has not been read at the source yet'}"
+            if partition.extent and (start := partition.extent.start_offset) > seen.start:
+                return f"partition {number} starts at offset {start} here, and at {seen.start} at the source; {conflict_remedy(self.name)}"
+            if seen.stable < seen.end:
+                return f"partition {number} has an open transaction at the source, from offset {seen.stable}; let it end"
+        if self.seen_ms - self._quiet_since_ms < QUIET_MS:
+            return f"the source was written to in the last {QUIET_MS // 1000} s; stop its producers"
+        if not all(partition.has_all for partition in self.partitions):
+            return f"{self._lag():,} offsets have not arrived"
+        return ""
+
+    def _lag(self) -> int:
+        return sum(partition.lag for partition in self.partitions)

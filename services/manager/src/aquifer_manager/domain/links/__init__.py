@@ -1,0 +1,1 @@
+"""The rules by which a link copies topics and batches."""

@@ -1,0 +1,215 @@
+"""Turns the source's batches into the next segment of a linked log."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import IO, Final
+
+from aquifer_core.config.definitions import INT_MAX
+from aquifer_core.errors import CorruptRecordError, ErrorReason, PreconditionError
+from aquifer_core.formats.batches.control_records import (
+    ControlRecordType,
+    EndTxnMarker,
+    encode_end_txn_batch,
+    marker_of,
+)
+from aquifer_core.formats.batches.filler import filler
+from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.formats.log_dir.leader_epoch_checkpoint import format_leader_epochs
+from aquifer_core.formats.log_dir.producer_snapshot import ProducerSnapshotEntry, encode_snapshot
+from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
+from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
+
+from aquifer_manager.domain.rewrite.segment_file import SegmentFile
+
+_INDEX_INTERVAL_BYTES: Final = 4096
+_MAGIC_POSITION: Final = 16
+_MAX_EPOCHS: Final = 1000
+_NO_BROKER: Final = -1
+_ABORT: Final = EndTxnMarker(control_type=ControlRecordType.ABORT, coordinator_epoch=0)
+
+
+class DivergedError(PreconditionError):
+    """The source's log does not continue the copy."""
+
+    default_reason = ErrorReason.OFFSET_CONSTRAINT
+
+
+@dataclass(slots=True, kw_only=True)
+class CopyEnd:
+    """What a linked log knows at its end, and its last segment stores.
+
+    Attributes:
+        lineage: The source's leader epochs. A gap belongs to the epoch before it.
+        transactions: The open transactions, by producer id. No other producer is kept, because this cluster has the same ids.
+    """
+
+    offset: int
+    lineage: LeaderEpochCache = field(default_factory=LeaderEpochCache)
+    transactions: dict[int, ProducerSnapshotEntry] = field(default_factory=dict)
+
+
+class NextSegment:
+    """A segment that is being assembled. Its methods block on the scratch file.
+
+    Attributes:
+        end: The log's end with this segment.
+        beyond: Set if the next batch does not fit: its base offset.
+    """
+
+    def __init__(
+        self, log_start_offset: int, before: CopyEnd, last_epoch: int, file: IO[bytes]
+    ) -> None:
+        """`last_epoch` is the highest leader epoch that the log has ever had, or -1."""
+        self.end = CopyEnd(
+            offset=before.offset,
+            lineage=LeaderEpochCache(before.lineage.entries),
+            transactions=dict(before.transactions),
+        )
+        self.end.lineage.truncate_from_start(log_start_offset)
+        self.beyond: int | None = None
+        self._start = before.offset
+        self._is_first = log_start_offset == before.offset
+        self._epoch = max(last_epoch, 0)
+        self._epochs: dict[int, int] = {}
+        self._scratch = file
+        self._file: SegmentFile | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        """The bytes of its batches."""
+        return self._file.size_bytes if self._file else 0
+
+    def add(self, data: bytes, until: int) -> bool:
+        """Appends the whole batches in a fetch's response, until the log reaches an offset.
+
+        Returns:
+            Whether compaction has removed a record among them.
+
+        Raises:
+            DivergedError: They do not continue the log.
+            CorruptRecordError: They are malformed, or in a format before version 2.
+        """
+        is_compacted, position = False, 0
+        try:
+            for batch in iter_batches(data):
+                position += batch.size_bytes
+                if self.end.offset >= until:
+                    break
+                if batch.last_offset < self.end.offset:
+                    continue
+                if batch.last_offset - self._start > INT_MAX or len(self._epochs) >= _MAX_EPOCHS:
+                    self.beyond = batch.base_offset
+                    break
+                is_compacted |= batch.base_offset > self.end.offset
+                is_compacted |= batch.record_count <= batch.last_offset_delta
+                self._append(batch)
+        except CorruptRecordError as error:
+            if (magic := data[position + _MAGIC_POSITION :][:1]) not in (b"\0", b"\1"):
+                raise
+            raise CorruptRecordError(
+                f"the records at offset {self.end.offset} have message format v{magic[0]}, and only v2 can be copied;"
+                " delete them at the source, or let them expire"
+            ) from error
+        return is_compacted
+
+    def fill(self, until: int, leader_epoch: int) -> None:
+        """Appends a batch without records for offsets that compaction has emptied, at most `MAX_FILLED` of them."""
+        self._append(filler(range(self.end.offset, until), leader_epoch))
+
+    def abort_transactions(self, leader_epoch: int, now_ms: int) -> None:
+        """Appends a marker for each open transaction. The leader epoch is this cluster's, so that the source never seems to continue them."""
+        for producer in list(self.end.transactions.values()):
+            marker = encode_end_txn_batch(
+                _ABORT,
+                base_offset=self.end.offset,
+                timestamp_ms=now_ms,
+                producer_id=producer.producer_id,
+                producer_epoch=producer.producer_epoch,
+                partition_leader_epoch=leader_epoch,
+            )
+            self._append(RecordBatch(marker))
+
+    def finish(
+        self, where: TopicIdPartition, now_ms: int
+    ) -> tuple[RemoteLogSegmentMetadata, LogSegmentData]:
+        """Returns what to upload, under a new id. The segment must have a batch."""
+        file = self._file
+        assert file is not None
+        metadata = RemoteLogSegmentMetadata(
+            segment_id=RemoteLogSegmentId.generate(where),
+            start_offset=self._start,
+            end_offset=self.end.offset - 1,
+            broker_id=_NO_BROKER,
+            max_timestamp_ms=file.max_timestamp_ms,
+            event_timestamp_ms=now_ms,
+            segment_size_bytes=file.size_bytes,
+            segment_leader_epochs=self._epochs,
+            txn_index_empty=not file.aborted,
+        )
+        return metadata, file.data(
+            producer_snapshot=encode_snapshot(self.end.transactions.values()),
+            leader_epochs=format_leader_epochs(self.end.lineage.entries),
+        )
+
+    def _append(self, batch: RecordBatch) -> None:
+        base_offset, epoch = batch.base_offset, batch.partition_leader_epoch
+        if self._file is None and self._is_first:
+            # DeleteRecords can put the log start inside a batch, which is copied whole.
+            self._start = self.end.offset = min(self._start, base_offset)
+            self.end.lineage.clear()
+        if base_offset < self.end.offset or 0 <= epoch < self._epoch:
+            raise DivergedError(
+                f"the source has a batch of leader epoch {epoch} at offset {base_offset},"
+                f" which does not continue the copy's epoch {self._epoch} at offset {self.end.offset}"
+            )
+        if self._file is None:
+            self._file = SegmentFile(self._start, (), self._scratch, _INDEX_INTERVAL_BYTES)
+            if base_offset > self._start or epoch <= self._epoch:
+                self._begin(LeaderEpochEntry(self._epoch, self._start))
+        if epoch > self._epoch:
+            self._begin(LeaderEpochEntry(epoch, base_offset))
+        if batch.is_transactional or batch.is_control:
+            self._note_transaction(batch, self._file)
+        self._file.append(batch)
+        self.end.offset = batch.next_offset
+
+    def _begin(self, entry: LeaderEpochEntry) -> None:
+        self._epoch, self._epochs[entry.epoch] = entry.epoch, entry.start_offset
+        self.end.lineage.assign(entry.epoch, entry.start_offset)
+
+    def _note_transaction(self, batch: RecordBatch, file: SegmentFile) -> None:
+        """Follows the transactions as a replica does. A batch that compaction has emptied begins none, because its marker may be gone."""
+        transactions, producer_id = self.end.transactions, batch.producer_id
+        begun = transactions.get(producer_id)
+        if not batch.is_control:
+            if batch.record_count:
+                transactions[producer_id] = ProducerSnapshotEntry(
+                    producer_id,
+                    batch.producer_epoch,
+                    batch.last_sequence,
+                    batch.last_offset,
+                    batch.last_offset_delta,
+                    batch.max_timestamp_ms,
+                    current_txn_first_offset=begun.current_txn_first_offset
+                    if begun
+                    else batch.base_offset,
+                )
+        elif begun is not None:
+            if (marker := marker_of(batch)) is None:
+                raise DivergedError(
+                    f"compaction at the source has removed the outcome of the transaction at offset {begun.current_txn_first_offset}"
+                )
+            del transactions[producer_id]
+            if marker.control_type is ControlRecordType.ABORT:
+                file.aborted[batch.base_offset] = AbortedTransaction(
+                    producer_id=producer_id,
+                    first_offset=begun.current_txn_first_offset,
+                    last_offset=batch.base_offset,
+                    last_stable_offset=_stable_offset(transactions.values(), batch.next_offset),
+                )
+
+
+def _stable_offset(transactions: Iterable[ProducerSnapshotEntry], end_offset: int) -> int:
+    return min((entry.current_txn_first_offset for entry in transactions), default=end_offset)

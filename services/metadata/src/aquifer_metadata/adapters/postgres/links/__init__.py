@@ -1,0 +1,1 @@
+"""Stores links, and what they copy."""

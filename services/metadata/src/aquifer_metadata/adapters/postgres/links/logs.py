@@ -1,0 +1,172 @@
+"""Extends the logs of linked topics, and hands them over to the journal."""
+
+import uuid
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.config._linked import LINKED, link_of
+from aquifer_core.errors import ConcurrentUpdateError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
+from aquifer_core.state import RemoteLogSegmentState
+from sqlalchemy import text, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.bounds import declare_starts
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    has_id_of,
+    load_topics,
+    to_uuid,
+    update_partitions,
+)
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
+from aquifer_metadata.adapters.postgres.links.rows import OwnTopic, own_topic
+from aquifer_metadata.adapters.postgres.read_replica.source import load_ranges
+from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
+from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_values
+from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
+    apply_update,
+    find_segment,
+    take_partition,
+)
+from aquifer_metadata.adapters.postgres.tables import topic
+from aquifer_metadata.domain import homes
+from aquifer_metadata.domain.audit import DeclaredStart
+
+_STARTED: Final = RemoteLogSegmentState.COPY_SEGMENT_STARTED
+_FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+# The lock orders a change of the log against the seal.
+_LOCK_TOPIC: Final = text(
+    "SELECT configs FROM topic WHERE topic_id = :topic_id AND name = :topic FOR SHARE"
+)
+# As after a conversion, a log gets the epoch before its first home's. A batch that arrives before the home has written to the
+# journal thus follows the copied epochs too.
+_CONTINUE_EPOCHS: Final = text("""
+UPDATE coordinated_log l SET leader_epoch = p.leader_epoch FROM topic_partition p
+WHERE (l.topic_id, l.partition) = (p.topic_id, p.partition) AND l.topic_id = :topic_id
+RETURNING l.partition, l.log_start_offset, l.end_offset
+""")
+# Without this, a group would skip the new records that take the offsets of those left behind.
+_REWIND_GROUPS: Final = text("""
+UPDATE group_offset g SET "offset" = l.end_offset, leader_epoch = -1 FROM coordinated_log l
+WHERE l.topic_id = :topic_id AND (g.topic, g.partition) = (:topic, l.partition) AND g."offset" > l.end_offset
+""")
+
+
+async def extend_log(
+    connection: AsyncConnection,
+    name: str,
+    where: TopicIdPartition,
+    change: int | RemoteLogSegmentMetadataUpdate,
+    origin: Mapping[str, Any],
+) -> None:
+    """Raises the start of a log of this link to an offset, or finishes the segment that continues it.
+
+    Raises:
+        ConcurrentUpdateError: The link does not copy the partition, or the segment cannot be its next one.
+    """
+    key = partition_key(where).values
+    if isinstance(change, int):
+        # First, because the deletion of a topic takes its locks in this order.
+        await declare_starts(connection, [DeclaredStart(where.topic_id, where.partition, change)])
+    linked = link_of(await connection.scalar(_LOCK_TOPIC, key | {"topic": where.topic}) or {})
+    if linked is None or linked.link != name or linked.is_sealed:
+        raise ConcurrentUpdateError(f"link {name!r} no longer copies {where}")
+    version = (await take_partition(connection, where, None))["version"]
+    [extent] = await load_ranges(connection, [(where.topic_id, where.partition)])
+    if not extent.is_known:
+        raise ConcurrentUpdateError(f"{where} does not exist")
+    values = {**origin, "writer_leader_epoch": extent.leader_epoch, "version": version}
+    if isinstance(change, int):
+        if change > extent.start_offset:
+            start = {"offset": change, "leader_epoch": extent.leader_epoch}
+            await connection.execute(statements.MOVE_EARLIEST, key | values | start)
+        return
+    segment = await find_segment(connection, change.segment_id)
+    if segment is not None and segment.state is _FINISHED:
+        return
+    if segment is None or segment.state is not _STARTED:
+        raise ConcurrentUpdateError(f"segment {change.segment_id.id} was rolled back")
+    # A log that starts inside a batch gets the whole batch.
+    first = 0 if extent.start_offset == extent.end_offset else extent.end_offset
+    epochs = segment.segment_leader_epochs
+    if not (
+        first <= segment.start_offset <= extent.end_offset <= segment.end_offset
+        and extent.last_epoch <= min(epochs) <= max(epochs) <= extent.leader_epoch
+    ):
+        raise ConcurrentUpdateError(
+            f"segment {change.segment_id.id} does not continue {where}, which ends at offset"
+            f" {extent.end_offset} and has leader epoch {extent.leader_epoch}"
+        )
+    step = {"from_state": int(_STARTED), "reason": change.reason}
+    values = segment_values(segment.with_update(change)) | values | step
+    await apply_update(connection, _STARTED, _FINISHED, values)
+
+
+async def seal_topics(
+    changes: ClusterTransaction, stored: pb.StoredLink, finals: Sequence[pb.FinalTopic]
+) -> None:
+    """Starts the topics' logs in the journal after their segments, and adds the topics to the link's promoted ones.
+
+    Raises:
+        ConcurrentUpdateError: A topic is not being copied, or its logs have other bounds than expected.
+    """
+    connection = changes.connection
+    present = await _own_topics(changes, stored, [final.topic.topic_id for final in finals])
+    for final in finals:
+        own = present.get(final.topic.topic_id)
+        if own is None or own.linked.is_sealed:
+            raise ConcurrentUpdateError(f"{final.topic.name} is not being copied")
+        info, key = own.info, to_uuid(own.info.topic_id)
+        sealed = str(own.linked._replace(is_sealed=True))
+        await _set_configs(changes, key, {**info.configs, LINKED: sealed})
+        await start_logs(connection, [(key, partition.partition) for partition in info.partitions])
+        logs = sorted(await connection.execute(_CONTINUE_EPOCHS, {"topic_id": key}))
+        bounds = [(start, end) for _, start, end in logs]
+        expected = list(zip(final.start_offsets, final.end_offsets, strict=False))
+        if expected and expected != bounds:
+            raise ConcurrentUpdateError(
+                f"the segments of {info.name} do not have the offsets that were copied; see `aquifer status`"
+            )
+        await connection.execute(_REWIND_GROUPS, {"topic_id": key, "topic": info.name})
+        await update_partitions(
+            connection,
+            [
+                ((key, partition.partition), homes.converted(partition))
+                for partition in info.partitions
+            ],
+        )
+    promoted = {
+        entry.name: entry for entry in (*stored.promoted, *(final.topic for final in finals))
+    }
+    kept = pb.StoredLink(promoted=promoted.values())
+    stored.ClearField("promoted")
+    stored.MergeFrom(kept)
+
+
+async def open_topics(
+    changes: ClusterTransaction, stored: pb.StoredLink, topic_ids: Sequence[str]
+) -> None:
+    """Makes the sealed ones among these topics writable."""
+    for info, linked in (await _own_topics(changes, stored, topic_ids)).values():
+        if linked.is_sealed:
+            configs = {key: value for key, value in info.configs.items() if key != LINKED}
+            await _set_configs(changes, to_uuid(info.topic_id), configs)
+
+
+async def _own_topics(
+    changes: ClusterTransaction, stored: pb.StoredLink, topic_ids: Sequence[str]
+) -> dict[str, OwnTopic]:
+    keys = (to_uuid(KafkaUuid.parse(topic_id)) for topic_id in topic_ids)
+    found = await load_topics(changes.connection, has_id_of(topic.c.topic_id, keys))
+    return {str(info.topic_id): own for info in found if (own := own_topic(info, stored.link.name))}
+
+
+async def _set_configs(
+    changes: ClusterTransaction, key: uuid.UUID, configs: dict[str, str]
+) -> None:
+    statement = update(topic).where(topic.c.topic_id == key).values(configs=configs)
+    await changes.connection.execute(statement)
+    changes.topic_ids.add(key)

@@ -1,0 +1,97 @@
+"""Reads and writes the rows of links."""
+
+from typing import Final, NamedTuple
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config._linked import LINKED, Linked, link_of
+from aquifer_core.errors import ConcurrentUpdateError, RemoteResourceNotFoundError
+from aquifer_core.text.escaping import shortened
+from google.protobuf import json_format
+from sqlalchemy import Boolean, func, literal_column, select, text
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
+from aquifer_metadata.adapters.postgres.tables import link, link_run, topic, topic_partition
+
+HOLD_MS: Final = 10_000
+"""How long a lease, or the request for a promotion, lasts."""
+
+IS_LINKED: Final = literal_column(f"configs ? '{LINKED}'", Boolean)
+"""Matches linked topics. The key is a literal, because the index does not match a parameter."""
+
+# The distance counts, because the clock may have been set back.
+_PROMOTION: Final = text(f"""
+SELECT promotion FROM link_run WHERE name = :name AND abs({DATABASE_NOW_MS} - requested_ms) < {HOLD_MS}
+""")
+_PARTITIONS: Final = (
+    select(func.max(topic_partition.c.partition) + 1)
+    .where(topic_partition.c.topic_id == topic.c.topic_id)
+    .scalar_subquery()
+)
+
+
+class OwnTopic(NamedTuple):
+    """A linked topic, with its state."""
+
+    info: TopicInfo
+    linked: Linked
+
+
+async def load_link(connection: AsyncConnection, name: str) -> pb.StoredLink:
+    """Reads a link. Raises `RemoteResourceNotFoundError` if there is none."""
+    query = select(link.c.document).where(link.c.name == name)
+    if "\0" in name or (document := await connection.scalar(query)) is None:
+        raise RemoteResourceNotFoundError(
+            f"link {shortened(name)!r} does not exist; see `aquifer link status`"
+        )
+    return json_format.ParseDict(document, pb.StoredLink(), ignore_unknown_fields=True)
+
+
+async def save_link(connection: AsyncConnection, stored: pb.StoredLink) -> None:
+    """Writes a link. Call it under the cluster's lock, and raise the version, so that its manager and the manifest follow."""
+    document = json_format.MessageToDict(stored, preserving_proto_field_name=True)
+    statement = insert(link).values(name=stored.link.name, document=document)
+    await connection.execute(
+        statement.on_conflict_do_update(index_elements=[link.c.name], set_={"document": document})
+    )
+
+
+async def check_owner(connection: AsyncConnection, run: pb.LinkRun) -> None:
+    """Raises `ConcurrentUpdateError` unless the manager was the last to claim the link."""
+    query = select(link_run.c.owner).where(link_run.c.name == run.name)
+    if not run.owner or await connection.scalar(query) != run.owner:
+        raise ConcurrentUpdateError(f"link {run.name!r} is deleted, or another manager runs it")
+
+
+async def load_promotion(connection: AsyncConnection, name: str) -> pb.Promotion | None:
+    """Reads the promotion that is requested, unless it has lapsed."""
+    data = await connection.scalar(_PROMOTION, {"name": name})
+    return None if data is None else pb.Promotion.FromString(data)
+
+
+async def list_topics(connection: AsyncConnection) -> dict[str, list[pb.LinkedTopic]]:
+    """Lists the linked topics by the name of their link, each sorted by name."""
+    state = topic.c.configs[LINKED].astext
+    query = select(topic.c.name, topic.c.topic_id, state, _PARTITIONS).where(IS_LINKED)
+    found: dict[str, list[pb.LinkedTopic]] = {}
+    for name, topic_id, value, partitions in await connection.execute(query.order_by(topic.c.name)):
+        if linked := link_of({LINKED: value}):
+            found.setdefault(linked.link, []).append(
+                pb.LinkedTopic(
+                    name=name,
+                    topic_id=str(from_uuid(topic_id)),
+                    source_topic_id=linked.source_topic_id,
+                    partitions=partitions,
+                    sealed=linked.is_sealed,
+                )
+            )
+    return found
+
+
+def own_topic(info: TopicInfo, name: str) -> OwnTopic | None:
+    """Returns a topic with its state if it belongs to the link of this name."""
+    linked = link_of(info.configs)
+    return OwnTopic(info, linked) if linked and linked.link == name else None

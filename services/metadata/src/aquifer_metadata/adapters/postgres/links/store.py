@@ -1,0 +1,319 @@
+"""The operations of `LinkService` on PostgreSQL. Its contract documents them."""
+
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Final, TypeVar
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.bounds.services import LINK_TOPICS, LINKS
+from aquifer_core.cluster_metadata.access import Acl
+from aquifer_core.cluster_metadata.quotas import QuotaKey
+from aquifer_core.errors import (
+    AlreadyExistsError,
+    ConcurrentUpdateError,
+    ErrorReason,
+    InvalidRequestError,
+    PreconditionError,
+)
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.ports import Clock
+from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
+from aquifer_core.text.escaping import shell_arguments, shortened
+from sqlalchemy import delete, func, insert, literal_column, select, text, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
+from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
+    PartitionFactory,
+    TopicDefaults,
+)
+from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
+from aquifer_metadata.adapters.postgres.engine.change_signal import (
+    CLUSTER,
+    ChangeSignal,
+    partition_signal,
+)
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.links import clients, logs, rows
+from aquifer_metadata.adapters.postgres.links.guards import check_may_link
+from aquifer_metadata.adapters.postgres.links.topics import TopicFollowing
+from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
+from aquifer_metadata.adapters.postgres.tables import link, link_run
+
+T = TypeVar("T")
+
+_NOW_MS: Final = literal_column(DATABASE_NOW_MS, link_run.c.claimed_ms.type)
+_CLAIM: Final = text(f"""
+INSERT INTO link_run AS r (name, owner, claimed_ms, reported_ms)
+SELECT name, :owner, {DATABASE_NOW_MS}, {DATABASE_NOW_MS} FROM link ORDER BY name
+ON CONFLICT (name) DO UPDATE SET owner = excluded.owner, claimed_ms = excluded.claimed_ms
+WHERE r.owner = excluded.owner OR abs(excluded.claimed_ms - r.claimed_ms) > {rows.HOLD_MS}
+RETURNING name
+""")
+
+
+class SqlLinkStore:
+    """Implements `LinkStore`. A link's own row changes only under the cluster's lock."""
+
+    def __init__(
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        topics: SqlTopicStore,
+        defaults: TopicDefaults,
+        *,
+        clock: Clock,
+        trace_id: Callable[[], str],
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._topics = topics
+        self._defaults = defaults
+        self._clock = clock
+        self._trace_id = trace_id
+
+    async def create(self, new: pb.Link, sealed: bytes) -> None:
+        async def work(changes: ClusterTransaction) -> None:
+            connection = changes.connection
+            names = set(await connection.scalars(select(link.c.name)))
+            if new.name in names:
+                stored = await rows.load_link(connection, new.name)
+                if (stored.link, stored.sealed_properties) == (new, sealed):
+                    return
+                raise AlreadyExistsError(
+                    f"link {new.name!r} exists; change it with `aquifer link alter {shell_arguments(new.name)}`"
+                )
+            await check_may_link(connection)
+            if new.source_cluster_id == changes.cluster_id:
+                raise InvalidRequestError("--source leads to this cluster; name the one to copy")
+            LINKS.check(len(names) + 1)
+            await rows.save_link(connection, pb.StoredLink(link=new, sealed_properties=sealed))
+            await connection.execute(delete(link_run).filter_by(name=new.name))
+            await connection.execute(
+                insert(link_run).values(name=new.name, owner="", claimed_ms=0, reported_ms=_NOW_MS)
+            )
+            await changes.finish(force=True)
+
+        await self._change(work)
+
+    async def replace(self, new: pb.Link, sealed: bytes | None) -> None:
+        async def work(changes: ClusterTransaction) -> None:
+            stored = await rows.load_link(changes.connection, new.name)
+            before = stored.link
+            if new.source_cluster_id != before.source_cluster_id:
+                raise InvalidRequestError(
+                    f"link {new.name!r} follows cluster {before.source_cluster_id}, not {new.source_cluster_id};"
+                    " correct --source, or create another link"
+                )
+            login = pb.Link(properties=before.properties, key_id=before.key_id)
+            before.CopyFrom(new)
+            if sealed is None:
+                before.MergeFrom(login)
+            else:
+                stored.sealed_properties = sealed
+            await rows.save_link(changes.connection, stored)
+            await changes.finish(force=True)
+
+        await self._change(work)
+
+    async def statuses(self, name: str) -> list[tuple[pb.ListLinksResponse, int]]:
+        async def work(connection: AsyncConnection) -> list[tuple[pb.ListLinksResponse, int]]:
+            topics = await rows.list_topics(connection)
+            names = [name] if name else await connection.scalars(select(link.c.name))
+            found = []
+            for stored in [await rows.load_link(connection, key) for key in sorted(names)]:
+                query = select(link_run).filter_by(name=stored.link.name)
+                run = (await connection.execute(query)).one_or_none()
+                status = pb.ListLinksResponse(
+                    link=stored.link,
+                    topics=topics.pop(stored.link.name, ()),
+                    promoted=stored.promoted,
+                    report=pb.LinkReport.FromString(run.report)
+                    if run and run.report is not None
+                    else None,
+                    now_ms=(await connection.execute(select(_NOW_MS))).scalar_one(),
+                )
+                found.append((status, run.reported_ms if run else 0))
+            if topics and not name:
+                orphans = [topic for of_link in topics.values() for topic in of_link]
+                found.append((pb.ListLinksResponse(topics=orphans[: LINK_TOPICS.most]), 0))
+            return found
+
+        return await self._database.snapshot(work)
+
+    async def delete(self, name: str) -> pb.DeleteLinkResponse:
+        async def work(changes: ClusterTransaction) -> pb.DeleteLinkResponse:
+            connection = changes.connection
+            stored = await rows.load_link(connection, name)
+            topics = (await rows.list_topics(connection)).get(name, [])
+            if sealed := [topic.name for topic in topics if topic.sealed]:
+                raise PreconditionError(
+                    f"the promotion of {sealed[0]} is not in the bucket yet; see `aquifer link status {shell_arguments(name)}`",
+                    reason=ErrorReason.NOT_READY,
+                )
+            topic_ids = [KafkaUuid.parse(topic.topic_id) for topic in topics]
+            await self._topics.delete_within(changes, (), topic_ids)
+            access = (
+                None if stored.promoted else await clients.copy_access(connection, stored, (), {})
+            )
+            for table in (link, link_run):
+                await connection.execute(delete(table).filter_by(name=name))
+            await changes.finish(force=True)
+            return pb.DeleteLinkResponse(topics=[topic.name for topic in topics], access=access)
+
+        return await self._change(work)
+
+    async def promote(self, name: str, promotion: pb.Promotion, *, withdraw: bool) -> None:
+        async def work(connection: AsyncConnection) -> None:
+            stored = await rows.load_link(connection, name)
+            topics = (await rows.list_topics(connection)).get(name, [])
+            known = {topic.name for topic in topics} | {topic.name for topic in stored.promoted}
+            if not withdraw and (unknown := set(promotion.topics) - known):
+                raise InvalidRequestError(
+                    f"link {name!r} has no copy of {shortened(min(unknown))!r}; see `aquifer link status {shell_arguments(name)}`"
+                )
+            await _lock_run(connection, name)
+            pending = await rows.load_promotion(connection, name)
+            if pending is not None and pending.id != promotion.id:
+                if withdraw:
+                    return
+                raise ConcurrentUpdateError(
+                    f"another promotion of link {name!r} is waiting; let it end, and repeat"
+                )
+            request = None if withdraw else promotion.SerializeToString()
+            await connection.execute(
+                update(link_run)
+                .filter_by(name=name)
+                .values(promotion=request, requested_ms=_NOW_MS)
+            )
+
+        await self._database.write(work)
+
+    async def claim(self, owner: str) -> list[str]:
+        if not await self._database.scalar(select(func.count()).select_from(link)):
+            return []
+
+        async def work(connection: AsyncConnection) -> list[str]:
+            await check_not_recovering(connection)
+            return list(await connection.scalars(_CLAIM, {"owner": owner}))
+
+        return await self._database.write(work)
+
+    async def release(self, owner: str) -> None:
+        await self._database.execute(update(link_run).filter_by(owner=owner).values(claimed_ms=0))
+
+    async def sync(
+        self, run: pb.LinkRun, report: pb.LinkReport | None, version: int
+    ) -> pb.SyncLinkResponse:
+        async def work(connection: AsyncConnection) -> pb.SyncLinkResponse:
+            await rows.check_owner(connection, run)
+            response = pb.SyncLinkResponse(
+                version=await change_log.current_version(connection),
+                promotion=await rows.load_promotion(connection, run.name),
+            )
+            if response.version != version:
+                stored = await rows.load_link(connection, run.name)
+                response.link.CopyFrom(stored.link)
+                response.sealed_properties = stored.sealed_properties
+                response.promoted.extend(stored.promoted)
+                response.topics.extend((await rows.list_topics(connection)).get(run.name, ()))
+            if not version:
+                query = select(link_run.c.report).filter_by(name=run.name)
+                response.report.ParseFromString(await connection.scalar(query) or b"")
+            return response
+
+        if report is not None:
+            await self._database.execute(
+                update(link_run)
+                .filter_by(name=run.name, owner=run.owner)
+                .values(report=report.SerializeToString(), reported_ms=_NOW_MS)
+            )
+        return await self._database.snapshot(work)
+
+    async def follow(self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic]) -> dict[str, str]:
+        async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> dict[str, str]:
+            factory = PartitionFactory(self._defaults)
+            problems = await TopicFollowing(changes, stored, self._topics, factory).follow(topics)
+            await changes.finish()
+            return problems
+
+        return await self._change_as(run, work)
+
+    async def extend(
+        self, run: pb.LinkRun, where: TopicIdPartition, change: int | RemoteLogSegmentMetadataUpdate
+    ) -> None:
+        origin = {"trace_id": self._trace_id(), "now_ms": self._clock.now_ms()}
+
+        async def work(connection: AsyncConnection) -> None:
+            await rows.check_owner(connection, run)
+            await logs.extend_log(connection, run.name, where, change, origin)
+
+        await self._database.write(work)
+        self._signal.changed(partition_signal(where))
+
+    async def copy_offsets(
+        self, run: pb.LinkRun, offsets: Sequence[pb.CopiedOffset]
+    ) -> pb.CopyGroupOffsetsResponse:
+        async def work(connection: AsyncConnection) -> pb.CopyGroupOffsetsResponse:
+            await rows.check_owner(connection, run)
+            return await clients.copy_offsets(connection, offsets)
+
+        return await self._database.write(work)
+
+    async def copy_access(
+        self, run: pb.LinkRun, acls: Collection[Acl] | None, quotas: Mapping[QuotaKey, float] | None
+    ) -> pb.CopyAccessResponse:
+        async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> pb.CopyAccessResponse:
+            changed = await clients.copy_access(changes.connection, stored, acls, quotas)
+            if changed.ListFields():
+                await rows.save_link(changes.connection, stored)
+                await changes.finish(force=True)
+            return changed
+
+        return await self._change_as(run, work)
+
+    async def seal(
+        self, run: pb.LinkRun, promotion_id: str, topics: Sequence[pb.FinalTopic]
+    ) -> None:
+        async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> None:
+            await _lock_run(changes.connection, run.name)
+            pending = await rows.load_promotion(changes.connection, run.name)
+            if pending is None or pending.id != promotion_id:
+                raise ConcurrentUpdateError("the promotion is no longer requested")
+            await logs.seal_topics(changes, stored, topics)
+            await rows.save_link(changes.connection, stored)
+            await changes.finish()
+
+        await self._change_as(run, work)
+
+    async def open(self, run: pb.LinkRun, topic_ids: Sequence[str]) -> None:
+        async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> None:
+            await logs.open_topics(changes, stored, topic_ids)
+            await changes.finish()
+
+        await self._change_as(run, work)
+
+    async def _change(self, work: Callable[[ClusterTransaction], Awaitable[T]]) -> T:
+        async def locked(connection: AsyncConnection) -> T:
+            changes = await change_log.begin(connection)
+            await check_not_recovering(connection)
+            return await work(changes)
+
+        result = await self._database.write_contended(locked)
+        self._signal.changed(CLUSTER)
+        return result
+
+    async def _change_as(
+        self, run: pb.LinkRun, work: Callable[[ClusterTransaction, pb.StoredLink], Awaitable[T]]
+    ) -> T:
+        async def owned(changes: ClusterTransaction) -> T:
+            await rows.check_owner(changes.connection, run)
+            return await work(changes, await rows.load_link(changes.connection, run.name))
+
+        return await self._change(owned)
+
+
+async def _lock_run(connection: AsyncConnection, name: str) -> None:
+    """Orders a seal against the withdrawal of its request."""
+    await connection.execute(select(link_run.c.name).filter_by(name=name).with_for_update())

@@ -1,0 +1,151 @@
+"""Creates linked topics, and keeps their partitions and configs equal to the source's."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, PartitionInfo, TopicInfo
+from aquifer_core.config._linked import LINKED, Linked
+from aquifer_core.config.declared import configs_to_store, with_factor, with_implied_mode
+from aquifer_core.errors import AlreadyExistsError, AquiferError
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.text.escaping import shell_arguments
+from sqlalchemy import insert, select, update
+
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_compact
+from aquifer_metadata.adapters.postgres.cluster.config_space import ConfigSpace
+from aquifer_metadata.adapters.postgres.cluster.new_partitions import PartitionFactory
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    has_text_of,
+    insert_partitions,
+    load_broker_defaults,
+    load_topics,
+    to_uuid,
+    update_partitions,
+)
+from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore, insert_topics
+from aquifer_metadata.adapters.postgres.links.rows import own_topic
+from aquifer_metadata.adapters.postgres.tables import group_offset, topic
+from aquifer_metadata.domain.broker_defaults import BrokerDefaults
+from aquifer_metadata.domain.topic_config import own_configs
+from aquifer_metadata.domain.topic_names import check_new_name, check_topic_name, collision_name
+
+_EPOCH_LEAD: Final = 1 << 20
+"""Keeps a partition's epoch above those of the source, because clients ignore a leader whose epoch is below one that they have seen."""
+
+
+class TopicFollowing:
+    """One transaction of `FollowTopics`."""
+
+    def __init__(
+        self,
+        changes: ClusterTransaction,
+        stored: pb.StoredLink,
+        topics: SqlTopicStore,
+        factory: PartitionFactory,
+    ) -> None:
+        self._changes = changes
+        self._connection = changes.connection
+        self._name = stored.link.name
+        self._promoted = {promoted.name for promoted in stored.promoted}
+        self._topics = topics
+        self._factory = factory
+        self._space = ConfigSpace(changes.connection)
+
+    async def follow(self, wanted: Sequence[pb.FollowedTopic]) -> dict[str, str]:
+        """Applies the source's topics, and returns why some were refused, by name."""
+        defaults = await load_broker_defaults(self._connection)
+        names = (collision_name(source.name) for source in wanted if "\0" not in source.name)
+        found = await load_topics(self._connection, has_text_of(topic.c.collision_name, names))
+        taken = {collision_name(info.name): info for info in found}
+        problems = {}
+        for source in wanted:
+            try:
+                key = collision_name(source.name)
+                if made := await self._follow(source, taken.get(key), defaults):
+                    taken[key] = made
+            except AquiferError as error:
+                problems[source.name] = error.message
+        return problems
+
+    async def _follow(
+        self, source: pb.FollowedTopic, present: TopicInfo | None, defaults: BrokerDefaults
+    ) -> TopicInfo | None:
+        """Returns the topic if it was created. It raises only before its first write."""
+        linked = Linked(self._name, source.source_topic_id)
+        if present is not None:
+            own = own_topic(present, self._name) if present.name == source.name else None
+            if own is not None and own.linked.is_sealed:
+                return None
+            if own is None or own.linked != linked:
+                raise AlreadyExistsError(
+                    f"this cluster has another topic {present.name!r}; delete it, or leave it out with"
+                    f" `aquifer link alter {shell_arguments(self._name, options='--topics PATTERN')}`"
+                )
+        elif source.name in self._promoted:
+            return None
+        before = present.configs if present else {}
+        configs = with_factor(
+            configs_to_store(with_implied_mode(source.configs)), max(1, source.replication_factor)
+        )
+        configs |= own_configs(before) | {LINKED: str(linked)}
+        defaults.check(configs)
+        await check_may_compact(self._connection, configs, before)
+        await self._space.take(configs, before)
+        if present is None or str(present.topic_id) == source.outdated_topic_id:
+            return await self._create(source, configs, present)
+        await self._update(source, configs, present)
+        return None
+
+    async def _create(
+        self, source: pb.FollowedTopic, configs: Mapping[str, str], outdated: TopicInfo | None
+    ) -> TopicInfo:
+        """Creates a topic. One that replaces an outdated copy has the same offsets, so it keeps the groups' offsets."""
+        new = NewTopic(name=source.name, num_partitions=source.partitions, configs=configs)
+        check_topic_name(new.name)
+        check_new_name(new)
+        former = (
+            (partition.leader_epoch + 1 for partition in outdated.partitions) if outdated else ()
+        )
+        epoch = max([source.leader_epoch + _EPOCH_LEAD, *former])
+        partitions = _in_epoch(await self._factory.of_new(self._connection, new), epoch)
+        made = TopicInfo(
+            topic_id=KafkaUuid.random(), name=new.name, partitions=partitions, configs=configs
+        )
+        offsets = []
+        if outdated is not None:
+            rows = await self._connection.execute(select(group_offset).filter_by(topic=new.name))
+            offsets = [row._asdict() | {"topic_id": to_uuid(made.topic_id)} for row in rows]
+            await self._topics.delete_within(self._changes, (), [outdated.topic_id])
+        await insert_topics(self._changes, [made])
+        if offsets:
+            await self._connection.execute(insert(group_offset), offsets)
+        return made
+
+    async def _update(
+        self, source: pb.FollowedTopic, configs: Mapping[str, str], present: TopicInfo
+    ) -> None:
+        key, epoch = to_uuid(present.topic_id), source.leader_epoch + _EPOCH_LEAD
+        added: Sequence[PartitionInfo] = ()
+        if source.partitions > len(present.partitions):
+            more = NewPartitions(name=present.name, total_count=source.partitions)
+            added = _in_epoch(await self._factory.of_grown(self._connection, present, more), epoch)
+            await insert_partitions(self._connection, [(key, partition) for partition in added])
+        raised = [
+            replace(partition, leader_epoch=epoch, partition_epoch=partition.partition_epoch + 1)
+            for partition in present.partitions
+            if partition.leader_epoch <= source.leader_epoch
+        ]
+        await update_partitions(
+            self._connection, [((key, partition.partition), partition) for partition in raised]
+        )
+        if added or raised or configs != present.configs:
+            statement = update(topic).where(topic.c.topic_id == key).values(configs=dict(configs))
+            await self._connection.execute(statement)
+            self._changes.topic_ids.add(key)
+
+
+def _in_epoch(partitions: Sequence[PartitionInfo], epoch: int) -> tuple[PartitionInfo, ...]:
+    return tuple(replace(partition, leader_epoch=epoch) for partition in partitions)

@@ -1,0 +1,97 @@
+"""Says what is wrong with a link, from its manager's report."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_core.text.amounts import as_duration
+from aquifer_core.text.escaping import shell_arguments
+
+_SILENT_MS: Final = 60_000
+_BEHIND_MS: Final = 300_000
+_EXPIRED_MS: Final = 24 * 3_600_000
+_MAX_OF_A_KIND: Final = 20
+
+
+def link_findings(status: pb.ListLinksResponse, reported_ms: int) -> list[Finding]:
+    """Returns the findings of a link whose manager last reported at this time of the database."""
+    if not status.HasField("link"):
+        return [_orphan(topic) for topic in status.topics[:_MAX_OF_A_KIND]]
+    by_code: dict[str, list[Finding]] = {}
+    for finding in (*_of_link(status, reported_ms), *_of_topics(status)):
+        by_code.setdefault(finding.code, []).append(finding)
+    return [finding for alike in by_code.values() for finding in alike[:_MAX_OF_A_KIND]]
+
+
+def promotion_state(
+    status: pb.ListLinksResponse, promotion: pb.Promotion
+) -> pb.PromoteLinkResponse:
+    """Says how far a promotion has got."""
+    wanted = set(promotion.topics)
+    pending = [topic for topic in status.topics if topic.name in wanted]
+    copying = {topic.name for topic in pending if not topic.sealed}
+    promoted = [topic for topic in status.promoted if topic.name in wanted - copying]
+    blockers: Sequence[str] = ()
+    if len(promoted) < len(wanted) or pending:
+        is_current = status.report.promotion_id == promotion.id
+        blockers = status.report.blockers if is_current else ()
+        blockers = blockers or ["no manager has taken the promotion up; see `aquifer status`"]
+    return pb.PromoteLinkResponse(promoted=promoted, done=not blockers, blockers=blockers)
+
+
+def _of_link(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding]:
+    name = status.link.name
+    if abs(status.now_ms - reported_ms) > _SILENT_MS:
+        cause, remedy = f"no manager runs link {name}", "start one of this release"
+    elif status.report.problem:
+        cause, remedy = f"link {name} cannot continue: {status.report.problem}", ""
+    else:
+        return
+    if status.promoted and not status.topics:
+        remedy = (
+            f"if the source is gone for good, run `aquifer link delete {shell_arguments(name)}`"
+        )
+        yield replace(FindingCode.LINK_DOWN.found(name, cause, remedy), severity=Severity.WARNING)
+    else:
+        yield FindingCode.LINK_DOWN.found(name, cause, remedy)
+
+
+def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
+    link, now_ms = status.link, status.now_ms
+    copying = {topic.topic_id for topic in status.topics if not topic.sealed}
+    promoted = {topic.topic_id for topic in status.promoted}
+    see = f"see `aquifer link status {shell_arguments(link.name)}`"
+    for topic in status.report.topics:
+        name = topic.name
+        if topic.topic_id in promoted and topic.lag:
+            yield FindingCode.SOURCE_WRITTEN.found(
+                name,
+                f"the source of link {link.name} has {topic.lag:,} offsets of {name} that were not copied before its promotion",
+                f"move their producer here and copy those records yourself; `aquifer link delete {shell_arguments(link.name)}` ends this finding",
+            )
+        if topic.topic_id and topic.topic_id not in copying:
+            continue
+        behind_ms = now_ms - topic.complete_ms
+        if topic.problem:
+            yield FindingCode.LINK_BLOCKED.found(
+                name, f"link {link.name} cannot copy {name}: {topic.problem}", ""
+            )
+        elif topic.lag and topic.complete_ms and behind_ms > _BEHIND_MS + link.delay_ms:
+            cause = f"{name} lacks {topic.lag:,} offsets of its source, and has been behind for {as_duration(behind_ms)}"
+            yield FindingCode.LINK_BEHIND.found(name, cause, see)
+        if topic.expired_offsets and now_ms - topic.expired_ms < _EXPIRED_MS:
+            yield FindingCode.LINK_TOO_LATE.found(
+                name,
+                f"{topic.expired_offsets:,} offsets of {name} expired at the source before link {link.name} had copied them",
+                "raise the link's --rate, lower its --delay, or raise the source's retention",
+            )
+
+
+def _orphan(topic: pb.LinkedTopic) -> Finding:
+    return FindingCode.LINK_BLOCKED.found(
+        topic.name,
+        f"{topic.name} is a read-only copy whose link was deleted",
+        f"create the link again under its name, or run `aquifer topics delete {shell_arguments(topic.name)}`",
+    )

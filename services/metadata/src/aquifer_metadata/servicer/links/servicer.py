@@ -1,0 +1,239 @@
+"""Serves `LinkService`."""
+
+import re
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from typing import Final, Protocol
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceServicer
+from aquifer_core.bounds.services import LINK_DEFINITION, LINK_TOPICS
+from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES, SKIPPABLE
+from aquifer_core.cluster_metadata.access import Acl
+from aquifer_core.cluster_metadata.quotas import QuotaKey
+from aquifer_core.cluster_metadata.topology import topic_name_problem
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.text.escaping import shortened
+from aquifer_rpc.convert import segment_update_from_pb, tip_from_pb, uuid_from_pb
+from aquifer_rpc.convert.access import acl_from_pb, quota_key_from_pb
+from aquifer_rpc.convert.health import finding_to_pb
+from aquifer_rpc.telemetry.findings import FindingsGauge
+
+from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
+from aquifer_metadata.servicer.links.findings import link_findings, promotion_state
+
+_MAX_EPOCH: Final = 1 << 30
+_MAX_DELAY_MS: Final = 24 * 3_600_000
+
+
+class LinkStore(Protocol):
+    """The operations behind `LinkService`, whose contract documents them. Links have no other values than their messages."""
+
+    async def create(self, new: pb.Link, sealed: bytes) -> None:
+        """Stores a new link with its sealed properties."""
+
+    async def replace(self, new: pb.Link, sealed: bytes | None) -> None:
+        """Replaces a link's definition. If `sealed` is None, its properties stay."""
+
+    async def statuses(self, name: str) -> list[tuple[pb.ListLinksResponse, int]]:
+        """Describes one link or all, without findings, each with the time of its last report."""
+
+    async def delete(self, name: str) -> pb.DeleteLinkResponse:
+        """Deletes a link."""
+
+    async def promote(self, name: str, promotion: pb.Promotion, *, withdraw: bool) -> None:
+        """Records, renews or withdraws the request for a promotion."""
+
+    async def claim(self, owner: str) -> list[str]:
+        """Renews and takes leases, and returns the names of the owner's links."""
+
+    async def release(self, owner: str) -> None:
+        """Ends an owner's leases."""
+
+    async def sync(
+        self, run: pb.LinkRun, report: pb.LinkReport | None, version: int
+    ) -> pb.SyncLinkResponse:
+        """Stores a report, and reads what the link's manager has to do."""
+
+    async def follow(self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic]) -> dict[str, str]:
+        """Creates and changes linked topics, and returns why some were refused."""
+
+    async def extend(
+        self, run: pb.LinkRun, where: TopicIdPartition, change: int | RemoteLogSegmentMetadataUpdate
+    ) -> None:
+        """Raises a log's start to an offset, or finishes its next segment."""
+
+    async def copy_offsets(
+        self, run: pb.LinkRun, offsets: Sequence[pb.CopiedOffset]
+    ) -> pb.CopyGroupOffsetsResponse:
+        """Moves group offsets forward."""
+
+    async def copy_access(
+        self, run: pb.LinkRun, acls: Collection[Acl] | None, quotas: Mapping[QuotaKey, float] | None
+    ) -> pb.CopyAccessResponse:
+        """Follows the source's ACLs and quotas. None leaves them as they are."""
+
+    async def seal(
+        self, run: pb.LinkRun, promotion_id: str, topics: Sequence[pb.FinalTopic]
+    ) -> None:
+        """Hands topics over to the journal."""
+
+    async def open(self, run: pb.LinkRun, topic_ids: Sequence[str]) -> None:
+        """Makes sealed topics writable."""
+
+
+class LinkServicer(LinkServiceServicer):
+    """Checks the requests for `LinkStore`, and adds the findings."""
+
+    def __init__(self, store: LinkStore) -> None:
+        self._store = store
+        self._findings: FindingsGauge | None = None
+
+    async def record_findings(self) -> None:
+        """Updates the gauge of findings, from the first link on. It works while no manager runs."""
+        if (statuses := await self._store.statuses("")) or self._findings:
+            self._findings = self._findings or FindingsGauge()
+            self._findings.record(
+                finding for status in statuses for finding in link_findings(*status)
+            )
+
+    async def PutLink(self, request: pb.PutLinkRequest, context: object) -> pb.PutLinkResponse:
+        LINK_DEFINITION.check(request.ByteSize())
+        _check_link(request.link)
+        sealed = request.sealed_properties
+        if request.replace:
+            await self._store.replace(request.link, None if request.keep_properties else sealed)
+        else:
+            await self._store.create(request.link, sealed)
+        return pb.PutLinkResponse()
+
+    async def ListLinks(
+        self, request: pb.ListLinksRequest, context: object
+    ) -> AsyncIterator[pb.ListLinksResponse]:
+        for status, reported_ms in await self._store.statuses(request.name):
+            status.findings.extend(map(finding_to_pb, link_findings(status, reported_ms)))
+            yield status
+
+    async def DeleteLink(
+        self, request: pb.DeleteLinkRequest, context: object
+    ) -> pb.DeleteLinkResponse:
+        return await self._store.delete(request.name)
+
+    async def PromoteLink(
+        self, request: pb.PromoteLinkRequest, context: object
+    ) -> pb.PromoteLinkResponse:
+        promotion = request.promotion
+        if not (request.name and promotion.id and promotion.topics):
+            raise InvalidRequestError("a promotion needs a link, an id and a topic")
+        LINK_TOPICS.check(len(promotion.topics))
+        await self._store.promote(request.name, promotion, withdraw=request.withdraw)
+        [(status, _)] = await self._store.statuses(request.name)
+        return promotion_state(status, promotion)
+
+    async def ClaimLinks(
+        self, request: pb.ClaimLinksRequest, context: object
+    ) -> pb.ClaimLinksResponse:
+        owner = str(uuid_from_pb(request.owner, "owner"))
+        if request.stopping:
+            await self._store.release(owner)
+            return pb.ClaimLinksResponse()
+        return pb.ClaimLinksResponse(names=await self._store.claim(owner))
+
+    async def SyncLink(self, request: pb.SyncLinkRequest, context: object) -> pb.SyncLinkResponse:
+        report = request.report if request.HasField("report") else None
+        return await self._store.sync(_checked(request.run), report, request.version)
+
+    async def FollowTopics(
+        self, request: pb.FollowTopicsRequest, context: object
+    ) -> pb.FollowTopicsResponse:
+        LINK_TOPICS.check(len(request.topics))
+        for topic in request.topics:
+            uuid_from_pb(topic.source_topic_id, "source_topic_id")
+            if not 0 <= topic.leader_epoch < _MAX_EPOCH:
+                raise InvalidRequestError(f"{shortened(topic.name)!r} has an invalid leader epoch")
+        problems = await self._store.follow(_checked(request.run), request.topics)
+        return pb.FollowTopicsResponse(problems=problems)
+
+    async def ExtendLinkedLog(
+        self, request: pb.ExtendLinkedLogRequest, context: object
+    ) -> pb.ExtendLinkedLogResponse:
+        where = tip_from_pb(request.topic_id_partition)
+        change: int | RemoteLogSegmentMetadataUpdate = request.log_start_offset
+        if request.HasField("finished"):
+            change = segment_update_from_pb(request.finished, "finished")
+            is_finish = change.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+            if not is_finish or change.segment_id.topic_id_partition != where:
+                raise InvalidRequestError(f"the update does not finish a segment of {where}")
+        await self._store.extend(_checked(request.run), where, change)
+        return pb.ExtendLinkedLogResponse()
+
+    async def CopyGroupOffsets(
+        self, request: pb.CopyGroupOffsetsRequest, context: object
+    ) -> pb.CopyGroupOffsetsResponse:
+        latest = {(row.group_id, row.topic_id, row.partition): row for row in request.offsets}
+        return await self._store.copy_offsets(_checked(request.run), list(latest.values()))
+
+    async def CopyAccess(
+        self, request: pb.CopyAccessRequest, context: object
+    ) -> pb.CopyAccessResponse:
+        acls = set(map(acl_from_pb, request.acls))
+        quotas = {quota_key_from_pb(quota): quota.bytes_per_second for quota in request.quotas}
+        for entry in acls:
+            entry.validate()
+        for key, bytes_per_s in quotas.items():
+            key.validate(bytes_per_s)
+        return await self._store.copy_access(
+            _checked(request.run),
+            acls if request.has_acls else None,
+            quotas if request.has_quotas else None,
+        )
+
+    async def SealLinkedTopics(
+        self, request: pb.SealLinkedTopicsRequest, context: object
+    ) -> pb.SealLinkedTopicsResponse:
+        await self._store.seal(_checked(request.run), request.promotion_id, request.topics)
+        return pb.SealLinkedTopicsResponse()
+
+    async def OpenLinkedTopics(
+        self, request: pb.OpenLinkedTopicsRequest, context: object
+    ) -> pb.OpenLinkedTopicsResponse:
+        await self._store.open(_checked(request.run), request.topic_ids)
+        return pb.OpenLinkedTopicsResponse()
+
+
+def _checked(run: pb.LinkRun) -> pb.LinkRun:
+    _check_name(run.name)
+    uuid_from_pb(run.owner, "run.owner")
+    return run
+
+
+def _check_name(name: str) -> None:
+    if problem := topic_name_problem(name):
+        raise InvalidRequestError(f"link name {shortened(name)!r} {problem}")
+
+
+def _check_link(link: pb.Link) -> None:
+    _check_name(link.name)
+    checked_cluster_id(link.source_cluster_id)
+    try:
+        re.compile(link.topics)
+    except (re.error, RecursionError, OverflowError) as error:
+        raise InvalidRequestError(f"--topics is not a regular expression: {error}") from None
+    hosts = [address.host for address in link.bootstrap]
+    texts = [link.topics, link.key_id, *hosts, *link.properties.values()]
+    for is_valid, rule in (
+        (link.topics, "--topics must not be empty"),
+        (all("\0" not in text for text in texts), "no value may contain NUL"),
+        (
+            hosts and all(row.host and 0 < row.port < 1 << 16 for row in link.bootstrap),
+            "--source takes a list of host:port",
+        ),
+        (link.max_bytes_per_second >= 0, "--rate must not be negative"),
+        (0 <= link.delay_ms <= _MAX_DELAY_MS, "--delay must be at most a day"),
+        (set(link.skipped) <= set(SKIPPABLE), f"--skip takes {', '.join(SKIPPABLE)}"),
+        (link.properties.keys() <= PLAIN_PROPERTIES, "a login with a secret must be sealed"),
+    ):
+        if not is_valid:
+            raise InvalidRequestError(f"link {link.name!r} is not valid: {rule}")
