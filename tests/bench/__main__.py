@@ -1,12 +1,13 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `manager`, `membership`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
 python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
 python -m bench merge           its parts are replay and compaction, which take about five minutes each
+python -m bench link            compares a link with MirrorMaker 2; AQUIFER_BENCH_MIB sets its size
 python -m bench rebuild         AQUIFER_BENCH_SEGMENTS sets its size
 python -m bench replica         its parts are cold and many
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
@@ -45,6 +46,7 @@ from bench.growth import measure as measure_growth
 from bench.kafka.plugin import measure as measure_kafka
 from bench.kafka.replicas import measure as measure_kafka_replicas
 from bench.kafka.start import measure as measure_kafka_start
+from bench.link import measure as measure_link
 from bench.manager.parts import PARTS as MANAGER_PARTS
 from bench.membership import measure as measure_membership
 from bench.merge import PARTS as MERGE_PARTS
@@ -89,6 +91,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "coordinator": {"": measure_coordinator},
     "takeover": {"": measure_takeover},
     "conversion": {"": measure_conversion},
+    "link": {"": measure_link},
     "new_broker": {"": measure_new_broker},
     "pauses": {"": measure_pauses},
     "transactions": {"": measure_transactions},
@@ -123,6 +126,7 @@ LONG = frozenset(
         "growth",
         "kafka_replicas",
         "kafka_start",
+        "link",
         "manager",
         "membership",
         "merge",

@@ -8,6 +8,7 @@ from aquifer_core.config.topic import is_coordinated
 from fixtures.polling import eventually
 from history import coordinators, faults
 from history.cluster import RECOVERY_S
+from history.operations import disasters, moves
 from history.operations.actions import convert
 from history.operations.run import run_operations
 from history.operations.schedule import KINDS, Step, random_steps
@@ -70,3 +71,16 @@ async def test_conversions_outlive_kills_in_every_phase(tmp_path, capsys, phase)
     ]
     with capsys.disabled():
         assert await run_operations(tmp_path, "mixed", rounds) == {}
+
+
+@pytest.mark.timeout(1200)
+async def test_links_and_promotions_outlive_kills_and_rebuilds(tmp_path, capsys):
+    keep_logs("links", tmp_path)
+    kinds = ("link", "promote", "kill_manager", "kill_metadata", "kill", "lose_database")
+    rounds = [
+        [Step(moves.link, "link", SEED), Step(disasters.lose_database, "database", SEED)],
+        [Step(moves.promote, "link", SEED), Step(disasters.roll_database_back, "database", SEED)],
+        *random_steps("stateless", SEED, 12, kinds),
+    ]
+    with capsys.disabled():
+        assert await run_operations(tmp_path, "stateless", rounds) == {}

@@ -1,10 +1,12 @@
 """Kafka Streams with exactly_once_v2, a windowed join and RocksDB, on stateless brokers."""
 
 from collections import Counter
+from contextlib import closing
 
 import pytest
+from fixtures.apache_kafka.linking import Move
 from fixtures.applications.processes import SOURCES, java_application
-from fixtures.applications.traffic import Feed, key_of
+from fixtures.applications.traffic import Feed, Topics, key_of
 
 pytestmark = [pytest.mark.wide, pytest.mark.alone, pytest.mark.timeout(900)]
 
@@ -53,3 +55,36 @@ async def test_joins_and_counts_are_exact_across_replaced_brokers_and_lost_state
             for counts in (await topics.read("totals")).values():
                 assert counts == sorted(set(counts), key=int)
             assert totals() == Counter(orders.values())
+
+
+async def test_the_state_moves_from_apache_kafka(streams_java, beside_kafka, tmp_path):
+    """The orders that are paid after the move are only in the join's changelog, and the counts only in theirs."""
+    stack, move = beside_kafka.stack, Move(beside_kafka.stack)
+    program = (*streams_java, SOURCES / "StreamsJoin.java")
+    orders = list(LATE_ORDERS)
+
+    async def pay(topics, name, bootstrap, paid):
+        expected = Counter(LATE_ORDERS[order] for order in orders[: paid.stop])
+
+        async def is_counted():
+            return {
+                customer: int(counts[-1]) for customer, counts in topics.seen("totals").items()
+            } == expected
+
+        for order in orders[paid]:
+            topics.send("payments", order, "1.00")
+        async with java_application(stack, name, *program, bootstrap, tmp_path / name) as streams:
+            await streams.until(is_counted)
+
+    with closing(Topics(move.source)) as topics:
+        await topics.create("orders", "payments", "paid", "totals")
+        await move.create("--delay=1s")
+        for order, customer in LATE_ORDERS.items():
+            topics.send("orders", customer, order)
+        await pay(topics, "on-kafka", move.source, slice(0, 20))
+    await move.until(lambda link: sum("changelog" in row["topic"] for row in link["topics"]) == 3)
+    await move.finish()
+
+    with closing(Topics(move.target)) as topics:
+        await pay(topics, "moved", move.target, slice(20, len(orders)))
+        assert await topics.read("paid") == {order: [buyer] for order, buyer in LATE_ORDERS.items()}

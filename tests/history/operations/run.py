@@ -5,6 +5,7 @@ import itertools
 import random
 import time
 from collections import Counter
+from contextlib import AsyncExitStack
 from datetime import UTC, datetime
 
 from aquifer_standalone.life import ProcessFailedError
@@ -20,6 +21,7 @@ from history.operations.actions import (
 )
 from history.operations.applications import AGE_MS, INPUT, RESULTS
 from history.operations.backfills import backfill, check_replica, start_replica, stop_replica
+from history.operations.moves import start_old_cluster
 from history.operations.remedies import Operator
 from history.operations.site import KEEP_ALL, SHAPES, Site
 
@@ -49,16 +51,20 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S, shards=1):
         for number in range(disks + stateless)
     }
     started, done = time.monotonic(), Counter()
-    async with running_cluster(
-        data_dir,
-        _BROKERS,
-        lease_s,
-        coordinators=max(2, shards),
-        brokers=files,
-        manager=_MANAGER,
-        store_proxy=any(step.operation is stall_uploads for steps in rounds for step in steps),
-    ) as cluster:
+    async with (
+        running_cluster(
+            data_dir,
+            _BROKERS,
+            lease_s,
+            coordinators=max(2, shards),
+            brokers=files,
+            manager=_MANAGER,
+            store_proxy=any(step.operation is stall_uploads for steps in rounds for step in steps),
+        ) as cluster,
+        AsyncExitStack() as running,
+    ):
         site = Site(cluster, shape)
+        await running.enter_async_context(site.running)
         site.partitions["coordinated"] = shards
         operator = Operator(site)
         await cluster.until_coordinators_claim()
@@ -106,6 +112,8 @@ async def _carry_out(site, steps):
             await add_convertible_topic(site, random.Random(each.seed))
         elif each.operation is backfill:
             await start_replica(site)
+        elif each.target == "link":
+            await start_old_cluster(site)
     async with asyncio.TaskGroup() as group:
         for each in steps:
             if each.target != "database":

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from history import coordinators, faults
 from history.cluster import LEASE_S
-from history.operations import actions, backfills, disasters, rewrites
+from history.operations import actions, backfills, disasters, moves, rewrites
 from history.operations.applications import INPUT, RESULTS
 from history.operations.site import SHAPES, topics_of
 
@@ -31,6 +31,7 @@ _CHANCES = {
     "new topic": 0.15,
     "replica": 0.3,
     "store": 0.4,
+    "link": 0.3,
 }
 # Each with its weight and its kind of target.
 _OPERATIONS = (
@@ -49,6 +50,8 @@ _OPERATIONS = (
     (actions.stall_uploads, 1, "store"),
     (actions.convert, 1, "new topic"),
     (backfills.backfill, 1, "replica"),
+    (moves.link, 1, "link"),
+    (moves.promote, 1, "link"),
     (actions.cut_standby_from_storage, 1, "coordinators"),
     (disasters.lose_database, 4, "database"),
     (disasters.roll_database_back, 3, "database"),

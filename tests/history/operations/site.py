@@ -3,7 +3,7 @@
 import asyncio
 import gzip
 import json
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 
 from aquifer_standalone.stack import BUCKET
 from confluent_kafka import KafkaException
@@ -144,6 +144,7 @@ class Site(LoadedSite):
     added: The settings of the brokers that operations have added, by number.
     convertible: The topics that were created to be converted, the newest last.
     to_scrub: The topics that have lost an object.
+    old: The source of links, once one was needed. `running` stops it.
     """
 
     def __init__(self, cluster, shape):
@@ -153,6 +154,7 @@ class Site(LoadedSite):
         self.added = {}
         self.convertible = []
         self.to_scrub = set()
+        self.old, self.running = None, AsyncExitStack()
         self.replica, self.replicas_started = None, 0
 
     async def create(self, topic, *options):

@@ -2,9 +2,11 @@
 
 import re
 
+from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_broker.handlers.authorization.changes import CHANGES as KAFKA_CHANGES
 from aquifer_broker.handlers.authorization.rules.table import ADMINISTRATIVE_RULES
 from aquifer_broker.protocol.versions import SUPPORTED
+from aquifer_rpc.auth.audit import describe_target
 from aquifer_rpc.auth.changes import CHANGES, per_event
 from aquifer_rpc.auth.rules import RULES
 from aquifer_rpc.settings import LogFormat
@@ -54,3 +56,13 @@ def test_the_log_cuts_no_change_from_a_long_request():
     bound = renderers(LogFormat.JSON, colors=False)[0]
     written = [bound(None, "info", {"changes": some})["changes"] for some in per_event(changes)]
     assert [each for some in written for each in some] == changes
+
+
+def test_a_link_is_audited_without_its_login():
+    link = pb.Link(name="old", topics="t", properties={"security.protocol": "hidden"})
+    request = pb.PutLinkRequest(link=link, sealed_properties=b"hidden")
+
+    [change] = CHANGES["/aquifer.metadata.v1.LinkService/PutLink"](request, pb.PutLinkResponse())
+
+    assert (change["link"], change["pattern"]) == ("old", "t")
+    assert "hidden" not in str([change, describe_target(request)])

@@ -1,0 +1,102 @@
+"""`aquifer link verify`, and a link's reader, on two brokers in this process."""
+
+from contextlib import AsyncExitStack
+
+import pytest
+from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.kafka.settings import Security
+from aquifer_admin.links.verification import compare_topics
+from aquifer_broker.app import BrokerNode
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_client._kafka.wire import Connections
+from aquifer_core.errors import PreconditionError
+from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.formats.batches.records import Record, encode_batch
+from aquifer_manager.adapters.links.source import Login, Source
+from fixtures.broker.cluster_metadata import InMemoryClusterMetadata
+from fixtures.broker.node import broker_properties
+from fixtures.clients.wire_topic import WireTopic
+from fixtures.kafka_wire import KafkaWire
+from fixtures.polling import eventually
+
+
+class Side:
+    async def start(self, running, folder):
+        config = BrokerConfig.parse(broker_properties(folder))
+        node = await running.enter_async_context(
+            BrokerNode(config, metadata=InMemoryClusterMetadata())
+        )
+        self.address = ("127.0.0.1", node.port("PLAINTEXT"))
+        self.wire = await running.enter_async_context(KafkaWire(self.address[1]))
+        connections = Connections(Security({}, None), 60)
+        running.push_async_callback(connections.close)
+        self.cluster = KafkaCluster(connections, [self.address], 60, "")
+        return self
+
+    async def write(self, name, text, **configs):
+        """Each word of the text is a batch. `a=1` is a record, and `a=` a tombstone."""
+        topic = await WireTopic.create(self.wire, name, **configs)
+
+        async def send(word):
+            key, value = word.encode().split(b"=")
+            record = Record(offset=0, timestamp_ms=1, key=key, value=value or None)
+            return not (await topic.produce(encode_batch([record]))).error_code
+
+        for word in text.split():
+            await eventually(lambda word=word: send(word))
+        return topic
+
+
+@pytest.fixture
+async def sides(tmp_path):
+    async with AsyncExitStack() as running:
+        yield [await Side().start(running, tmp_path / name) for name in ("source", "copy")]
+
+
+async def test_differences_and_lag_are_told_apart(sides):
+    source, copy = sides
+    cases = {"same": "a=1 b=2 c=3", "behind": "a=1", "changed": "a=1 b=9 c=3"}
+    for name, text in cases.items():
+        await source.write(name, cases["same"], retention_ms="-1")
+        await copy.write(name, text, retention_ms="-1")
+
+    async def compared(**options):
+        results = await compare_topics(source.cluster, copy.cluster, list(cases), **options)
+        return [(row.start_offset, row.end_offset, row.lag, row.difference) for row in results]
+
+    assert await compared() == [
+        (0, 3, 0, None),
+        (0, 1, 2, None),
+        (0, 3, 0, "the records at offset 1 differ"),
+    ]
+    assert (await compared(last=1))[2] == (2, 3, 0, None)
+
+
+async def test_a_link_reads_offsets_epochs_configs_and_batches(sides):
+    side, other = sides
+    topic = await side.write("t", "a=1 b=2 c=3", retention_ms="-1")
+    await topic.delete_records(1)
+    await side.cluster.describe(())
+    login = Login({"security.protocol": "PLAINTEXT"})
+    source = Source(login, [side.address], side.cluster.cluster_id, 60)
+    stranger = Source(login, [other.address], "another", 60)
+    try:
+        [partition] = (await source.topics(None))["t"].partitions
+        assert (await source.logs([partition]))[partition][1:] == (1, 3, 3)
+        assert await source.epoch_end(partition, partition.leader_epoch) == (
+            partition.leader_epoch,
+            3,
+        )
+        assert await source.transactional_producers([partition]) == {partition: set()}
+        assert (await source.configs(["t"]))["t"].copied["retention.ms"] == "-1"
+        assert [batch.base_offset for batch in iter_batches(await source.fetch(partition, 1))] == [
+            1,
+            2,
+        ]
+        with pytest.raises(PreconditionError, match="not of another"):
+            await stranger.topics(None)
+        with pytest.raises(AssertionError):
+            await source.ask(None, "create_acls", creations=[])
+    finally:
+        await source.close()
+        await stranger.close()
