@@ -38,6 +38,7 @@ _STALLED: Final = CommitResult(
     ErrorCode.kafka_storage_error,
     "too many batches wait for this partition's batch coordinator; see `aquifer status`",
 )
+_STALLED_IN_DOUBT: Final = _STALLED._replace(error=ErrorCode.request_timed_out)
 # Covers a standby's takeover. Some clients retry only a few times, and a retry without a producer id can be a duplicate.
 _PATIENCE_S: Final = 15.0
 # The coordinator may read each one from the database, and they must fit a request.
@@ -116,9 +117,16 @@ class CoordinatorCommitter:
         client: CoordinatorClient,
         tasks: TaskOwner,
         on_committed: Callable[[LogKey, int], None],
+        max_stalled: Callable[[], float],
     ) -> None:
-        """`on_committed` is called with a log's key and the offset after each committed batch."""
-        self._sent_s = inf
+        """`on_committed` is called with a log's key and the offset after each committed batch.
+
+        `max_stalled` returns the shard's share of the WAL buffer, in batches. The shard may exceed it for a second.
+        """
+        self._max_stalled = max_stalled
+        self._is_stalled = False
+        self._shedding: asyncio.TimerHandle | None = None
+        self._in_flight: Sequence[_Pending] = ()
         self._client = client
         self._on_committed = on_committed
         self._tasks = tasks
@@ -136,13 +144,11 @@ class CoordinatorCommitter:
         """Whether the last request got no response."""
         return self._failing_since_s < inf
 
-    def refusal(self, max_stalled: float) -> CommitResult | None:
-        """Returns the error for new batches after a long outage, or while over `max_stalled` wait for an owner that does not respond."""
+    def refusal(self) -> CommitResult | None:
+        """Returns the error for new batches after a long outage, or while a shard that is down or slow has its share of the buffer."""
         if self._failing_since_s < inf and self._loop.time() >= self._failing_since_s + _PATIENCE_S:
             return CommitResult(ErrorCode.kafka_storage_error, self._failure)
-        if len(self._pending) > max_stalled and (
-            self.is_failing or self._loop.time() >= self._sent_s + _STALLED_S
-        ):
+        if (self._is_stalled or self.is_failing) and len(self._pending) >= self._max_stalled():
             return _STALLED
         return None
 
@@ -167,6 +173,7 @@ class CoordinatorCommitter:
                 self._prepare_transactional(pending, options.additions.get(partition))
             if self._failing_since_s < inf:
                 self._start_timer(pending)
+        self._watch_backlog()
         self._changed.set()
         if not self._is_sending:
             self._is_sending = True
@@ -176,6 +183,25 @@ class CoordinatorCommitter:
         """See `Committer`."""
         if (pending := self._pending.pop(stored, None)) is not None:
             pending.stop_timer()
+
+    def _watch_backlog(self) -> None:
+        """Schedules `_shed` once the batches exceed the shard's share, and cancels it once they fall below."""
+        surplus = len(self._pending) - self._max_stalled()
+        if surplus > 0 and self._shedding is None:
+            delay_s = 0 if self._is_stalled else _STALLED_S
+            self._shedding = self._loop.call_later(delay_s, self._shed)
+        elif surplus < 0:
+            if self._shedding is not None:
+                self._shedding.cancel()
+            self._shedding, self._is_stalled = None, False
+
+    def _shed(self) -> None:
+        """Fails the newest batches beyond the shard's share, because other shards' batches may be waiting for their room."""
+        self._shedding, self._is_stalled = None, True
+        in_flight, max_stalled = set(self._in_flight), self._max_stalled()
+        for pending in reversed(tuple(self._pending.values())):
+            if len(self._pending) > max_stalled and pending not in in_flight:
+                self._complete(pending, _STALLED_IN_DOUBT if pending.is_in_doubt else _STALLED)
 
     def _prepare_transactional(self, pending: _Pending, added: Addition | None) -> None:
         pending.transactional_id, pending.added = pending.options.transactional_id, added
@@ -192,6 +218,7 @@ class CoordinatorCommitter:
         try:
             while self._pending or self._failing_since_s < inf:
                 self._changed.clear()
+                self._watch_backlog()
                 if self._failing_since_s < inf:
                     await asyncio.sleep(_PROBE_S)
                     with trace.use_span(trace.INVALID_SPAN):
@@ -206,6 +233,7 @@ class CoordinatorCommitter:
                             await self._changed.wait()
         finally:
             self._is_sending, self._failing_since_s = False, inf
+            self._watch_backlog()
 
     def _next_request(self) -> tuple[list[_Pending], dict[int, str]]:
         """The batches that are due, with their transactional ids by producer id."""
@@ -244,14 +272,14 @@ class CoordinatorCommitter:
             commits.append(
                 pending.commit._replace(is_last_try=True) if is_last_try else pending.commit
             )
-        self._sent_s = now_s
+        self._in_flight = due
         try:
             results = await self._client.commit(commits, ids)
         except AquiferError as error:
             self._note_failure(due, now_s, error)
             return
         finally:
-            self._sent_s = inf
+            self._in_flight = ()
         self._failing_since_s = inf
         produced_bytes: defaultdict[str, int] = defaultdict(int)
         has_unverified = bool(self._unverified)

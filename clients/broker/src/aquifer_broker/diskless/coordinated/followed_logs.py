@@ -35,6 +35,8 @@ logger = structlog.get_logger(__name__)
 
 _CATCH_UP_S: Final = 5.0
 _ACKNOWLEDGED_S: Final = 1.0
+# Covers a standby's takeover.
+_DOWN_AFTER_S: Final = 15.0
 _IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.5
 _MIRRORED_TOGETHER: Final = 256
@@ -67,6 +69,8 @@ class FollowedLogs:
         self._restarts = restarts
         self._progress = LogWaiters()
         self._sweeps = Sweeps()
+        self._now_s = asyncio.get_running_loop().time
+        self._followed_s = self._now_s()
         self._unsettled: ChangedLogs[FollowedLog] = ChangedLogs()
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
         self._ends = EndOffsets(shard, client)
@@ -95,8 +99,15 @@ class FollowedLogs:
         """Whether the last request for updates has failed."""
         return self._follower.failures_in_a_row > 0
 
+    @property
+    def _is_down(self) -> bool:
+        """Whether nobody should wait for the owner. Uploads, retention and loads would do so in slots that all shards share."""
+        return self.is_failing and self._now_s() >= self._followed_s + _DOWN_AFTER_S
+
     async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
         """Waits until tails have every batch that was acknowledged before the call. Returns the partitions that do not."""
+        if self._is_down:
+            return set(partitions)
         keys = {log_key(tip.topic_id, tip.partition): tip for tip in partitions}
         checks: dict[LogKey, Callable[[], bool]] = {}
         with suppress(TimeoutError):
@@ -160,7 +171,7 @@ class FollowedLogs:
         self._unsettled.mark(followed)
         self._mark_dirty(followed.key)
         with suppress(TimeoutError):
-            async with asyncio.timeout(_CATCH_UP_S):
+            async with asyncio.timeout(0 if self._is_down else _CATCH_UP_S):
                 await self._progress.wait_until(
                     lambda: followed.log.log_start_offset >= offset or followed.is_closed
                 )
@@ -214,7 +225,7 @@ class FollowedLogs:
         """Drops idle tails, and repeats what the coordinator has not taken."""
         if not self._sweeps.is_due(len(self._unsettled)):
             return
-        now_s = asyncio.get_running_loop().time()
+        now_s = self._now_s()
         for followed in self._unsettled.take():
             partition = followed.partition
             if not partition.is_assigned:
@@ -229,8 +240,10 @@ class FollowedLogs:
 
     async def _follow(self) -> None:
         if not (self._logs or self._session.has_news):
+            self._followed_s = self._now_s()
             return
         await self._apply_all(await self._session.updates())
+        self._followed_s = self._now_s()
         self._behind = set(filter(_lacks_acknowledged, self._behind))
         self._progress.wake()
         self._follower.wake()

@@ -54,7 +54,7 @@ class ShardLinks:
         downloads: WalDownloads,
         max_stalled_batches: int,
     ) -> None:
-        """Shards whose owners do not respond keep about `max_stalled_batches` together, so that the others have room in the WAL buffer."""
+        """Shards whose owners are down or slow keep about `max_stalled_batches` together, so that the others have room in the WAL buffer."""
         self.may_start: Final = asyncio.Event()
         self._clients = clients
         self._shard_of = partial(shard_of, view)
@@ -82,7 +82,9 @@ class ShardLinks:
                 downloads=self._downloads,
                 restarts=self._restarts,
             )
-            committer = CoordinatorCommitter(client, self._tasks, logs.note_acknowledged)
+            committer = CoordinatorCommitter(
+                client, self._tasks, logs.note_acknowledged, self._max_stalled_in_shard
+            )
             link = self._links[shard] = ShardLink(committer, logs)
             self._tasks.start(self._run(logs.loops))
         return link
@@ -93,12 +95,10 @@ class ShardLinks:
         return link is not None and (link.committer.is_failing or link.logs.is_failing)
 
     def refusal(self, partitions: Iterable[TopicIdPartition]) -> CommitResult | None:
-        others = len(self._links) - 1
-        max_stalled = self._max_stalled_batches / others if others > 0 else inf
         refusals = {
             shard: refusal
             for shard, link in self._links.items()
-            if (refusal := link.committer.refusal(max_stalled))
+            if (refusal := link.committer.refusal())
         }
         if not refusals:
             return None
@@ -114,6 +114,10 @@ class ShardLinks:
     def abandon(self, stored: Coordinates) -> None:
         for link in self._links.values():
             link.committer.abandon(stored)
+
+    def _max_stalled_in_shard(self) -> float:
+        others = len(self._links) - 1
+        return max(1, self._max_stalled_batches // others) if others > 0 else inf
 
     def _add(self, partition: Partition) -> None:
         if isinstance(partition, CoordinatedPartition) and partition.writes_batches:
