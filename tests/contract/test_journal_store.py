@@ -178,7 +178,7 @@ async def test_a_missing_shard_marks_the_database_unless_a_rebuild_has_left_it_o
 async def test_the_lowest_floor_and_every_shards_chunks_keep_an_epoch(postgres):
     postgres.sql(_RESET)
     start_logs(postgres.dsn, len(KEYS), shards=2)
-    shards = (await postgres.claim("a", "a:1")).shards
+    shards = (await postgres.claim("a", "a:1", shards=ShardClaim(frozenset({0, 1}), {}))).shards
     postgres.set_lease(3600)
     for info, floor in zip(shards, (9, 5), strict=True):
         lease, epoch = Lease(info.shard, info.term), info.shard + 1

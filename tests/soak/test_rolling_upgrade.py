@@ -4,17 +4,21 @@ The releases are built under build/, unless AQUIFER_TEST_RELEASED_CHECKOUT names
 """
 
 import asyncio
+import itertools
 import os
 import re
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import psutil
 import pytest
+from aquifer_client import ClusterMetadataClient
+from aquifer_client.journal.store import GrpcJournalStore
+from aquifer_rpc.channel import connect
 from aquifer_standalone.ports import LOOPBACK, hold_port
 from aquifer_standalone.readiness import grpc_serving
 from aquifer_standalone.stack import STATELESS, Stack
@@ -149,10 +153,10 @@ def cluster(request, tmp_path):
 
 @pytest.fixture(params=[RELEASE_0_3, RELEASE_0_4])
 def coordinated(request, tmp_path):
-    """A broker with a disk, and two stateless ones in the clients' zone."""
+    """A broker with a disk, and two stateless ones in the clients' zone. Three coordinators justify a shard each."""
     stateless = {**STATELESS, "broker.rack": ZONE}
     brokers = {1: {"broker.rack": "a"}, 2: stateless, 3: stateless}
-    yield from upgrading(request.param, tmp_path, coordinators=2, broker_overrides=brokers)
+    yield from upgrading(request.param, tmp_path, coordinators=4, broker_overrides=brokers)
 
 
 async def wait_for_progress(topic, traffic):
@@ -170,6 +174,18 @@ def group_offset(bootstrap, topic, commit=None):
         if commit is not None:
             consumer.commit(offsets=[TopicPartition(topic, 0, commit)], asynchronous=False)
         return consumer.committed([TopicPartition(topic, 0)], DEADLINE_S)[0].offset
+
+
+async def create(admin, name, partitions, config):
+    await asyncio.wrap_future(
+        admin.create_topics([NewTopic(name, partitions, config=config)])[name]
+    )
+    return name
+
+
+async def journal_of(stack):
+    async with connect(stack.address("metadata")) as channel:
+        return await GrpcJournalStore(channel).describe()
 
 
 async def test_nothing_is_lost_duplicated_or_changed(cluster):
@@ -204,17 +220,45 @@ async def test_nothing_is_lost_duplicated_or_changed(cluster):
     assert_nothing_unforeseen(cluster, ("Traceback", "[critical"))
 
 
+async def serve_second_shard_beside(cluster, older):
+    """An older coordinator that comes back gets no shard, even while no other runs."""
+    stack = cluster.stack
+    async with ClusterMetadataClient.connect(stack.address("metadata")) as metadata:
+        topics = (await metadata.snapshot()).topics
+    [name] = [topic.name for topic in topics if topic.partitions[0].shard]
+    with SteadyTraffic(cluster.bootstrap, name, **PACE) as traffic:
+        await eventually(partial(traffic.has_gone_on, (0, 0)), DEADLINE_S, 0.5)
+        async with AsyncExitStack() as stopped:
+            for other in set(stack.coordinators) - {older}:
+                await stopped.enter_async_context(cluster.stopped(other))
+
+            def refusals():
+                return cluster.log_text(older).count("several shards; upgrade it")
+
+            before = refusals()
+            await eventually(lambda: refusals() > before + 1, DEADLINE_S, 0.5)
+            assert not any(shard.owner for shard in (await journal_of(stack)).shards)
+        await eventually(partial(traffic.has_gone_on, traffic.progress()), DEADLINE_S, 0.5)
+    assert [record.offset for record in traffic.acked] == list(range(len(traffic.acked)))
+
+
 async def test_coordinated_topics_are_served_throughout(coordinated):
     """An idempotent producer shows duplicates; the fleet adds zones, groups and transactions."""
     cluster, stack = coordinated, coordinated.stack
     config = COORDINATED | {"segment.bytes": TOPIC_CONFIG["segment.bytes"]}
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
-    await asyncio.wrap_future(admin.create_topics([NewTopic("steady", 1, config=config)])["steady"])
+    await create(admin, "steady", 1, config)
+    names = map("further-{}".format, itertools.count())
+
+    async def shards_after_a_new_topic():
+        await eventually(lambda: create(admin, next(names), 1, config), DEADLINE_S, 1)
+        return len((await journal_of(stack)).shards)
+
     libraries = [
         each for each in await current_libraries() if each.name in ("java-4", "librdkafka")
     ]
     active = await eventually(stack.active_coordinator, DEADLINE_S)
-    standby_first = sorted(stack.coordinators, key=lambda name: name == active)
+    forgotten, *standby_first = sorted(stack.coordinators, key=lambda name: name == active)
     order = (*SERVICES, *standby_first, *BROKER_NAMES)
     steps = {"migrate": cluster.migrate} | {name: partial(cluster.upgrade, name) for name in order}
     logs = stack.settings.data_dir / "logs"
@@ -223,8 +267,16 @@ async def test_coordinated_topics_are_served_throughout(coordinated):
             for name, step in steps.items():
                 await fleet.go_through(name, step)
                 await eventually(partial(traffic.has_gone_on, traffic.progress()), DEADLINE_S, 0.5)
+                assert await shards_after_a_new_topic() == 1, f"after {name}"
         assert not await fleet.lost_records(cluster.bootstrap)
     assert not stalls(fleet.outcomes) + errors(fleet.outcomes)
+
+    async def is_sharded():
+        return await shards_after_a_new_topic() > 1
+
+    async with cluster.stopped(forgotten):
+        await eventually(is_sharded, DEADLINE_S, 5)
+    await serve_second_shard_beside(cluster, forgotten)
 
     acked = traffic.acked
     assert [record.offset for record in acked] == list(range(len(acked)))

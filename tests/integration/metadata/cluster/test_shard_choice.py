@@ -77,3 +77,6 @@ async def test_a_partition_gets_its_shard_once_and_no_older_process_meets_a_seco
     assert all(0 < each.floor <= shards.wal_floor for each in shards.shards[1:])
     with pytest.raises(InvalidConfigurationError, match="several shards; upgrade it"):
         await register(stub, 2, features=[COORDINATED_FEATURE])
+    with pytest.raises(InvalidConfigurationError, match="several shards; upgrade it"):
+        await journal.claim("older", "older:1")
+    assert not any(each.owner for each in (await journal.describe()).shards)

@@ -426,7 +426,7 @@ class ClaimShardsRequest(_message.Message):
     """Why the caller cannot work; usually empty. It then gets and renews no lease while another coordinator can work."""
     @_builtins.property
     def shards(self) -> Global___ShardClaim:
-        """Without it, the caller wants every shard, and `problem` applies to all of its own. Ignored before 0.5.0."""
+        """Without it, the caller wants the only shard, to which `problem` applies. Ignored before 0.5.0."""
 
     def __init__(
         self,

@@ -120,7 +120,8 @@ class JournalServiceServicer:
     def ClaimShards(self, request, context):
         """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
-        Errors: only the common ones.
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Upgrade the caller.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

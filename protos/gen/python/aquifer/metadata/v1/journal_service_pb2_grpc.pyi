@@ -48,7 +48,8 @@ class JournalServiceStub:
     ClaimShards: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.ClaimShardsRequest, _journal_service_pb2.ClaimShardsResponse]
     """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
-    Errors: only the common ones.
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Upgrade the caller.
     """
     ReleaseShard: _grpc.UnaryUnaryMultiCallable[_journal_service_pb2.ReleaseShardRequest, _journal_service_pb2.ReleaseShardResponse]
     """Ends a lease, so that a standby need not wait for its expiry, and directs brokers to a standby.
@@ -121,7 +122,8 @@ class JournalServiceAsyncStub(JournalServiceStub):
     ClaimShards: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.ClaimShardsRequest, _journal_service_pb2.ClaimShardsResponse]  # type: ignore[assignment]
     """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
-    Errors: only the common ones.
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Upgrade the caller.
     """
     ReleaseShard: _aio.UnaryUnaryMultiCallable[_journal_service_pb2.ReleaseShardRequest, _journal_service_pb2.ReleaseShardResponse]  # type: ignore[assignment]
     """Ends a lease, so that a standby need not wait for its expiry, and directs brokers to a standby.
@@ -203,7 +205,8 @@ class JournalServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_journal_service_pb2.ClaimShardsResponse, _abc.Awaitable[_journal_service_pb2.ClaimShardsResponse]]:
         """Renews a coordinator's leases, and gives it the shards that it wants and that have no owner. An expired lease is renewed with a new term.
 
-        Errors: only the common ones.
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_CONFIGURATION): the journal has several shards, and the request lacks `shards`. Upgrade the caller.
         """
 
     @_abc_1.abstractmethod

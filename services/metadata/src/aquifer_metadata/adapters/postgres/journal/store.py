@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.errors import (
     ErrorReason,
+    InvalidConfigurationError,
     InvalidRequestError,
     NotLeaderError,
     RemoteStorageUnavailableError,
@@ -63,8 +64,8 @@ _LAST: Final = "ORDER BY shard DESC, head_sequence DESC LIMIT 1"
 _CURRENT_SHARDS: Final = f"""RECURSIVE shards AS (
   (SELECT * FROM journal_shard {_LAST}) UNION ALL
   SELECT below.* FROM shards, LATERAL (SELECT * FROM journal_shard WHERE shard < shards.shard {_LAST}) below)"""
-_IS_CLAIMED: Final = """(owner = %(owner)s
-  OR (lease_expires_at <= clock_timestamp() AND coalesce(shard = ANY (CAST(%(wanted)s AS int[])), true)))"""
+_IS_CLAIMED: Final = f"""(owner = %(owner)s
+  OR (lease_expires_at <= clock_timestamp() AND coalesce(shard = ANY (CAST(%(wanted)s AS int[])), shard = {FIRST_SHARD})))"""
 _REPORT: Final = "CAST(%(reports)s AS jsonb) -> CAST(shard AS text)"
 # One statement, because rounds wait while their shard's row is locked. The table `coordinator` has the standbys too.
 _CLAIM: Final = DriverStatement(
@@ -218,6 +219,11 @@ class SqlJournalStore:
         impediment: str = "",
         shards: ShardClaim | None = None,
     ) -> Shards:
+        if shards is None and len((await self._reserved.read(describe_shards)).shards) > 1:
+            # It would know neither rule J8 nor the part of J4 that spans shards.
+            raise InvalidConfigurationError(
+                f"the coordinator at {address} is of a release that cannot use a journal of several shards; upgrade it"
+            )
         reports = shards.reports if shards else {}
         values = {
             "owner": owner,
