@@ -1,4 +1,4 @@
-"""A short run of random operations; tests/soak has the long ones."""
+"""A short run of random operations on three shards; tests/soak has the long ones."""
 
 import pytest
 from history.operations.backfills import backfill
@@ -26,4 +26,4 @@ async def test_every_record_is_served_after_operations_and_database_rollbacks(tm
     rounds[-1].append(Step(backfill, "replica", 1))
 
     # The leases outlast the stalls of a busy machine.
-    assert await run_operations(tmp_path, "mixed", rounds, lease_s=15) == {}
+    assert await run_operations(tmp_path, "mixed", rounds, lease_s=15, shards=3) == {}

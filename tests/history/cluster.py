@@ -72,7 +72,7 @@ class Cluster(ObservedStack):
         self.metadata_links = {}
         self.storage_links = {}
         self.coordinator_links = {}
-        self._shards = itertools.repeat(0)
+        self._shard_turns = itertools.count()
         self.journal_links = {}
         self.store_proxy = None
         self.metadata = None
@@ -199,17 +199,16 @@ class Cluster(ObservedStack):
 
         await eventually(have_claimed, timeout_s=RECOVERY_S, interval_s=0.2)
 
-    async def expect_shards(self, count):
-        """Checks that the topics so far have this many shards, which faults then hit in turn."""
-        assert len((await self._journal()).shards) == count
-        self._shards = itertools.cycle(range(count))
+    async def shard_count(self):
+        return len((await eventually(self._journal, timeout_s=RECOVERY_S, interval_s=0.2)).shards)
+
+    async def next_shard(self):
+        """Faults hit the shards in turn."""
+        return next(self._shard_turns) % await self.shard_count()
 
     async def _journal(self):
         async with connect(self.address("metadata")) as channel:
             return await GrpcJournalStore(channel).describe()
-
-    def next_shard(self):
-        return next(self._shards)
 
     def _coordinator_environment(self, number):
         name = self.coordinators[number]

@@ -8,21 +8,21 @@ from history.cluster import RECOVERY_S
 
 
 async def kill_coordinator(cluster, _, duration_s):
-    owner = await _owner(cluster, cluster.next_shard())
+    owner = await _owner(cluster, await cluster.next_shard())
     await cluster.kill(owner)
     await asyncio.sleep(duration_s)
     await cluster.supervisor.child(owner).start()
 
 
 async def restart_coordinator(cluster, *_):
-    owner = cluster.supervisor.child(await _owner(cluster, cluster.next_shard()))
+    owner = cluster.supervisor.child(await _owner(cluster, await cluster.next_shard()))
     await owner.stop()
     await owner.start()
 
 
 async def pause_coordinator(cluster, _, duration_s):
     """It wakes after its successor has begun, with requests in its sockets and rounds in its memory."""
-    name = await _owner(cluster, shard := cluster.next_shard())
+    name = await _owner(cluster, shard := await cluster.next_shard())
     owner = cluster.supervisor.child(name)
     owner.signal(signal.SIGSTOP)
     try:
@@ -34,7 +34,7 @@ async def pause_coordinator(cluster, _, duration_s):
 
 async def split_coordinators(cluster, _, duration_s):
     """Two are alive: the owner reaches brokers and the bucket, but cannot learn that it was replaced. Its writes arrive late."""
-    name = await _owner(cluster, shard := cluster.next_shard())
+    name = await _owner(cluster, shard := await cluster.next_shard())
     link = cluster.journal_links[name]
     link.pause()
     try:
@@ -46,7 +46,7 @@ async def split_coordinators(cluster, _, duration_s):
 
 async def stall_coordinator_link(cluster, _, duration_s):
     """The owner keeps its lease. Commits and markers arrive late, some after their senders gave up."""
-    link = cluster.coordinator_links[await _owner(cluster, cluster.next_shard())]
+    link = cluster.coordinator_links[await _owner(cluster, await cluster.next_shard())]
     link.pause()
     await asyncio.sleep(1.5 * duration_s)
     link.resume()

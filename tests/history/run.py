@@ -29,8 +29,7 @@ async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S, shards=1):
         if coordinators:
             await cluster.until_coordinators_claim()
         await traffic.on_all(lambda workload: workload.create(cluster.bootstrap))
-        if coordinators:
-            await cluster.expect_shards(shards)
+        assert shards == 1 or await cluster.shard_count() == shards
         with ExitStack() as clients:
             for workload in workloads:
                 clients.enter_context(workload.running(cluster.bootstrap))

@@ -9,7 +9,7 @@ from fixtures.polling import eventually
 from history import coordinators, faults
 from history.cluster import RECOVERY_S
 from history.operations import disasters, moves
-from history.operations.actions import convert
+from history.operations.actions import add_shard, convert
 from history.operations.run import run_operations
 from history.operations.schedule import KINDS, Step, random_steps
 from history.soak import CHOSEN, SEED, keep_logs
@@ -37,7 +37,11 @@ async def test_a_healthy_status_means_that_every_record_is_served(tmp_path, caps
 )
 async def test_three_shards_serve_every_record(tmp_path, capsys, shape, count):
     keep_logs(f"operations-shards-{shape}", tmp_path)
-    rounds = list(random_steps(shape, SEED, count, CHOSEN or KINDS))
+    rounds = [
+        [Step(add_shard, "coordinated", SEED), Step(disasters.lose_database, "database", SEED)],
+        [Step(disasters.roll_new_shard_back, "database", SEED)],
+        *random_steps(shape, SEED, count, CHOSEN or KINDS),
+    ]
     with capsys.disabled():
         found = await run_operations(tmp_path, shape, rounds, shards=3)
     assert found == {}

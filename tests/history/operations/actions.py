@@ -94,6 +94,21 @@ async def add_partitions(site, topic, rng):
         await site.grow(topic, site.partitions[topic] + 1)
 
 
+async def add_shard(site, *_):
+    """Adds partitions until one gets a new shard. A coordinator that is late with its claim does not count."""
+    cluster = site.cluster
+    wanted = min(await cluster.shard_count() + 1, len(cluster.coordinators))
+
+    async def is_added():
+        if await cluster.shard_count() >= wanted:
+            return True
+        await cluster.until_coordinators_claim()
+        await site.grow("coordinated", site.partitions["coordinated"] + 1)
+        return False
+
+    await eventually(is_added, timeout_s=RECOVERY_S, interval_s=0.5)
+
+
 async def add_convertible_topic(site, rng):
     """Before a round with `convert`. A conversion is permanent, so each needs a topic of its own."""
     if not SHAPES[site.shape][0]:

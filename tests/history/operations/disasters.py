@@ -21,7 +21,7 @@ from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.suite import quick_settings
 from history.clients import CLIENT
 from history.cluster import RECOVERY_S
-from history.operations.actions import restore_retention
+from history.operations.actions import add_shard, restore_retention
 from history.operations.applications import INPUT, RESULTS
 from history.standby import streaming_standby
 
@@ -50,14 +50,21 @@ async def lose_database(site, _, rng):
         await _rebuild(site, rng)
 
 
-async def roll_database_back(site, _, rng):
+async def roll_database_back(site, _, rng, lost_operation=None):
     """A standby that lags takes over under the running processes."""
     async with streaming_standby(site.cluster) as standby:
         await site.cluster.standby_link.refuse()
+        if lost_operation:
+            await lost_operation(site)
         await site.until_progress()
         with site.cluster.exits_expected(*_stopped_for_rebuild(site)):
             await standby.take_over()
             await _rebuild(site, rng)
+
+
+async def roll_new_shard_back(site, target, rng):
+    """The standby has never heard of a shard that has acknowledged records."""
+    await roll_database_back(site, target, rng, add_shard)
 
 
 async def rehearse(site, _, rng):

@@ -14,6 +14,7 @@ from fixtures.polling import eventually
 from history.cluster import LEASE_S, RECOVERY_S, running_cluster
 from history.operations.actions import (
     add_convertible_topic,
+    add_shard,
     convert,
     finish_conversion,
     stall_uploads,
@@ -21,6 +22,7 @@ from history.operations.actions import (
 )
 from history.operations.applications import AGE_MS, INPUT, RESULTS
 from history.operations.backfills import backfill, check_replica, start_replica, stop_replica
+from history.operations.disasters import roll_new_shard_back
 from history.operations.moves import start_old_cluster
 from history.operations.remedies import Operator
 from history.operations.site import KEEP_ALL, SHAPES, Site
@@ -44,7 +46,12 @@ _EXAMPLES = 8
 
 
 async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S, shards=1):
-    """Prints what happens, and returns the violations of the first round that has any, with a few examples each."""
+    """Prints what happens, and returns the violations of the first round that has any, with a few examples each.
+
+    The cluster has `shards` once the rounds have added theirs.
+    """
+    adding = (add_shard, roll_new_shard_back)
+    first_shards = shards - sum(step.operation in adding for steps in rounds for step in steps)
     disks, stateless = SHAPES[shape]
     files = {
         number + 1: KEEP_ALL | dict(STATELESS if number >= disks else {})
@@ -65,12 +72,12 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S, shards=1):
     ):
         site = Site(cluster, shape)
         await running.enter_async_context(site.running)
-        site.partitions["coordinated"] = shards
         operator = Operator(site)
         await cluster.until_coordinators_claim()
         for topic in site.topics:
             await site.create(topic)
-        await cluster.expect_shards(shards)
+        while await cluster.shard_count() < first_shards:
+            await add_shard(site)
         with site.applications:
             await site.until_in_manifest(topic)
             await _until_tiering(site, await site.tiered_until())

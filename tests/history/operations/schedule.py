@@ -65,7 +65,9 @@ _OPERATIONS = (
         for each in (
             coordinators.kill_coordinator,
             coordinators.restart_coordinator,
+            coordinators.pause_coordinator,
             coordinators.split_coordinators,
+            coordinators.stall_coordinator_link,
         )
     ),
     *(
