@@ -165,7 +165,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "no batch coordinator serves {{ $value }} shards in full"
-          description: "Coordinated topics take no records, or some cannot be read. `aquifer status` says whether the coordinator (docs/operate/failures.md#the-batch-coordinator) is down, or why it cannot serve."
+          description: "A shard's partitions take no records, or some cannot be read. `aquifer status` says whether the coordinator (docs/operate/failures.md#the-batch-coordinator) is down, or why it cannot serve."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferJournalNotMirrored
         expr: max(aquifer_coordinator_unmirrored_age_seconds) > 60
@@ -187,12 +187,22 @@ groups:
           description: "The coordinator will soon refuse batches. If `aquifer.coordinator.backlog` is high, its checkpoints (docs/glossary.md#diskless-topics) fail or are slow; read its log. Otherwise it remembers too many batches, so lower `AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS`."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferCoordinatorBusy
-        expr: sum by (service_instance_id) (aquifer_coordinator_shard_load) > 0.7
+        expr: >-
+          sum by (service_instance_id) (aquifer_coordinator_shard_load) > 0.7
+          and count by (service_instance_id) (aquifer_coordinator_shard_load) > 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "the batch coordinator {{ $labels.service_instance_id }} uses {{ $value | humanizePercentage }} of its core"
-          description: "A coordinator is running out of CPU. If it owns several shards (docs/internals/coordinator.md#shards), add a coordinator. `aquifer status` says what helps otherwise."
+          description: "A coordinator with several shards (docs/internals/coordinator.md#shards) is running out of CPU. Add a coordinator."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
+      - alert: AquiferShardBusy
+        expr: max by (aquifer_coordinator_shard, service_instance_id) (aquifer_coordinator_shard_load) > 0.7
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "shard {{ $labels.aquifer_coordinator_shard }} uses {{ $value | humanizePercentage }} of the core of its owner {{ $labels.service_instance_id }}"
+          description: "One shard nearly fills a core, so another coordinator alone does not help. Send larger batches, or add partitions as `aquifer status` says."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferPartitionsOffline
         expr: max(aquifer_cluster_partitions_offline) > 0

@@ -17,6 +17,7 @@ ERRORS = 'aquifer_rpc_server_duration_seconds_count{aquifer_rpc_code="DATA_LOSS"
 TLS = 'aquifer_tls_reads_total{aquifer_outcome="refused"}'
 KEY_READS = 'aquifer_oauth_key_reads_total{aquifer_outcome="failed"}'
 LAG = 'aquifer_consumer_group_lag{aquifer_group="g",aquifer_topic="t",service_instance_id="broker-%d"}'
+LOAD = 'aquifer_coordinator_shard_load{aquifer_coordinator_shard="%d",service_instance_id="%s"}'
 HEALTHY = {
     "aquifer_replication_under_min_isr_partitions": "0x40",
     "aquifer_cluster_partitions_offline": "0x40",
@@ -32,7 +33,7 @@ HEALTHY = {
     "aquifer_coordinator_unmirrored_age_seconds": "0.9x40",
     "aquifer_coordinator_backlog_bytes": "17000000x40",
     "aquifer_coordinator_remembered_results_bytes": "60000000x40",
-    'aquifer_coordinator_shard_load{aquifer_coordinator_shard="0"}': "0.5x40",
+    LOAD % (0, "a"): "0.5x40",
     "aquifer_task_failing": "0x35 1x5",
     "aquifer_remote_copy_lag_age_milliseconds": "60000x40",
     "aquifer_loop_seconds_since_success": "0+60x40",
@@ -69,10 +70,10 @@ CASES = [
         },
     ),
     ("AquiferShardsUnserved", {"aquifer_cluster_shards_unserved": "0x35 1x5"}),
-    (
-        "AquiferCoordinatorBusy",
-        {'aquifer_coordinator_shard_load{aquifer_coordinator_shard="1"}': "0.3x40"},
-    ),
+    ("AquiferCoordinatorBusy", {LOAD % (1, "a"): "0.3x40"}),
+    ("AquiferShardBusy", {LOAD % (0, "a"): "0.8x40"}),
+    # Another coordinator has taken the second shard.
+    (None, {LOAD % (1, "a"): "0.3x30 stale", LOAD % (1, "b"): "_x30 0.3x10"}),
     ("AquiferJournalNotMirrored", {"aquifer_coordinator_unmirrored_age_seconds": "0x35 60+60x5"}),
     ("AquiferCoordinatorNearlyFull", {"aquifer_coordinator_backlog_bytes": "60000000x40"}),
     (

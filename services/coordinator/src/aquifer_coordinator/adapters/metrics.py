@@ -16,13 +16,24 @@ class Gauges:
 
     def __init__(self, ownership: Ownership, meter: metrics.Meter = _METER) -> None:
         self._ownership = ownership
-        known = {semconv.SHARD_LOAD, *(metric for metric, _, _ in self._read())}
+        known = {metric for metric, _, _ in self._read()}
         self._gauges = {metric: meter.create_gauge(**metric.arguments) for metric in known}
+        # An observed series ends when its shard moves. One that is set would be exported for ever.
+        self._loads: list[metrics.Observation] = []
+        meter.create_observable_gauge(
+            **semconv.SHARD_LOAD.arguments, callbacks=[lambda _: self._loads]
+        )
 
     async def record(self) -> None:
         """Updates the gauges."""
         for metric, value, attributes in self._read():
             self._gauges[metric].set(value, attributes)
+        self._loads = [
+            metrics.Observation(
+                self._ownership.meter.load(number), {semconv.COORDINATOR_SHARD.key: str(number)}
+            )
+            for number in (shard.lease.shard for shard in self._ownership.served)
+        ]
 
     def _read(self) -> Iterable[tuple[semconv.Metric, float, dict[str, str]]]:
         served, followed = self._ownership.served, self._ownership.followed
@@ -40,6 +51,3 @@ class Gauges:
         results = [shard.sequencer.results for shard in served]
         results += [tail.results for tail in followed]
         yield semconv.COORDINATOR_RESULTS, max((kept.size_bytes for kept in results), default=0), {}
-        for number in (shard.lease.shard for shard in served):
-            load = self._ownership.meter.load(number)
-            yield semconv.SHARD_LOAD, load, {semconv.COORDINATOR_SHARD.key: str(number)}
