@@ -1,5 +1,7 @@
 """What `aquifer status` says about the load of coordinators, and about shards that only the bucket has."""
 
+from dataclasses import replace
+from itertools import repeat
 from types import SimpleNamespace
 
 import pytest
@@ -16,9 +18,11 @@ def status(monkeypatch):
         return State.SERVING, None
 
     monkeypatch.setattr(coordinators, "probe", probe)
+    monkeypatch.setattr(coordinators, "LEASE_S", 0.003)
+    monkeypatch.setattr(coordinators, "_CLAIM_POLL_S", 0.001)
 
-    async def check(addresses, *owned, older="", mirrored=(), head=0):
-        """`owned` has each shard's owner and load."""
+    async def check(addresses, *owned, older="", mirrored=(), head=0, at_first=()):
+        """`owned` has each shard's owner and load. `at_first` has changes of the last shard, one for each of the first reads."""
         rest = {"term": 1, "head": Head(head), "checkpoint_sequence": 0, "floor": 0}
         infos = tuple(
             ShardInfo(shard=shard, owner=owner, address=owner, load=load, **rest)
@@ -39,10 +43,13 @@ def status(monkeypatch):
             listing.close()
             return given(dict(mirrored))
 
-        metadata = SimpleNamespace(
-            describe_coordinators=lambda: given(described),
-            shards=lambda: given(Shards(cluster_id="c", wal_epoch=3, wal_floor=0, shards=infos)),
-        )
+        changes = iter(at_first)
+
+        async def shards():
+            read = (*infos[:-1], replace(infos[-1], **next(changes, {})))
+            return Shards(cluster_id="c", wal_epoch=3, wal_floor=0, shards=read)
+
+        metadata = SimpleNamespace(describe_coordinators=lambda: given(described), shards=shards)
         session = SimpleNamespace(metadata=metadata, broker=str)
         topic = SimpleNamespace(
             configs={"diskless.enable": "true", "diskless.mode": "coordinator"}, partitions=infos
@@ -56,9 +63,11 @@ def status(monkeypatch):
 @pytest.mark.parametrize(
     ("addresses", "owned", "remedy"),
     [
-        ("a", [("a", 0.4), ("a", 0.4)], "add a coordinator; up to 2 can share"),
-        ("a", [("a", 0.8)], "cannot move to another coordinator. Add a coordinator, and then add"),
-        ("ab", [("a", 0.8)], "cannot move to another coordinator. Add partitions"),
+        ("a", [("a", 0.4), ("a", 0.4)], "add a coordinator, and more while this lasts; up to 2"),
+        ("ab", [("a", 0.4), ("a", 0.4)], "evening out"),
+        ("a", [("a", 0.8)], "or add a coordinator, then add partitions"),
+        ("a", [("a", 0), ("a", 0.8)], "shard 1 cannot be split"),
+        ("ab", [("a", 0.8)], "or add partitions"),
     ],
 )
 async def test_a_busy_coordinator_is_told_what_helps(status, addresses, owned, remedy):
@@ -67,6 +76,26 @@ async def test_a_busy_coordinator_is_told_what_helps(status, addresses, owned, r
     assert (finding.code, finding.is_error) == ("coordinator_busy", False)
     assert "80 %" in finding.cause
     assert remedy in finding.remedy
+
+
+async def test_added_partitions_help_only_after_an_upgrade(status):
+    [finding] = (await status("ab", ("a", 0.8), older="a manager")).findings
+
+    assert "finish the upgrade (a manager is older), then add partitions" in finding.remedy
+
+
+@pytest.mark.parametrize(
+    "unclaimed",
+    [{"owner": "", "address": "", "term": 0}, {"owner": ""}],
+    ids=["new", "handed over"],
+)
+async def test_a_shard_fails_only_if_its_claim_does_not_come(status, unclaimed):
+    owned = (("a", 0), ("b", 0))
+    claimed = await status("ab", *owned, at_first=[unclaimed])
+    assert (claimed.findings, claimed.shards[1].owner) == ([], "b")
+
+    [finding] = (await status("ab", *owned, at_first=repeat(unclaimed))).findings
+    assert (finding.subject, finding.is_error) == ("shard 1 without coordinator", True)
 
 
 async def test_a_coordinator_without_a_shard_is_explained(status):

@@ -42,6 +42,9 @@ async def test_from_the_overview_to_a_segment_a_group_and_a_trace(page, coordina
 
         await page.goto(visitor.url)
         await check_forms(page, "overview")
+        shard, owner, *_ = (await page.locator("#shards tbody tr").inner_text()).split()
+        assert shard == "0"
+        assert owner in await page.locator("#services").inner_text()
 
         await page.get_by_role("link", name="orders", exact=True).click()
         await page.locator("#segments tbody a").last.click()

@@ -53,12 +53,13 @@ _KAFKA_BROKER = (
     Column(key="leaders", header="LEADERS", justify="right"),
     Column(key="reported_ago_ms", header="LAST REPORT", show=as_duration, justify="right"),
 )
-_COORDINATOR = (_ADDRESS, Column(key="role", header="ROLE"), _STATE, _ERROR)
+_LOAD = Column(key="load", header="LOAD", show=lambda load: f"{load:.0%}", justify="right")
+_COORDINATOR = (_ADDRESS, Column(key="role", header="ROLE"), _STATE, _LOAD, _ERROR)
 _SHARD = (
     Column(key="shard", header="SHARD", justify="right"),
     Column(key="owner", header="OWNER", bad=lambda owner: owner is None),
     Column(key="partitions", header="PARTITIONS", justify="right"),
-    Column(key="load", header="LOAD", show=lambda load: f"{load:.0%}", justify="right"),
+    _LOAD,
     Column(key="head_sequence", header="HEAD", justify="right"),
     Column(key="mirrored_sequence", header="MIRRORED", justify="right"),
     Column(key="checkpoint_sequence", header="CHECKPOINTED", justify="right"),

@@ -1,16 +1,19 @@
 """The coordinators and their shards, for `aquifer status`."""
 
+import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Final, Literal
 
+from aquifer_core.config._linked import link_of
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.journal._shards import BUSY_LOAD, SHARDING_COORDINATORS
 from aquifer_core.journal.generations import generation_of
-from aquifer_core.journal.store import ShardInfo, Shards
+from aquifer_core.journal.store import LEASE_S, ShardInfo, Shards
 from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import in_parallel
@@ -21,6 +24,7 @@ from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.services.peer import Role
 
 _STALLED_MS: Final = 300_000
+_CLAIM_POLL_S: Final = 0.25
 _REBUILD: Final = "see `aquifer metadata rebuild`"
 
 
@@ -88,7 +92,9 @@ async def coordinator_status(watch: ServiceWatch, snapshot: Snapshot) -> Coordin
     """Checks the coordinators if a topic needs them. A failed lookup is a finding."""
     found = CoordinatorStatus()
     if topics := [topic for topic in snapshot.topics if is_coordinated(topic.configs)]:
-        partitions = Counter(info.shard for topic in topics for info in topic.partitions)
+        # A linked topic joins the journal at its promotion.
+        ordered = (topic for topic in topics if link_of(topic.configs) is None)
+        partitions = Counter(info.shard for topic in ordered for info in topic.partitions)
         try:
             await _check(watch, found, partitions)
         except AquiferError as error:
@@ -109,7 +115,8 @@ async def _check(watch: ServiceWatch, found: CoordinatorStatus, partitions: Coun
         mirrored = await watch.unless_silent(Role.STORAGE, listing)
     except AquiferError as error:
         found.findings.append(failed_check("journal mirror", Role.STORAGE, error))
-    if (shards := await session.metadata.shards()) is None:
+    shards = await _shards_once_claimed(session, has_coordinators=bool(described.addresses))
+    if shards is None:
         return
     found.shards = [
         _shard(shards, info, mirrored, partitions[info.shard]) for info in shards.shards
@@ -120,15 +127,33 @@ async def _check(watch: ServiceWatch, found: CoordinatorStatus, partitions: Coun
         _coordinator(address, state, error, found.shards)
         for address, (state, error) in zip(addresses, states, strict=True)
     ]
-    serving = [row for row in found.coordinators if row.state is State.SERVING]
-    working = [row for row in serving if row.address not in described.impediments]
+    working = [
+        row
+        for row in found.coordinators
+        if row.state is State.SERVING and row.address not in described.impediments
+    ]
     for row in found.coordinators:
         found.add(_of_coordinator(row, described.impediments.get(row.address, "")), row.shards)
-        found.add(_of_load(row, working, found.shards), row.shards)
+        found.add(_of_load(row, working, found.shards, described.older_process), row.shards)
     for info, shard in zip(shards.shards, found.shards, strict=True):
-        found.add(_of_shard(shards, info, shard, is_any_serving=bool(serving)), [info.shard])
+        found.add(_of_shard(shards, info, shard), [info.shard])
     found.findings += _of_lost_shards(shards, mirrored or {})
     found.note = _note(len(working), found.shards, described.older_process)
+
+
+async def _shards_once_claimed(session: Session, *, has_coordinators: bool) -> Shards | None:
+    """Reads the shards. One that is new, or was just handed over, gets the length of a lease to find its owner."""
+    for _ in range(round(LEASE_S / _CLAIM_POLL_S)):
+        shards = await session.metadata.shards()
+        if not (has_coordinators and shards and any(map(_awaits_claim, shards.shards))):
+            break
+        await asyncio.sleep(_CLAIM_POLL_S)
+    return shards
+
+
+def _awaits_claim(info: ShardInfo) -> bool:
+    is_new, is_handed_over = not info.term, bool(info.address)
+    return not info.owner and (is_new or is_handed_over)
 
 
 def _coordinator(
@@ -146,7 +171,7 @@ def _coordinator(
 
 
 def _note(coordinators: int, shards: Sequence[ShardState], older_process: str) -> str:
-    if coordinators <= len(shards):
+    if not shards or coordinators <= len(shards):
         return ""
     if coordinators < SHARDING_COORDINATORS and all(row.load < BUSY_LOAD for row in shards):
         return "The standby takes no load. New partitions get further shards once a third coordinator runs, or this shard is busy."
@@ -157,22 +182,37 @@ def _note(coordinators: int, shards: Sequence[ShardState], older_process: str) -
 
 
 def _of_load(
-    row: CoordinatorState, working: Sequence[CoordinatorState], shards: Sequence[ShardState]
+    row: CoordinatorState,
+    working: Sequence[CoordinatorState],
+    shards: Sequence[ShardState],
+    older_process: str,
 ) -> Iterator[Finding]:
     if row.load < BUSY_LOAD:
         return
     name = f"coordinator at {row.address}"
-    if len(row.shards) > 1:
-        remedy = f"add a coordinator; up to {len(shards)} can share the existing shards"
+    busiest = max((shard for shard in shards if shard.owner == row.address), key=attrgetter("load"))
+    if busiest.load >= BUSY_LOAD:
+        remedy = _relief_of_shard(busiest, working, older_process)
+    elif any(len(row.shards) - len(other.shards) > 1 for other in working):
+        remedy = "the coordinators are evening out their shards; check again in a minute"
     else:
-        has_room = any(other.load < BUSY_LOAD for other in working)
-        remedy = (
-            f"the partitions of shard {row.shards[0]} cannot move to another coordinator."
-            f" {'Add' if has_room else 'Add a coordinator, and then add'} partitions to its busiest topics,"
-            " which get other shards; or lower diskless.wal.puts.per.second"
-        )
+        remedy = f"add a coordinator, and more while this lasts; up to {len(shards)} can share the existing shards"
     yield FindingCode.COORDINATOR_BUSY.found(
         name, f"the {name} uses {row.load * 100:.0f} % of its core", remedy
+    )
+
+
+def _relief_of_shard(
+    busy: ShardState, working: Sequence[CoordinatorState], older_process: str
+) -> str:
+    """Says what helps a shard that would be busy on any coordinator."""
+    steps = [f"finish the upgrade ({older_process} is older)"] if older_process else []
+    if all(other.load >= BUSY_LOAD for other in working):
+        steps.append("add a coordinator")
+    steps.append("add partitions to the shard's busiest topics; they get other shards")
+    return (
+        f"shard {busy.shard} cannot be split, so another coordinator alone does not help."
+        f" Raise the producers' batch.size and linger.ms, or {', then '.join(steps)}"
     )
 
 
@@ -203,13 +243,10 @@ def _of_coordinator(row: CoordinatorState, impediment: str) -> Iterator[Finding]
         )
 
 
-def _of_shard(
-    shards: Shards, info: ShardInfo, row: ShardState, *, is_any_serving: bool
-) -> Iterator[Finding]:
+def _of_shard(shards: Shards, info: ShardInfo, row: ShardState) -> Iterator[Finding]:
     name = f"shard {info.shard}"
-    # A shard that is new, or was just handed over, is claimed within a second.
-    if not row.owner and ((info.term and not info.address) or not is_any_serving):
-        stopped = f"its {row.partitions} partitions" if shards.shards[1:] else "coordinated topics"
+    if not row.owner:
+        stopped = "its partitions" if shards.shards[1:] else "coordinated topics"
         cause = f"journal: no coordinator owns {name}, so {stopped} accept no records"
         yield FindingCode.COORDINATOR_DOWN.found(
             f"{name} without coordinator", cause, "start one, or see its log"
