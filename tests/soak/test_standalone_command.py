@@ -8,6 +8,7 @@ import urllib.request
 import pytest
 from confluent_kafka.admin import AdminClient
 from fixtures.clients.kafka_clients import consume, produce
+from fixtures.polling import eventually_sync
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -72,6 +73,26 @@ def test_a_retired_broker_stays_away_and_an_added_one_returns(folders):
 
     first.do("add-broker", "--stateless")
     assert [each["state"] for each in first.aquifer("brokers", "list")["brokers"]] == ["up", "up"]
+
+
+def test_added_coordinators_get_shards_and_return(folders):
+    folder, _ = folders
+    folder.do("up", "--brokers=1", "--stateless", "--port-offset=4000", "--no-console")
+    assert "add-coordinator" in folder.run("up", "--coordinators=3").stderr
+    addresses = [f"127.0.0.1:{port}" for port in (11800, 11801, 11802)]
+    for address in addresses[1:]:
+        assert address in folder.do("add-coordinator")
+    assert addresses[2] in folder.do("up", "--coordinators=3")
+    folder.aquifer("topics", "create", "t", "--partitions=6")
+
+    def has_a_shard_each():
+        shards = folder.aquifer("status")["shards"]
+        assert [shard["partitions"] for shard in shards] == [2, 2, 2]
+        return sorted(shard["owner"] for shard in shards) == addresses
+
+    eventually_sync(has_a_shard_each, 120, 1)
+    folder.do("down")
+    assert addresses[2] in folder.do("up")
 
 
 def test_a_read_replica_is_kept_with_the_folder(folders):

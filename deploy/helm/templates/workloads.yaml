@@ -56,7 +56,7 @@ spec:
   {{- end }}
   {{- else }}
   strategy:
-    {{- if and (eq $name "coordinator") (gt (int $own.replicas) 1) }}
+    {{- if and (eq $name "coordinator") (gt (int $replicas.count) 1) }}
     # A topic that is created beside an extra pod would keep a shard for it.
     rollingUpdate: {maxUnavailable: 1, maxSurge: 0}
     {{- else }}

@@ -76,6 +76,13 @@ def add_broker(data_dir: Path, *, rack: str | None = None, stateless: bool = Fal
     return 0
 
 
+def add_coordinator(data_dir: Path) -> int:
+    """Starts one more coordinator, which later starts of the folder keep."""
+    added = _request(data_dir, action="add-coordinator")
+    _console.out_lines(f"a coordinator is running at {added['address']}")
+    return 0
+
+
 def stop_broker(data_dir: Path, number: int) -> int:
     """Stops a broker until `start_broker`, also across starts of the folder."""
     _request(data_dir, action="stop", broker=number)
@@ -153,6 +160,8 @@ def _check_options(data_dir: Path, given: dict[str, Any], state: dict[str, Any])
     remedy = restart_advice(data_dir, *_words(other))
     if other.keys() == {"--brokers"}:
         remedy += ", or use `add-broker` and `stop-broker`"
+    elif other.keys() == {"--coordinators"}:
+        remedy += ", or use `add-coordinator` for one more"
     raise PreconditionError(f"{data_dir} is already running, without {wanted}; {remedy}")
 
 

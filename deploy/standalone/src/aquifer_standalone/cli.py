@@ -17,7 +17,15 @@ from aquifer_rpc.telemetry.log_setup import configure_logging
 from confluent_kafka import KafkaException
 
 from aquifer_standalone.backends import Backends, Database, Store, select_backends
-from aquifer_standalone.background import add_broker, down, start_broker, status, stop_broker, up
+from aquifer_standalone.background import (
+    add_broker,
+    add_coordinator,
+    down,
+    start_broker,
+    status,
+    stop_broker,
+    up,
+)
 from aquifer_standalone.demo.diskless_story import run_diskless_demo
 from aquifer_standalone.demo.kafka_story import run_kafka_demo
 from aquifer_standalone.demo.story import run_demo
@@ -60,6 +68,7 @@ def _parser() -> argparse.ArgumentParser:
     for name, action, text in (
         ("down", down, "stop what `up` started"),
         ("status", status, "show running processes and client addresses"),
+        ("add-coordinator", add_coordinator, "start one more coordinator in the running cluster"),
     ):
         command = commands.add_parser(name, help=text)
         command.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")

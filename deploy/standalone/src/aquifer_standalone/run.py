@@ -88,7 +88,7 @@ async def _running(
 
 
 class BrokerRequests:
-    """Adds, stops and starts the brokers of a running stack, and keeps its folder's files up to date."""
+    """Adds, stops and starts the brokers of a running stack, adds coordinators, and keeps its folder's files up to date."""
 
     def __init__(self, stack: Stack, layout: Layout, replica: ReadReplica | None = None) -> None:
         self._stack = stack
@@ -96,9 +96,13 @@ class BrokerRequests:
         self._layout = layout
 
     async def handle(self, request: Message) -> Message:
-        """Returns the number and address of the broker. Stopping and starting are idempotent."""
+        """Returns the address of the process, and a broker's number. Stopping and starting are idempotent."""
         stack, overrides = self._stack, dict(self._layout.broker_overrides)
         match request:
+            case {"action": "add-coordinator"}:
+                address = await stack.add_coordinator()
+                self._record(replace(self._layout, coordinators=len(stack.coordinators)))
+                return {"address": address}
             case {"action": "add", "properties": dict(properties)}:
                 number = await stack.add_broker(properties)
                 overrides[number] = properties
@@ -108,15 +112,19 @@ class BrokerRequests:
                 raise InvalidRequestError(
                     f"the cluster is of another release; {restart_advice(stack.settings.data_dir)}"
                 )
-        self._layout = replace(
+        layout = replace(
             self._layout,
             brokers=len(stack.brokers) + len(stack.stopped_brokers),
             stopped_brokers=tuple(stack.stopped_brokers),
             broker_overrides=overrides,
         )
-        self._layout.record(stack.supervisor.data_dir)
-        _write(stack.supervisor.data_dir / STATE_FILE, describe(stack, self._replica))
+        self._record(layout)
         return {"broker": number, "address": stack.address("broker", number - 1)}
+
+    def _record(self, layout: Layout) -> None:
+        self._layout, data_dir = layout, self._stack.supervisor.data_dir
+        layout.record(data_dir)
+        _write(data_dir / STATE_FILE, describe(self._stack, self._replica))
 
     async def _switch(self, number: int, *, on: bool) -> None:
         stack = self._stack
@@ -169,12 +177,16 @@ def describe(stack: Stack, replica: ReadReplica | None = None) -> dict[str, Any]
     settings = stack.settings
     brokers = dict.fromkeys(stack.stopped_brokers, "stopped")
     brokers |= {number: stack.address("broker", number - 1) for number in stack.brokers}
-    parts = ("storage", "metadata", "manager", "coordinator", "s3", "emulator", "postgres")
+    parts = ("storage", "metadata", "manager", "s3", "emulator", "postgres")
     return {
         "pid": os.getpid(),
         "bootstrap_servers": stack.bootstrap,
         **({"console": f"http://{stack.address('console')}"} if settings.console else {}),
         **{f"broker_{number}": brokers[number] for number in sorted(brokers)},
+        **{
+            name.replace("-", "_"): stack.address("coordinator", number)
+            for number, name in enumerate(stack.coordinators)
+        },
         **{name: stack.address(name) for name in parts if stack.runs(name)},
         **({"collector": settings.otlp_endpoint} if settings.console_shows_traces else {}),
         **({} if replica is None else _replica_addresses(replica)),
@@ -182,7 +194,7 @@ def describe(stack: Stack, replica: ReadReplica | None = None) -> dict[str, Any]
         **({"credentials": str(stack.credentials.folder)} if stack.credentials else {}),
         "options": {
             "--brokers": len(stack.brokers),
-            "--coordinators": settings.coordinators,
+            "--coordinators": len(stack.coordinators) or settings.coordinators,
             "--stateless": is_true(settings.broker, "broker.stateless"),
             "--read-replica": replica.settings.brokers if replica else 0,
             "--replica-topics": replica.settings.topics if replica else None,

@@ -230,6 +230,27 @@ class Stack:
         self._write_client_files()
         return number + 1
 
+    async def add_coordinator(self) -> str:
+        """Starts one more coordinator, and returns its address once it is ready. Calls must not overlap.
+
+        Raises:
+            PreconditionError: the stack is not running, or has no brokers.
+            ProcessFailedError: the coordinator did not become ready.
+        """
+        if not self.runs("broker"):
+            raise PreconditionError("a coordinator serves only broker nodes; start with brokers=1")
+        if self.credentials:
+            self.credentials.admit_coordinator()
+        ports = self._ports["coordinator"]
+        number = len(ports)
+        ports += held_ports(self.settings, "coordinator", 1, after=number)
+        try:
+            await self.supervisor.add(self._coordinator_spec(number))
+        except BaseException:
+            release_all([ports.pop()])
+            raise
+        return self.address("coordinator", number)
+
     async def start_manager(self) -> None:
         """Starts the manager of a stack without broker nodes. Idempotent."""
         if not self.runs("manager"):
@@ -384,12 +405,7 @@ class Stack:
         if self.settings.brokers:
             needs = ("metadata", "storage")
             specs.append(self.service_spec("manager", needs, self._manager_environment()))
-            specs += [
-                self.service_spec(
-                    "coordinator", needs, self._coordinator_environment(number), number
-                )
-                for number in range(self.settings.coordinators)
-            ]
+            specs += map(self._coordinator_spec, range(self.settings.coordinators))
             specs += [self._broker_spec(number - 1) for number in self.brokers]
         if self.settings.console:
             specs.append(self.console_spec(self._ports["console"][0]))
@@ -498,6 +514,10 @@ class Stack:
             **(topic if self.settings.metadata_topic else {}),
             **self.settings.manager,
         }
+
+    def _coordinator_spec(self, number: int) -> ProcessSpec:
+        environment = self._coordinator_environment(number)
+        return self.service_spec("coordinator", ("metadata", "storage"), environment, number)
 
     def _coordinator_environment(self, number: int) -> dict[str, str]:
         return {
