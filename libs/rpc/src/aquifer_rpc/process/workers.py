@@ -276,6 +276,7 @@ class WorkerProcesses:
                     "worker_hangs", worker=slot.number, pid=slot.pid, silent_s=round(silent_s, 1)
                 )
                 os.kill(slot.pid, signal.SIGKILL)
+                slot.last_beat_s = now_s  # it takes a while to end, and is reported once
 
 
 @contextmanager
