@@ -5,10 +5,21 @@ import io
 import pytest
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.control_records import ControlRecordType, marker_of
-from aquifer_core.formats.batches.record_batch import iter_batches, patch_header
+from aquifer_core.formats.batches.filler import filler
+from aquifer_core.formats.batches.record_batch import (
+    RecordBatch,
+    iter_batches,
+    patch_header,
+    rebuild_batch,
+)
 from aquifer_core.formats.log_dir.producer_snapshot import decode_snapshot
 from aquifer_manager.domain.links.configs import LinkedConfigs, SourceConfig
-from aquifer_manager.domain.links.next_segment import CopyEnd, DivergedError, NextSegment
+from aquifer_manager.domain.links.next_segment import (
+    CopyEnd,
+    DivergedError,
+    NextSegment,
+    may_be_same_batch,
+)
 from builders import topic_id_partition
 from fixtures.broker.logs import client_batch, end_marker
 
@@ -35,6 +46,19 @@ class Segment(NextSegment):
     def finished(self):
         metadata, self.data = self.finish(WHERE, 0)
         return metadata
+
+
+def test_a_batch_is_recognised_after_compaction_but_not_with_other_records():
+    def at(offset, count=2, **fields):
+        return RecordBatch(placed(client_batch(count, **fields), offset))
+
+    emptied = rebuild_batch(at(4), b"", record_count=0)
+    for same in (at(4), emptied, at(6), filler(range(3, 9), 0)):
+        assert may_be_same_batch(at(4), same)
+        assert may_be_same_batch(same, at(4))
+    for other in (at(4, value=b"other"), at(5), at(4, 3)):
+        assert not may_be_same_batch(at(4), other)
+    assert not may_be_same_batch(emptied, at(4, producer_id=7, epoch=0, sequence=0))
 
 
 def test_batches_keep_their_bytes_and_epochs_and_a_torn_one_waits():

@@ -302,12 +302,21 @@ async def promote_topics(
 
 
 @command(app, "delete")
-async def delete(session: Session, name: LinkArgument, yes: YesOption = False) -> Report:
+async def delete(
+    session: Session,
+    name: LinkArgument,
+    *,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Also delete copies that the source may no longer have."),
+    ] = False,
+    yes: YesOption = False,
+) -> Report:
     """Delete a link, and the copies that it has not promoted. Promoted topics and the source stay as they are."""
     before = link_status(await read_link(session.metadata, name))
     if (copies := [row.topic for row in before.topics if row.state == "copying"]) and not yes:
         confirm(f"Delete {counted(len(copies), 'topic')} with the link?", _table(before, copies))
-    deleted = list((await session.metadata.delete_link(name=name)).topics)
+    deleted = list((await session.metadata.delete_link(name=name, force=force)).topics)
     return Report(
         document={"link": name, "deleted_topics": deleted},
         body=stacked(f"Deleted link {name}, and {counted(len(deleted), 'topic')} with it."),

@@ -321,6 +321,7 @@ class TopicProgress(_message.Message):
     BLOCKER_FIELD_NUMBER: _builtins.int
     EXPIRED_OFFSETS_FIELD_NUMBER: _builtins.int
     EXPIRED_MS_FIELD_NUMBER: _builtins.int
+    HAS_DIVERGED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name."""
     topic_id: _builtins.str
@@ -343,6 +344,8 @@ class TopicProgress(_message.Message):
     """The offsets that expired at the source before they were copied."""
     expired_ms: _builtins.int
     """When that last happened."""
+    has_diverged: _builtins.bool
+    """The source was found to lack records of the copy, and has not shown them since."""
     def __init__(
         self,
         *,
@@ -357,10 +360,11 @@ class TopicProgress(_message.Message):
         blocker: _builtins.str = ...,
         expired_offsets: _builtins.int = ...,
         expired_ms: _builtins.int = ...,
+        has_diverged: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "complete_ms", b"complete_ms", "copied_offsets", b"copied_offsets", "expired_ms", b"expired_ms", "expired_offsets", b"expired_offsets", "lag", b"lag", "name", b"name", "problem", b"problem", "seen_ms", b"seen_ms", "source_offsets", b"source_offsets", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "complete_ms", b"complete_ms", "copied_offsets", b"copied_offsets", "expired_ms", b"expired_ms", "expired_offsets", b"expired_offsets", "has_diverged", b"has_diverged", "lag", b"lag", "name", b"name", "problem", b"problem", "seen_ms", b"seen_ms", "source_offsets", b"source_offsets", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -558,16 +562,20 @@ class DeleteLinkRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The link."""
+    force: _builtins.bool
+    """Also delete the topics that the source is not known to have."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1086,8 +1094,29 @@ class CopyGroupOffsetsResponse(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class WaitingGroupsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ACTIVE_GROUPS_FIELD_NUMBER: _builtins.int
     ADVANCED_GROUPS_FIELD_NUMBER: _builtins.int
+    WAITING_GROUPS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def active_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """These have members in this cluster."""
@@ -1096,15 +1125,20 @@ class CopyGroupOffsetsResponse(_message.Message):
     def advanced_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """These have a higher offset in a topic that is not promoted."""
 
+    @_builtins.property
+    def waiting_groups(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """By topic id, one of the groups with members whose offset in that topic is lower here, or missing."""
+
     def __init__(
         self,
         *,
         active_groups: _abc.Iterable[_builtins.str] | None = ...,
         advanced_groups: _abc.Iterable[_builtins.str] | None = ...,
+        waiting_groups: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_groups", b"active_groups", "advanced_groups", b"advanced_groups"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_groups", b"active_groups", "advanced_groups", b"advanced_groups", "waiting_groups", b"waiting_groups"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1163,6 +1197,7 @@ class CopyAccessResponse(_message.Message):
     ADDED_ACLS_FIELD_NUMBER: _builtins.int
     REMOVED_ACLS_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
+    WITHHELD_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def added_acls(self) -> _containers.RepeatedCompositeFieldContainer[_access_control_service_pb2.Acl]:
         """New ACLs."""
@@ -1175,16 +1210,21 @@ class CopyAccessResponse(_message.Message):
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[_access_control_service_pb2.ClientQuota]:
         """Quotas that were set or removed."""
 
+    @_builtins.property
+    def withheld(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What differs from the source for the sake of topics that the link does not copy, such as `topic orders`."""
+
     def __init__(
         self,
         *,
         added_acls: _abc.Iterable[_access_control_service_pb2.Acl] | None = ...,
         removed_acls: _abc.Iterable[_access_control_service_pb2.Acl] | None = ...,
         quotas: _abc.Iterable[_access_control_service_pb2.ClientQuota] | None = ...,
+        withheld: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_acls", b"added_acls", "quotas", b"quotas", "removed_acls", b"removed_acls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_acls", b"added_acls", "quotas", b"quotas", "removed_acls", b"removed_acls", "withheld", b"withheld"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

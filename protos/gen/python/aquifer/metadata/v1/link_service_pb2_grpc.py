@@ -135,7 +135,7 @@ class LinkServiceServicer:
         """Deletes a link and the topics that it has not promoted. If it has promoted none, the ACLs and quotas that it has added go too.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_READY): a promotion is being stored.
+        * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way, or without `force` a topic may be the only copy of its records.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -214,7 +214,7 @@ class LinkServiceServicer:
         """Ends the copying of topics for good, and starts their logs in the journal. They take no writes yet.
 
         Errors:
-        * `ABORTED` (CONCURRENT_UPDATE): the promotion is no longer requested, or a log has other bounds than the request says.
+        * `ABORTED` (CONCURRENT_UPDATE): the promotion is no longer requested, one of its topics is missing, or a log has other bounds than the request says.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

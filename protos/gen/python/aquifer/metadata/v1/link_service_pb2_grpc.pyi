@@ -55,7 +55,7 @@ class LinkServiceStub:
     """Deletes a link and the topics that it has not promoted. If it has promoted none, the ACLs and quotas that it has added go too.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_READY): a promotion is being stored.
+    * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way, or without `force` a topic may be the only copy of its records.
     """
     PromoteLink: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.PromoteLinkRequest, _link_service_pb2.PromoteLinkResponse]
     """Asks for a promotion, and says what it waits for. The request lapses unless it is repeated within 10 seconds.
@@ -102,7 +102,7 @@ class LinkServiceStub:
     """Ends the copying of topics for good, and starts their logs in the journal. They take no writes yet.
 
     Errors:
-    * `ABORTED` (CONCURRENT_UPDATE): the promotion is no longer requested, or a log has other bounds than the request says.
+    * `ABORTED` (CONCURRENT_UPDATE): the promotion is no longer requested, one of its topics is missing, or a log has other bounds than the request says.
     """
     OpenLinkedTopics: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.OpenLinkedTopicsRequest, _link_service_pb2.OpenLinkedTopicsResponse]
     """Makes sealed topics writable. Call it once a cluster manifest with the seal is stored. Idempotent.
@@ -138,7 +138,7 @@ class LinkServiceAsyncStub(LinkServiceStub):
     """Deletes a link and the topics that it has not promoted. If it has promoted none, the ACLs and quotas that it has added go too.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_READY): a promotion is being stored.
+    * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way, or without `force` a topic may be the only copy of its records.
     """
     PromoteLink: _aio.UnaryUnaryMultiCallable[_link_service_pb2.PromoteLinkRequest, _link_service_pb2.PromoteLinkResponse]  # type: ignore[assignment]
     """Asks for a promotion, and says what it waits for. The request lapses unless it is repeated within 10 seconds.
@@ -185,7 +185,7 @@ class LinkServiceAsyncStub(LinkServiceStub):
     """Ends the copying of topics for good, and starts their logs in the journal. They take no writes yet.
 
     Errors:
-    * `ABORTED` (CONCURRENT_UPDATE): the promotion is no longer requested, or a log has other bounds than the request says.
+    * `ABORTED` (CONCURRENT_UPDATE): the promotion is no longer requested, one of its topics is missing, or a log has other bounds than the request says.
     """
     OpenLinkedTopics: _aio.UnaryUnaryMultiCallable[_link_service_pb2.OpenLinkedTopicsRequest, _link_service_pb2.OpenLinkedTopicsResponse]  # type: ignore[assignment]
     """Makes sealed topics writable. Call it once a cluster manifest with the seal is stored. Idempotent.
@@ -236,7 +236,7 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
         """Deletes a link and the topics that it has not promoted. If it has promoted none, the ACLs and quotas that it has added go too.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_READY): a promotion is being stored.
+        * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way, or without `force` a topic may be the only copy of its records.
         """
 
     @_abc_1.abstractmethod
@@ -331,7 +331,7 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
         """Ends the copying of topics for good, and starts their logs in the journal. They take no writes yet.
 
         Errors:
-        * `ABORTED` (CONCURRENT_UPDATE): the promotion is no longer requested, or a log has other bounds than the request says.
+        * `ABORTED` (CONCURRENT_UPDATE): the promotion is no longer requested, one of its topics is missing, or a log has other bounds than the request says.
         """
 
     @_abc_1.abstractmethod

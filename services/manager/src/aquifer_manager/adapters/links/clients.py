@@ -45,6 +45,7 @@ class GroupOffsets:
         self._read: dict[_Key, _Offset] = {}
         self._stored: dict[_Key, _Offset] | None = None
         self._unsettled: dict[str, str] = {}
+        self._unstored: dict[str, str] = {}
         self._shares: set[str] = set()
         self._active: set[str] = set()
         self._advanced: set[str] = set()
@@ -63,8 +64,8 @@ class GroupOffsets:
         ]
 
     def unsettled(self, topic: str) -> str:
-        """Says why a group's offset in a topic could not be read, as when a transaction is about to change it; usually empty."""
-        return self._unsettled.get(topic, "")
+        """Says why a group's offset in a topic could not be read or stored, as when a transaction is about to change it; usually empty."""
+        return self._unsettled.get(topic) or self._unstored.get(topic, "")
 
     async def read(self, source: Source) -> None:
         """Reads all offsets from the groups' coordinators."""
@@ -88,17 +89,23 @@ class GroupOffsets:
                 )
                 for group in response.groups:
                     _take_offsets(group, offsets, unsettled)
+            await source.confirm(address)
 
         await gather_all(map(of_broker, source.brokers.values()))
         self._read, self._unsettled, self._shares = offsets, unsettled, shares
 
     async def store(
-        self, copying: Mapping[str, str], promoted: Mapping[str, str], *, everything: bool
+        self,
+        copying: Mapping[str, str],
+        promoted: Mapping[str, str],
+        doubtful: Collection[str],
+        *,
+        everything: bool,
     ) -> None:
         """Stores the offsets that have changed. The topics are given as ids by name.
 
         With `everything`, those of the topics that are being copied are stored anyway. Those of promoted topics never are,
-        because that would undo an operator's reset.
+        because that would undo an operator's reset. The offsets of `doubtful` topics may be of another history, and wait.
         """
         stored = self._stored
         wanted = [
@@ -112,6 +119,7 @@ class GroupOffsets:
             )
         ]
         active: set[str] = set()
+        waiting: dict[str, str] = {}
         advanced = set() if everything else self._advanced - {row.group_id for row in wanted}
         for start in range(0, len(wanted), _OFFSETS_PER_REQUEST):
             request = pb.CopyGroupOffsetsRequest(
@@ -120,9 +128,21 @@ class GroupOffsets:
             response = await call_unary(self._context.service.CopyGroupOffsets, request)
             active.update(response.active_groups)
             advanced.update(response.advanced_groups)
+            waiting.update(response.waiting_groups)
         # An offset that could not be read this time has not changed.
         kept = {key: value for key, value in (stored or {}).items() if key[1] in self._unsettled}
-        self._stored, self._active, self._advanced = kept | self._read, active, advanced
+        self._stored = {
+            key: value for key, value in (kept | self._read).items() if key[1] not in doubtful
+        }
+        self._active, self._advanced = active, advanced
+        self._unstored = {
+            name: f"{name}: its group offsets are not copied until the source is known to have the same records"
+            for name in doubtful
+        } | {
+            name: f"{name}: group {shortened(waiting[topic_id])!r} has members here, so it cannot take its offsets from the source; stop them"
+            for name, topic_id in copying.items()
+            if topic_id in waiting
+        }
 
 
 class Access:
@@ -136,6 +156,7 @@ class Access:
         self.notes: list[str] = []
         self._context = context
         self._stored: pb.CopyAccessRequest | None = None
+        self._withheld: list[str] = []
 
     async def copy(self, source: Source, is_linked: Callable[[str], bool], *, anyway: bool) -> None:
         """Stores the ACLs and quotas if they have changed, or `anyway`. A right that the link lacks is only noted."""
@@ -162,8 +183,11 @@ class Access:
             if users.error_code:
                 notes.append("passwords of SCRAM users, if there are any")
         if anyway or request != self._stored:
-            await call_unary(context.service.CopyAccess, request)
-        self._stored, self.notes = request, notes
+            self._withheld = named(
+                "ACLs and quotas that would also affect the clients of other topics here, for",
+                (await call_unary(context.service.CopyAccess, request)).withheld,
+            )
+        self._stored, self.notes = request, notes + self._withheld
 
 
 def named(what: str, names: Collection[str]) -> list[str]:

@@ -118,9 +118,18 @@ class Topics:
         self._cursor_is_behind = False
 
     async def look(
-        self, source: Source, hurried: Collection[str], *, only_hurried: bool, with_configs: bool
+        self,
+        source: Source,
+        hurried: Collection[str],
+        *,
+        is_forced: bool,
+        only_hurried: bool,
+        with_configs: bool,
     ) -> None:
-        """Reads the source's topics and offsets, and passes on what has changed. `hurried` are about to be promoted."""
+        """Reads the source's topics and offsets, and passes on what has changed.
+
+        `hurried` are about to be promoted. If that `is_forced`, it would not wait for a new copy, so none of them is replaced.
+        """
         at_ms = self._context.clock.now_ms()
         found = await source.topics(hurried if only_hurried else None)
         copies = [
@@ -132,7 +141,13 @@ class Topics:
         if not only_hurried:
             self.source_partitions = sum(len(topic.partitions) for topic in found.values())
             new = self._new(found, retry=with_configs)
-        await self._follow(source, copies, new, hurried, with_configs=with_configs)
+        outdated = {
+            copy.name
+            for copy in copies
+            if not (is_forced and copy.name in hurried)
+            and self._may_recopy(copy, is_hurried=copy.name in hurried)
+        }
+        await self._follow(source, copies, new, outdated, with_configs=with_configs)
         watched = [] if only_hurried else [found[name] for name in self.promoted if name in found]
         described = [*watched, *(copy.source for copy in copies if copy.source)]
         logs = await source.logs(partition for topic in described for partition in topic.partitions)
@@ -189,7 +204,7 @@ class Topics:
         source: Source,
         copies: Collection[TopicCopy],
         new: Collection[SourceTopic],
-        hurried: Collection[str],
+        outdated: Collection[str],
         *,
         with_configs: bool,
     ) -> None:
@@ -211,9 +226,7 @@ class Topics:
                 self._followed.pop(copy.name, None)
             elif (known := read or copy.configs) is not None and (read or not copy.following.cause):
                 copy.configs, followed = known, _followed(topic, known)
-                if copy.is_outdated and self._may_recopy(
-                    copy.name, is_hurried=copy.name in hurried
-                ):
+                if copy.name in outdated:
                     followed.outdated_topic_id = copy.topic_id
                 if followed != self._followed.get(copy.name):
                     wanted.append(followed)
@@ -249,9 +262,14 @@ class Topics:
         else:
             self._refused.setdefault(name, Failure()).note(error, now_s)
 
-    def _may_recopy(self, name: str, *, is_hurried: bool) -> bool:
-        """Whether to start a topic again now. The pauses grow, which spares a source whose tombstones always go too soon."""
-        now_s = self._context.clock.monotonic_s()
+    def _may_recopy(self, copy: TopicCopy, *, is_hurried: bool) -> bool:
+        """Whether to start a topic again now. The pauses grow, which spares a source whose tombstones always go too soon.
+
+        That deletes the copy, so the source must be able to give back every partition.
+        """
+        if not (copy.is_outdated and copy.is_replaceable):
+            return False
+        name, now_s = copy.name, self._context.clock.monotonic_s()
         count, due_s = self._recopies.get(name, (0, -math.inf))
         if now_s < due_s and not is_hurried:
             return False

@@ -3,6 +3,7 @@
 import asyncio
 import math
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 import structlog
@@ -13,15 +14,17 @@ from aquifer_core.errors import (
     ConcurrentUpdateError,
     DeadlineExceededError,
     QuotaExceededError,
+    StaleLeaderEpochError,
     UnavailableError,
 )
 from aquifer_core.formats.batches.filler import MAX_FILLED
+from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
 from aquifer_core.formats.log_dir.producer_snapshot import decode_snapshot
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache
 from aquifer_core.runtime._streams import closing
-from aquifer_core.segment import IndexType, RemoteLogSegmentMetadataUpdate
+from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.escaping import shell_arguments
 from aquifer_rpc.client.calls import call_unary
@@ -31,7 +34,12 @@ from aquifer_manager.adapters.links.parts import PATIENCE_S, LinkContext
 from aquifer_manager.adapters.links.reader import SourceReader
 from aquifer_manager.adapters.links.source import Source, SourceLog
 from aquifer_manager.domain.links.configs import LinkedConfigs
-from aquifer_manager.domain.links.next_segment import CopyEnd, DivergedError, NextSegment
+from aquifer_manager.domain.links.next_segment import (
+    CopyEnd,
+    DivergedError,
+    NextSegment,
+    may_be_same_batch,
+)
 from aquifer_manager.domain.ports import segment_attributes, segment_log_fields
 
 logger = structlog.get_logger(__name__)
@@ -47,6 +55,7 @@ _PASSING: Final = (
     DeadlineExceededError,
     ConcurrentUpdateError,
     QuotaExceededError,
+    StaleLeaderEpochError,
 )
 
 
@@ -81,14 +90,19 @@ class PartitionCopy:
         is_busy: A step is running, or waits for a connection.
         is_held: A promotion wants no further segment.
         is_outdated: The source may have removed a tombstone before it was copied.
+        has_diverged: The source was found to lack records of the copy, and has not shown them since.
     """
 
-    def __init__(self, context: LinkContext, where: TopicIdPartition, complete_ms: int) -> None:
+    def __init__(
+        self, context: LinkContext, where: TopicIdPartition, earlier: pb.TopicProgress
+    ) -> None:
+        """`earlier` is what another manager has reported of the topic."""
         self.where: Final = where
         self.extent: SourceRange | None = None
         self.seen: SourceLog | None = None
         self.seen_ms = 0
-        self.complete_ms = complete_ms
+        self.complete_ms = earlier.complete_ms
+        self.has_diverged = earlier.has_diverged
         self.expired_offsets = 0
         self.listing: Final = Failure()
         self.copying: Final = Failure()
@@ -121,6 +135,12 @@ class PartitionCopy:
         )
 
     @property
+    def is_confirmed(self) -> bool:
+        """Whether the source, as it was last seen, is known to have the copy's history."""
+        seen, extent = self.seen, self.extent
+        return seen is not None and extent is not None and not self._is_unchecked(seen, extent)
+
+    @property
     def has_open_transaction(self) -> bool:
         """Whether the copy is known to end inside a transaction."""
         return self._end is not None and bool(self._end.transactions)
@@ -148,7 +168,7 @@ class PartitionCopy:
         seen, extent, now_s = self.seen, self.extent, self._context.clock.monotonic_s()
         if seen is None or extent is None or seen is self._stepped_for or self.has_all:
             return False
-        if self.is_busy or self.is_held or self.is_outdated:
+        if self.is_busy or self.is_held or (self.is_outdated and self.is_confirmed):
             return False
         if self.copying.cause:
             return now_s - self._stepped_s >= min(delay_s, _RETRY_S)
@@ -211,7 +231,8 @@ class PartitionCopy:
     def _is_unchecked(self, seen: SourceLog, extent: SourceRange) -> bool:
         has_records = extent.start_offset < extent.end_offset
         is_other_leader = self._checked_epoch != seen.partition.leader_epoch
-        return seen.end < extent.end_offset or (has_records and is_other_leader)
+        is_doubtful = self.has_diverged or seen.end < extent.end_offset
+        return is_doubtful or (has_records and is_other_leader)
 
     def _note_progress(self) -> None:
         if self.has_all:
@@ -222,9 +243,14 @@ class PartitionCopy:
     ) -> bool:
         context = self._context
         self.adopt(extent := (await context.ranges.of([self.where]))[self.where])
-        if seen.start < extent.end_offset and self._is_unchecked(seen, extent):
-            await self._check_history(source, seen, extent)
+        if self._is_unchecked(seen, extent):
+            divergence = await self._divergence(source, seen, extent, configs)
+            self.has_diverged = bool(divergence)
+            if divergence:
+                raise DivergedError(divergence)
         self._checked_epoch = seen.partition.leader_epoch
+        if self.is_outdated:
+            return False
         if seen.start > extent.start_offset:
             extent = await self._raise_start(seen.start, extent, configs)
         if extent.end_offset >= seen.stable:
@@ -246,19 +272,44 @@ class PartitionCopy:
         self._copied_s = context.clock.monotonic_s()
         return False
 
-    async def _check_history(self, source: Source, seen: SourceLog, extent: SourceRange) -> None:
-        """Raises `DivergedError` unless the source's log has the copy's last record. Fetches name the same leader epoch, so this holds for them."""
+    async def _divergence(
+        self, source: Source, seen: SourceLog, extent: SourceRange, configs: LinkedConfigs
+    ) -> str:
+        """Says how the source's log differs from the copy at its last record, or returns an empty text.
+
+        Fetches name the same leader epoch, so the result holds for them.
+        """
         epoch, end = extent.last_epoch, seen.end
-        if epoch > seen.partition.leader_epoch:
-            end = seen.start
-        elif extent.start_offset < extent.end_offset:
+        has_records = extent.start_offset < extent.end_offset
+        is_comparable = has_records and seen.start < extent.end_offset
+        if epoch > seen.partition.leader_epoch or (
+            # A source that has deleted these offsets can no longer refute an earlier finding.
+            self.has_diverged and has_records and not is_comparable
+        ):
+            end = -1
+        elif is_comparable:
             known, known_end = await source.epoch_end(seen.partition, epoch)
             if known_end >= 0:
                 end = known_end if known == epoch else min(known_end, extent.end_offset - 1)
         if end < extent.end_offset:
-            raise DivergedError(
-                f"the source has lost records that were copied, at offset {end} or before, as in an unclean election"
-            )
+            offset = extent.end_offset - 1 if end < 0 else end
+            return f"the source has lost records that were copied, at offset {offset} or before, as in an unclean election"
+        if is_comparable and not await self._has_last_batch(source, seen, extent, configs):
+            return f"the source has other records at offset {extent.end_offset - 1} than were copied, as after a restore from a backup"
+        return ""
+
+    async def _has_last_batch(
+        self, source: Source, seen: SourceLog, extent: SourceRange, configs: LinkedConfigs
+    ) -> bool:
+        """Compares the copy's last batch with the source's, because a cluster that was restored uses its leader epochs again."""
+        context, offset = self._context, extent.end_offset - 1
+        reader = SourceReader(context, source, seen.partition, is_tiered=configs.is_tiered)
+        while (theirs := await reader.read(offset, extent.last_epoch)) is None:
+            continue  # The fetch has waited for the source's quota.
+        read = context.parts.storage.fetch_records(await self._last_segment(extent), offset, 1)
+        async with closing(read) as pieces:
+            ours = b"".join([piece async for piece in pieces])
+        return all(map(may_be_same_batch, islice(iter_batches(ours), 1), iter_batches(theirs)))
 
     async def _raise_start(
         self, offset: int, extent: SourceRange, configs: LinkedConfigs
@@ -273,16 +324,19 @@ class PartitionCopy:
         )
         return self.extent
 
+    async def _last_segment(self, extent: SourceRange) -> RemoteLogSegmentMetadata:
+        metadata, end = self._context.parts.metadata, extent.end_offset
+        last = await metadata.remote_log_segment_metadata(self.where, extent.last_epoch, end - 1)
+        if last is None or last.end_offset != end - 1:
+            remedy = f"see `aquifer scrub {shell_arguments(self.where.topic)}`"
+            raise UnavailableError(f"no segment of the copy ends at offset {end - 1}; {remedy}")
+        return last
+
     async def _stored_end(self, extent: SourceRange) -> CopyEnd:
         parts, end = self._context.parts, extent.end_offset
         if extent.start_offset == end:
             return CopyEnd(offset=end)
-        last = await parts.metadata.remote_log_segment_metadata(
-            self.where, extent.last_epoch, end - 1
-        )
-        if last is None or last.end_offset != end - 1:
-            remedy = f"see `aquifer scrub {shell_arguments(self.where.topic)}`"
-            raise UnavailableError(f"no segment of the copy ends at offset {end - 1}; {remedy}")
+        last = await self._last_segment(extent)
         epochs = await parts.storage.fetch_index(last, IndexType.LEADER_EPOCH)
         snapshot = await parts.storage.fetch_index(last, IndexType.PRODUCER_SNAPSHOT)
         return CopyEnd(
@@ -348,7 +402,10 @@ class PartitionCopy:
         await parts.require_store()
         with parts.telemetry.span("copy linked segment", self.where, segment_attributes(metadata)):
             try:
-                await parts.metadata.add_remote_log_segment_metadata(metadata)
+                # The epoch keeps a manager that has missed the promotion from uploading offsets that have other records by now.
+                await parts.metadata.add_remote_log_segment_metadata(
+                    metadata, leader_epoch=extent.leader_epoch
+                )
                 result = await parts.storage.copy_log_segment_data(metadata, data)
                 update = RemoteLogSegmentMetadataUpdate(
                     segment_id=metadata.segment_id,

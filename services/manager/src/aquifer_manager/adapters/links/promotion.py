@@ -59,21 +59,34 @@ class Promotion:
             doubts: What that look has failed to read or to store.
         """
         chosen, was_ripe = self.chosen, self.is_ripe
+        if gone := self.names.difference(self._topics.copying, self._topics.promoted):
+            return [f"the link has no copy of {min(gone)!r}"]
         if self.request.force:
             return await self._force(chosen, doubts, has_source=source is not None)
-        blockers = [f"{copy.name}: {cause}" for copy in chosen if (cause := copy.blocker())]
+        blockers = _blockers(chosen)
         self.is_ripe = not blockers
         if source is None or doubts or blockers:
             return [*doubts, *blockers]
         if not was_ripe or any(partition.is_busy for partition in _partitions(chosen)):
             return ["the source is read a last time"]
-        if blockers := await self._bound_to_others(source, chosen) or await _unfinished(chosen):
-            return blockers
-        # The bounds were read again, and may have changed.
-        if blockers := [f"{copy.name}: {cause}" for copy in chosen if (cause := copy.blocker())]:
-            return blockers
-        await self._seal(list(map(_final, chosen)))
-        return []
+        blockers = (
+            await self._bound_to_others(source, chosen)
+            or await _unfinished(chosen)
+            or await self._look_again(source, chosen)
+        )
+        if not blockers:
+            await self._seal(list(map(_final, chosen)))
+        return blockers
+
+    async def _look_again(self, source: Source, chosen: Sequence[TopicCopy]) -> list[str]:
+        """Returns what stands in the way now. The other checks take time, in which the source and the copy's bounds may have changed."""
+        at_ms = self._context.clock.now_ms()
+        logs = await source.logs(
+            partition for copy in chosen if copy.source for partition in copy.source.partitions
+        )
+        for copy in chosen:
+            copy.observe(logs, at_ms)
+        return _blockers(chosen)
 
     async def _force(
         self, chosen: Sequence[TopicCopy], doubts: Sequence[str], *, has_source: bool
@@ -82,7 +95,8 @@ class Promotion:
         behind = [
             copy.name
             for copy in chosen
-            if not copy.problem() and not all(partition.has_all for partition in copy.partitions)
+            if not (copy.problem() or copy.is_outdated)
+            and not all(partition.has_all for partition in copy.partitions)
         ]
         if has_source and is_early and behind:
             return named("the last records are copied", behind)
@@ -167,6 +181,10 @@ async def _unfinished(chosen: Sequence[TopicCopy]) -> list[str]:
         f"{where.topic}: partition {where.partition} has a transaction whose outcome the source no longer has; {conflict_remedy(where.topic)}"
         for where in (one.where for one in partitions if one.has_open_transaction)
     ]
+
+
+def _blockers(chosen: Sequence[TopicCopy]) -> list[str]:
+    return [f"{copy.name}: {cause}" for copy in chosen if (cause := copy.blocker())]
 
 
 def _final(copy: TopicCopy) -> pb.FinalTopic:

@@ -148,7 +148,11 @@ class LinkRunner:
         at_ms = clock.now_ms()
         hurried = [copy.name for copy in promotion.chosen] if promotion else []
         await topics.look(
-            source, hurried, only_hurried=not (is_due or is_last), with_configs=with_details
+            source,
+            hurried,
+            is_forced=promotion is not None and promotion.request.force,
+            only_hurried=not (is_due or is_last),
+            with_configs=with_details,
         )
         if is_due:
             self._look_due_s += topics.source_partitions * _ENTRY_S
@@ -157,12 +161,11 @@ class LinkRunner:
         everything = is_last or now_s >= self._everything_due_s
         if with_groups and not self._groups_problem:
             copying = {
-                name: copy.topic_id
-                for name, copy in topics.copying.items()
-                if copy.source is not None and not copy.problem()
+                name: copy.topic_id for name, copy in topics.copying.items() if copy.is_confirmed
             }
+            promoted, doubtful = topics.continuing(at_ms), topics.copying.keys() - copying
             self._groups_problem = await _failure(
-                self._groups.store(copying, topics.continuing(at_ms), everything=everything)
+                self._groups.store(copying, promoted, doubtful, everything=everything)
             )
         if topics.copying:
             self._access_problem = await _failure(
@@ -186,7 +189,7 @@ class LinkRunner:
 
     def _start_copies(self, promotion: Promotion | None) -> None:
         for topic in self._topics.copying.values() if self._source else ():
-            if topic.is_recorded and topic.source is not None and not topic.is_outdated:
+            if topic.is_recorded and topic.source is not None:
                 delay_s = 0 if promotion and topic.name in promotion.names else topic.delay_s
                 for partition in topic.partitions:
                     if topic.configs is not None and partition.is_due(delay_s):

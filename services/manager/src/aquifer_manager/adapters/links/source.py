@@ -118,6 +118,13 @@ class Source:
             raise UnavailableError("the source has no broker for the request")
         return await self._connections.ask(address, request, **fields)
 
+    async def confirm(self, address: Address) -> None:
+        """Raises `PreconditionError` if an address that the source advertises leads to another cluster.
+
+        Most requests name topics and groups only by name, so that cluster would answer them.
+        """
+        await self._metadata_at(address, [])
+
     async def topics(self, names: Collection[str] | None) -> dict[str, SourceTopic]:
         """Describes the named topics that exist, or all that the link may see."""
         response = await self._metadata(names)
@@ -183,6 +190,8 @@ class Source:
                     (_LATEST, _UNCOMMITTED),
                 )
             ]
+            assert led[0].leader is not None
+            await self.confirm(led[0].leader)
             found: dict[SourcePartition, SourceLog | AquiferError] = {}
             for partition in led:
                 rows = [answer.get((partition.topic, partition.number)) for answer in answers]
@@ -282,20 +291,7 @@ class Source:
         topics = None if names is None else [{"name": name, "topic_id": None} for name in names]
 
         async def ask(address: Address) -> tuple[Address, Any]:
-            response = await self.ask(
-                address,
-                "metadata",
-                topics=topics,
-                allow_auto_topic_creation=False,
-                include_topic_authorized_operations=False,
-            )
-            if response.cluster_id != self._cluster_id:
-                raise PreconditionError(
-                    f"the broker at {address_text(address)} is of cluster {shortened(str(response.cluster_id))},"
-                    f" not of {self._cluster_id}; correct the link's --source",
-                    reason=ErrorReason.INVALID_CONFIGURATION,
-                )
-            return address, response
+            return address, await self._metadata_at(address, topics)
 
         last, self._responsive = self._responsive, None
         others = {*self._bootstrap, *self.brokers.values()} - {last}
@@ -315,6 +311,22 @@ class Source:
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
         raise min(failures, key=lambda error: isinstance(error, UnreachableError))
+
+    async def _metadata_at(self, address: Address, topics: Sequence[Any] | None) -> Any:
+        response = await self.ask(
+            address,
+            "metadata",
+            topics=topics,
+            allow_auto_topic_creation=False,
+            include_topic_authorized_operations=False,
+        )
+        if response.cluster_id != self._cluster_id:
+            raise PreconditionError(
+                f"the broker at {address_text(address)} is of cluster {shortened(str(response.cluster_id))},"
+                f" not of {self._cluster_id}; correct the link's --source, or the address that the source advertises",
+                reason=ErrorReason.INVALID_CONFIGURATION,
+            )
+        return response
 
     async def _list_offsets(
         self, led: Sequence[SourcePartition], timestamp: int, isolation: int

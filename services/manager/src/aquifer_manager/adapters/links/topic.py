@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.text.escaping import shortened
@@ -60,6 +62,27 @@ class TopicCopy:
         return any(partition.is_outdated for partition in self.partitions)
 
     @property
+    def is_confirmed(self) -> bool:
+        """Whether the source, as it was last seen, is known to have the copy's history in every partition."""
+        return self.source is not None and all(
+            partition.is_confirmed for partition in self.partitions
+        )
+
+    @property
+    def is_replaceable(self) -> bool:
+        """Whether every partition is confirmed, and still has the leader epoch in which it was."""
+        return (
+            self.is_confirmed
+            and self.source is not None
+            and all(
+                partition.seen is not None
+                and partition.seen.partition == theirs
+                and not partition.listing.cause
+                for partition, theirs in zip(self.partitions, self.source.partitions, strict=False)
+            )
+        )
+
+    @property
     def delay_s(self) -> float:
         """The shortest time between two segments. Tombstones are fetched well before they can go."""
         tombstone_ms = self.configs.tombstone_ms if self.configs else None
@@ -73,7 +96,7 @@ class TopicCopy:
             PartitionCopy(
                 self._context,
                 TopicIdPartition(topic_id, self.name, number),
-                self._earlier.complete_ms,
+                self._earlier,
             )
             for number in range(len(self.partitions), count)
         )
@@ -126,6 +149,7 @@ class TopicCopy:
             problem=shortened(self.problem(), _MAX_TEXT),
             expired_offsets=earlier.expired_offsets + expired_offsets,
             expired_ms=self._expired_ms or earlier.expired_ms,
+            has_diverged=any(partition.has_diverged for partition in partitions),
         )
         progress.lag = self._lag() if self.seen_ms else max(earlier.lag, self._lag())
         if not progress.problem:
@@ -146,8 +170,8 @@ class TopicCopy:
             number, seen = partition.where.partition, partition.seen
             if (cause := partition.listing.cause or partition.copying.cause) or seen is None:
                 return f"partition {number}: {cause or 'it has not been read at the source yet'}"
-            if partition.extent and (start := partition.extent.start_offset) > seen.start:
-                return f"partition {number} starts at offset {start} here, and at {seen.start} at the source; {conflict_remedy(self.name)}"
+            if partition.extent and (lack := _lack(partition.extent, seen)):
+                return f"partition {number} {lack}; {conflict_remedy(self.name)}"
             if seen.stable < seen.end:
                 return f"partition {number} has an open transaction at the source, from offset {seen.stable}; let it end"
         if self.seen_ms - self._quiet_since_ms < QUIET_MS:
@@ -158,3 +182,15 @@ class TopicCopy:
 
     def _lag(self) -> int:
         return sum(partition.lag for partition in self.partitions)
+
+
+def _lack(extent: SourceRange, seen: SourceLog) -> str:
+    """Says which offsets before its end a copy lacks although the source has them, or returns an empty text."""
+    if extent.start_offset > seen.start:
+        return f"starts at offset {extent.start_offset} here, and at {seen.start} at the source"
+    for gap in extent.gaps:
+        if not gap.accepted and gap.end_offset > seen.start:
+            return (
+                f"has lost the offsets {offsets_text(gap.offsets)} here, which the source still has"
+            )
+    return ""

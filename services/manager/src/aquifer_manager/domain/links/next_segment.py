@@ -211,5 +211,28 @@ class NextSegment:
                 )
 
 
+def may_be_same_batch(ours: RecordBatch, theirs: RecordBatch) -> bool:
+    """Whether the first batches that the copy and the source return for one offset can be of one history.
+
+    Either side may have compacted the batch, or dropped it. A filler stands for batches that are gone.
+    """
+    if any(batch.is_control and batch.producer_id < 0 for batch in (ours, theirs)):
+        return True
+    if ours.last_offset < theirs.base_offset or theirs.last_offset < ours.base_offset:
+        return True
+    if _origin(ours) != _origin(theirs):
+        return False
+    is_whole = all(
+        batch.record_count > batch.last_offset_delta and not batch.has_delete_horizon
+        for batch in (ours, theirs)
+    )
+    return not is_whole or ours.crc == theirs.crc
+
+
+def _origin(batch: RecordBatch) -> tuple[int, ...]:
+    """The fields that compaction keeps."""
+    return batch.base_offset, batch.last_offset, batch.producer_id, batch.base_sequence
+
+
 def _stable_offset(transactions: Iterable[ProducerSnapshotEntry], end_offset: int) -> int:
     return min((entry.current_txn_first_offset for entry in transactions), default=end_offset)

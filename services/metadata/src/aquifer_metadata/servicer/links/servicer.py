@@ -40,7 +40,7 @@ class LinkStore(Protocol):
     async def statuses(self, name: str) -> list[tuple[pb.ListLinksResponse, int]]:
         """Describes one link or all, without findings, each with the time of its last report."""
 
-    async def delete(self, name: str) -> pb.DeleteLinkResponse:
+    async def delete(self, name: str, *, force: bool) -> pb.DeleteLinkResponse:
         """Deletes a link."""
 
     async def promote(self, name: str, promotion: pb.Promotion, *, withdraw: bool) -> None:
@@ -119,7 +119,7 @@ class LinkServicer(LinkServiceServicer):
     async def DeleteLink(
         self, request: pb.DeleteLinkRequest, context: object
     ) -> pb.DeleteLinkResponse:
-        return await self._store.delete(request.name)
+        return await self._store.delete(request.name, force=request.force)
 
     async def PromoteLink(
         self, request: pb.PromoteLinkRequest, context: object

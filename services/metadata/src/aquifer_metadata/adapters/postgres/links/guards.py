@@ -1,18 +1,25 @@
-"""Keeps links apart from what cannot handle them: processes before release 0.5.0, and the metadata topic."""
+"""Refuses what would break a link: processes before release 0.5.0, the metadata topic, and an unsafe deletion."""
 
+from collections.abc import Sequence
 from typing import Final
 
+from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata._links import LINK_FEATURE
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerInfo
 from aquifer_core.config._linked import LINKED
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import ErrorReason, InvalidConfigurationError, PreconditionError
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.text.escaping import shell_arguments
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.older_processes import runs_older_metadata
-from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers, to_uuid
 from aquifer_metadata.adapters.postgres.journal.coordinators import require_coordinator
+from aquifer_metadata.adapters.postgres.links.rows import load_promotion
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 
@@ -20,6 +27,15 @@ from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 _ANY_LINK: Final = text(f"""
 SELECT name FROM link UNION ALL
 SELECT split_part(configs ->> '{LINKED}', ',', 1) FROM topic WHERE configs ? '{LINKED}' LIMIT 1
+""")
+_FRESH_MS: Final = 60_000
+"""How long a manager's report shows that the source has a topic."""
+_FRESH_REPORT: Final = text(
+    f"SELECT report FROM link_run WHERE name = :name AND abs({DATABASE_NOW_MS} - reported_ms) < {_FRESH_MS}"
+)
+_WITH_RECORDS: Final = text(f"""
+SELECT min(name) FROM topic t WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) AND EXISTS (
+  SELECT FROM remote_log_segment s WHERE s.topic_id = t.topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
 """)
 
 
@@ -40,6 +56,38 @@ async def check_may_link(connection: AsyncConnection) -> None:
         await require_coordinator(connection)
         return
     raise InvalidConfigurationError(f"this cluster cannot have a link, because {cause}")
+
+
+async def check_may_delete(
+    connection: AsyncConnection, name: str, topics: Sequence[pb.LinkedTopic], *, force: bool
+) -> None:
+    """Raises `PreconditionError` while a link's topics are being promoted, or without `force` if one may be the only copy."""
+    see = f"see `aquifer link status {shell_arguments(name)}`"
+    pending = await load_promotion(connection, name)
+    requested = set(pending.topics if pending else ())
+    if promoting := [topic.name for topic in topics if topic.sealed or topic.name in requested]:
+        raise PreconditionError(
+            f"the promotion of {promoting[0]} is under way; {see}", reason=ErrorReason.NOT_READY
+        )
+    if force:
+        return
+    report = pb.LinkReport.FromString(await connection.scalar(_FRESH_REPORT, {"name": name}) or b"")
+    at_source = {
+        topic.topic_id
+        for topic in report.topics
+        if topic.seen_ms and not (report.problem or topic.problem or topic.has_diverged)
+    }
+    doubtful = [
+        to_uuid(KafkaUuid.parse(topic.topic_id))
+        for topic in topics
+        if topic.topic_id not in at_source
+    ]
+    if only := await connection.scalar(_WITH_RECORDS, {"topic_ids": doubtful}):
+        raise PreconditionError(
+            f"{only} may be the only copy of its records, because the link cannot confirm that the source has them; {see}."
+            f" To keep it, run `aquifer link promote {shell_arguments(name, only, options='--force')}`; to delete it, add --force",
+            reason=ErrorReason.NOT_READY,
+        )
 
 
 async def check_serves_links(connection: AsyncConnection, broker: BrokerInfo) -> None:

@@ -7,13 +7,7 @@ from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.bounds.services import LINK_TOPICS, LINKS
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.quotas import QuotaKey
-from aquifer_core.errors import (
-    AlreadyExistsError,
-    ConcurrentUpdateError,
-    ErrorReason,
-    InvalidRequestError,
-    PreconditionError,
-)
+from aquifer_core.errors import AlreadyExistsError, ConcurrentUpdateError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
@@ -35,8 +29,8 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import (
     partition_signal,
 )
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.links import clients, logs, rows
-from aquifer_metadata.adapters.postgres.links.guards import check_may_link
+from aquifer_metadata.adapters.postgres.links import access, clients, logs, rows
+from aquifer_metadata.adapters.postgres.links.guards import check_may_delete, check_may_link
 from aquifer_metadata.adapters.postgres.links.topics import TopicFollowing
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.tables import link, link_run
@@ -142,25 +136,20 @@ class SqlLinkStore:
 
         return await self._database.snapshot(work)
 
-    async def delete(self, name: str) -> pb.DeleteLinkResponse:
+    async def delete(self, name: str, *, force: bool) -> pb.DeleteLinkResponse:
         async def work(changes: ClusterTransaction) -> pb.DeleteLinkResponse:
             connection = changes.connection
             stored = await rows.load_link(connection, name)
             topics = (await rows.list_topics(connection)).get(name, [])
-            if sealed := [topic.name for topic in topics if topic.sealed]:
-                raise PreconditionError(
-                    f"the promotion of {sealed[0]} is not in the bucket yet; see `aquifer link status {shell_arguments(name)}`",
-                    reason=ErrorReason.NOT_READY,
-                )
+            await _lock_run(connection, name)
+            await check_may_delete(connection, name, topics, force=force)
             topic_ids = [KafkaUuid.parse(topic.topic_id) for topic in topics]
             await self._topics.delete_within(changes, (), topic_ids)
-            access = (
-                None if stored.promoted else await clients.copy_access(connection, stored, (), {})
-            )
+            removed = await access.release_access(connection, stored, [one.name for one in topics])
             for table in (link, link_run):
                 await connection.execute(delete(table).filter_by(name=name))
             await changes.finish(force=True)
-            return pb.DeleteLinkResponse(topics=[topic.name for topic in topics], access=access)
+            return pb.DeleteLinkResponse(topics=[topic.name for topic in topics], access=removed)
 
         return await self._change(work)
 
@@ -256,6 +245,7 @@ class SqlLinkStore:
         self, run: pb.LinkRun, offsets: Sequence[pb.CopiedOffset]
     ) -> pb.CopyGroupOffsetsResponse:
         async def work(connection: AsyncConnection) -> pb.CopyGroupOffsetsResponse:
+            await _lock_run(connection, run.name)
             await rows.check_owner(connection, run)
             return await clients.copy_offsets(connection, offsets)
 
@@ -265,8 +255,8 @@ class SqlLinkStore:
         self, run: pb.LinkRun, acls: Collection[Acl] | None, quotas: Mapping[QuotaKey, float] | None
     ) -> pb.CopyAccessResponse:
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> pb.CopyAccessResponse:
-            changed = await clients.copy_access(changes.connection, stored, acls, quotas)
-            if changed.ListFields():
+            changed = await access.copy_access(changes.connection, stored, acls, quotas)
+            if changed.added_acls or changed.removed_acls or changed.quotas:
                 await rows.save_link(changes.connection, stored)
                 await changes.finish(force=True)
             return changed
@@ -282,6 +272,8 @@ class SqlLinkStore:
             if pending is None or pending.id != promotion_id:
                 raise ConcurrentUpdateError("the promotion is no longer requested")
             await logs.seal_topics(changes, stored, topics)
+            if missing := set(pending.topics) - {topic.name for topic in stored.promoted}:
+                raise ConcurrentUpdateError(f"the link has no copy of {shortened(min(missing))!r}")
             await rows.save_link(changes.connection, stored)
             await changes.finish()
 
@@ -315,5 +307,5 @@ class SqlLinkStore:
 
 
 async def _lock_run(connection: AsyncConnection, name: str) -> None:
-    """Orders a seal against the withdrawal of its request."""
+    """Orders a seal against the withdrawal of its request, and against copied group offsets."""
     await connection.execute(select(link_run.c.name).filter_by(name=name).with_for_update())

@@ -1,0 +1,1 @@
+"""The rules of links that need no database."""
