@@ -245,7 +245,10 @@ class _Request:
         self.API_VERSION = usable[0]
         self._schema = load_request_schema(self.API_KEY, self.API_VERSION)
         read = entity_reader(load_response_from_request(self._schema))
-        self.RESPONSE_TYPE = SimpleNamespace(decode=lambda body: read(body.read(), 0)[0])
+        # Unlike `read`, `getvalue` does not copy the response.
+        self.RESPONSE_TYPE = SimpleNamespace(
+            decode=lambda body: read(body.getvalue(), body.tell())[0]
+        )
         return self
 
     def build_request_header(self, correlation_id: int, client_id: str) -> Any:

@@ -115,7 +115,7 @@ async def batches_until(
         pending += piece
         size_bytes, has_ended = _whole_batches(pending, last_offset)
         if size_bytes:
-            yield bytes(pending[:size_bytes])
+            yield bytes(memoryview(pending)[:size_bytes])
             pending = pending[size_bytes:]
         if has_ended:
             return

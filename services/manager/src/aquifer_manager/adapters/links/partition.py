@@ -44,7 +44,8 @@ from aquifer_manager.domain.ports import segment_attributes, segment_log_fields
 
 logger = structlog.get_logger(__name__)
 
-SEGMENT_BYTES: Final = 64 << 20
+SEGMENT_BYTES: Final = 32 << 20
+"""With its last fetch, a segment takes the storage service one request, and its default budget has room for four."""
 
 _EMPTY_FETCHES: Final = 3
 _RETRY_S: Final = 5.0
