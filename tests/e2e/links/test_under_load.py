@@ -15,6 +15,7 @@ from confluent_kafka import (
     Producer,
     TopicPartition,
 )
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from fixtures.apache_kafka.java_clients import JavaClients
 from fixtures.apache_kafka.linking import WAIT_S, Move, running_beside_kafka
 from fixtures.clients.kafka_clients import create_topic, in_thread, produce
@@ -28,6 +29,7 @@ PARTITIONS = 3
 EARLIEST_LOCAL = -4
 ROLLING = {"segment_ms": "2000", "min_insync_replicas": "2"}
 COMPACTED = ROLLING | {"cleanup_policy": "compact", "min_cleanable_dirty_ratio": "0.01"}
+LOADED = ("kept", "expiring", "compacted", "thinned")
 TIERED = {"remote_storage_enable": "true", "local_retention_ms": "1"}
 
 
@@ -49,9 +51,7 @@ def write(bootstrap, stopping):
                 )
                 producer.init_transactions(WAIT_S)
             producer.begin_transaction()
-            for topic, partition, _ in itertools.product(
-                ("kept", "expiring", "compacted"), range(PARTITIONS), range(5)
-            ):
+            for topic, partition, _ in itertools.product(LOADED, range(PARTITIONS), range(5)):
                 value = rng.randbytes(100) if rng.random() < 0.9 else None
                 producer.produce(topic, value, str(rng.randrange(50)), partition)
             producer.flush(WAIT_S)
@@ -75,31 +75,43 @@ def latest_values(bootstrap, topic, partitions=PARTITIONS):
     return {key: found for key, found in values.items() if found[1] is not None}
 
 
+def set_config(bootstrap, topic, key, value):
+    admin = AdminClient(CLIENT | {"bootstrap.servers": bootstrap})
+    entry = ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
+    resource = ConfigResource("topic", topic, incremental_configs=[entry])
+    admin.incremental_alter_configs([resource])[resource].result(WAIT_S)
+
+
 async def assert_ranges_are_equal(move, topic, rng):
+    """Compares the batches that have records, markers included."""
     for number, isolation in itertools.product(range(PARTITIONS), (0, 1)):
         sides = [Served(bootstrap, topic, number) for bootstrap in (move.source, move.target)]
         start = max([await side.offset(EARLIEST) for side in sides])
         end = min([await side.offset(LATEST, 1) for side in sides])
         assert start < end
-        for first in (start, *rng.choices(range(start, end), k=4)):
-            part = range(first, min(end, first + rng.randint(1, 300)))
-            theirs, ours = [
-                await side.batches(part, isolation, rng.choice((1, 1 << 20))) for side in sides
-            ]
-            assert [bytes(batch.data) for batch in ours] == [
-                bytes(batch.data) for batch in theirs
-            ], (topic, number, part)
+        for first in (start, *rng.choices(range(start, end), k=2)):
+            max_bytes, max_offsets = rng.choice(((1, 30), (1 << 20, 300)))
+            part = range(first, min(end, first + rng.randint(1, max_offsets)))
+            found = await asyncio.gather(
+                *(side.batches(part, isolation, max_bytes) for side in sides)
+            )
+            theirs, ours = (
+                [bytes(batch.data) for batch in batches if batch.record_count] for batches in found
+            )
+            assert ours == theirs, (topic, number, isolation, part)
 
 
 @pytest.mark.parametrize("has_plugin", [False, True])
 async def test_both_sides_are_equal_after_leader_changes_compaction_and_expiry(
     kafka_installation, kafka_plugin, java_process, tmp_path, has_plugin
 ):
+    """Each replica compacts by itself, so only `thinned`, which is linked once its compaction has stopped, is equal byte for byte."""
     rng, errors, tiering = random.Random(2), [], TIERED if has_plugin else {}
     topics = {
         "kept": ROLLING | tiering | {"retention_ms": "-1"},
         "expiring": ROLLING | tiering | {"retention_ms": "20000"},
         "compacted": COMPACTED,
+        "thinned": COMPACTED,
     }
     with running_beside_kafka(
         tmp_path, kafka_installation, kafka_plugin if has_plugin else None
@@ -118,7 +130,7 @@ async def test_both_sides_are_equal_after_leader_changes_compaction_and_expiry(
                 await eventually(
                     offset_above(Served(move.source, "kept"), EARLIEST_LOCAL), WAIT_S, 0.5
                 )
-            await move.create("--delay=1s")
+            await move.create("--delay=1s", "--topics=kept|expiring|compacted|numbers")
             for process in (name_of(2), "manager", name_of(3), "metadata"):
                 await (suite.restart if process.startswith("kafka") else suite.kill)(process)
                 await suite.wait_ready(process)
@@ -128,6 +140,8 @@ async def test_both_sides_are_equal_after_leader_changes_compaction_and_expiry(
                 )
                 await assert_ranges_are_equal(move, "kept", rng)
             await move.run("verify", "compacted", "kept")
+            await in_thread(set_config, move.source, "expiring", "retention.ms", "-1")
+            await in_thread(set_config, move.source, "thinned", "min.compaction.lag.ms", "3600000")
         finally:
             await asyncio.to_thread(load.stop)
         assert errors == []
@@ -144,6 +158,8 @@ async def test_both_sides_are_equal_after_leader_changes_compaction_and_expiry(
             await member.read(100)
             await on_kafka.close_all()
             await in_thread(produce, move.source, "numbers", [b"100"])
+            await move.run("alter", "--topics=.*")
+            await move.until(lambda link: "thinned" in {row["topic"] for row in link["topics"]})
             await move.finish()
             assert await in_thread(produce, move.target, "numbers", [b"101"]) == [101]
             member = await on_nodes.consumer("numbers", "read_committed", group_id="billing")
@@ -153,13 +169,17 @@ async def test_both_sides_are_equal_after_leader_changes_compaction_and_expiry(
         finally:
             await asyncio.gather(on_kafka.close_all(), on_nodes.close_all())
 
-        await assert_ranges_are_equal(move, "kept", rng)
+        for topic in ("kept", "expiring", "thinned"):
+            await assert_ranges_are_equal(move, topic, rng)
         for topic, number in itertools.product(topics, range(PARTITIONS)):
             theirs, ours = (
                 Served(bootstrap, topic, number) for bootstrap in (move.source, move.target)
             )
-            assert await ours.offset(LATEST) == await theirs.offset(LATEST)
+            for bound in (EARLIEST, LATEST):
+                assert await ours.offset(bound) == await theirs.offset(bound), (topic, number)
         assert await Served(move.target, "expiring").offset(EARLIEST) > 0
+        thinned = await Served(move.target, "thinned").batches(range(100))
+        assert sum(batch.record_count for batch in thinned) < 100
         theirs, ours = [
             await in_thread(latest_values, side, "compacted") for side in (move.source, move.target)
         ]

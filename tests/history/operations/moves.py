@@ -77,9 +77,11 @@ async def link(site, *_):
 
 
 async def promote(site, *_):
+    """Promotes the linked topic, and compares its offsets and bytes with the source's."""
     old, ledger = site.old, site.ledger
     await link(site)
     await site.succeeds("link", "promote", old.topic, "--wait=20s")
+    await site.succeeds("link", "verify", old.topic)
     for token, offset in old.offsets.items():
         ledger.sent[token].offset, ledger.sent[token].acknowledged_s = (
             offset,
