@@ -13,6 +13,7 @@ from aquifer_core.cluster_metadata.topology import (
     PartitionInfo,
     TopicInfo,
 )
+from aquifer_core.config._linked import is_being_copied
 from aquifer_core.config.topic import DISKLESS_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError
 from aquifer_core.ids import KafkaUuid
@@ -189,6 +190,8 @@ class PartitionFactory:
             numbers, await self.brokers(connection), present=topic.partitions, load=self._homes
         )
         self._homes.update(partition.leader for partition in made)
+        if is_being_copied(topic.configs):
+            return made  # The promotion chooses the shards.
         self._shards = self._shards or await ShardChooser.read(connection)
         present = [partition.shard for partition in topic.partitions]
         shards = await self._shards.choose(connection, len(made), present)

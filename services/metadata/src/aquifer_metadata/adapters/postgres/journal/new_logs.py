@@ -20,9 +20,10 @@ _KEYS: Final = (
 )
 _START: Final = text(f"""
 INSERT INTO coordinated_log (topic_id, partition, shard, log_start_offset, released_offset, released_epoch, end_offset)
-SELECT topic_id, partition, coalesce(chosen.shard, {FIRST_SHARD}), start_offset, next_offset,
+SELECT topic_id, partition, coalesce(k.wanted, chosen.shard, {FIRST_SHARD}), start_offset, next_offset,
   CASE WHEN next_offset > start_offset THEN last.epoch ELSE -1 END, next_offset
-FROM {_KEYS} LEFT JOIN topic_partition chosen USING (topic_id, partition)
+FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:shards AS int[])) k (topic_id, partition, wanted)
+LEFT JOIN topic_partition chosen USING (topic_id, partition)
 LEFT JOIN remote_log_partition p USING (topic_id, partition)
 LEFT JOIN LATERAL (
   SELECT end_offset, min(start_offset) OVER () AS first_offset, (
@@ -63,16 +64,18 @@ async def start_shards(connection: AsyncConnection, last: int = FIRST_SHARD) -> 
 
 
 async def start_logs(
-    connection: AsyncConnection, partitions: Sequence[tuple[uuid.UUID, int]]
+    connection: AsyncConnection,
+    partitions: Sequence[tuple[uuid.UUID, int]],
+    shards: Sequence[int] = (),
 ) -> None:
     """Starts the logs of coordinated partitions, given as topic id and number. Call it in the transaction that creates them.
 
-    A log that exists stays as it is, and its partition takes its shard. A new one is in its partition's shard, and continues after
-    the remote segments and deleted records.
+    A log that exists stays as it is, and its partition takes its shard. A new one is in its shard among `shards`, by default
+    its partition's, and continues after the remote segments and deleted records.
     """
     if not partitions:
         return
-    await connection.execute(_START, _columns(partitions))
+    await connection.execute(_START, _columns(partitions) | {"shards": list(shards)})
     await start_shards(connection, await show_shards(connection, partitions))
 
 

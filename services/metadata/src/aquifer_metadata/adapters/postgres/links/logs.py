@@ -22,6 +22,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     update_partitions,
 )
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
+from aquifer_metadata.adapters.postgres.journal.shard_choice import ShardChooser
 from aquifer_metadata.adapters.postgres.links.rows import OwnTopic, own_topic
 from aquifer_metadata.adapters.postgres.read_replica.source import load_ranges
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
@@ -115,6 +116,7 @@ async def seal_topics(
     """
     connection = changes.connection
     present = await _own_topics(changes, stored, [final.topic.topic_id for final in finals])
+    chooser = await ShardChooser.read(connection)
     for final in finals:
         own = present.get(final.topic.topic_id)
         if own is None or own.linked.is_sealed:
@@ -122,7 +124,8 @@ async def seal_topics(
         info, key = own.info, to_uuid(own.info.topic_id)
         sealed = str(own.linked._replace(is_sealed=True))
         await _set_configs(changes, key, {**info.configs, LINKED: sealed})
-        await start_logs(connection, [(key, partition.partition) for partition in info.partitions])
+        partitions = [(key, partition.partition) for partition in info.partitions]
+        await start_logs(connection, partitions, await chooser.choose(connection, len(partitions)))
         logs = sorted(await connection.execute(_CONTINUE_EPOCHS, {"topic_id": key}))
         bounds = [(start, end) for _, start, end in logs]
         expected = list(zip(final.start_offsets, final.end_offsets, strict=False))

@@ -1,0 +1,45 @@
+"""A linked topic gets its shards when it is promoted."""
+
+import psycopg
+from aquifer_client.journal.store import GrpcJournalStore
+from fixtures.clients.wire_transactions import read_committed
+from fixtures.coordinator.candidates import counted_coordinators
+
+FURTHER = ("second", "third")
+
+
+async def test_a_promotion_chooses_the_shards_and_a_rebuild_keeps_them(linked_pair, metadata_dsn):
+    pair, target = linked_pair, linked_pair.target
+
+    async def shards_of(name):
+        return [each.shard for each in (await target.topics())[name].partitions]
+
+    for name in FURTHER:
+        await target.start_coordinator(name)
+    await pair.create("early", 2)
+    await pair.create("t")
+    await pair.write(b"0")
+    async with counted_coordinators(target.channel, metadata_dsn, 3):
+        await pair.link()
+        await pair.until_copied(1)
+        await pair.until_copied(0, "early")
+        with psycopg.connect(metadata_dsn, autocommit=True) as connection:
+            connection.execute(
+                "INSERT INTO older_process (caller, release, seen_at)"
+                " VALUES ('a coordinator', '0.4.0', now() + interval '59 seconds')"
+            )
+            await target.json("aquifer link promote old early")
+            assert len((await GrpcJournalStore(target.channel).describe()).shards) == 1
+            connection.execute("DELETE FROM older_process")
+        await target.json("aquifer link promote old t")
+    assert await target.produce("t", [b"1"]) == [1]
+
+    await target.stop(1, "manager", "coordinator", *FURTHER)
+    target.lose_disks(1)
+    await target.lose_database()
+    await target.json("aquifer metadata rebuild --apply")
+    await target.start(1)
+
+    assert (await shards_of("early"), await shards_of("t")) == ([0, 0], [1])
+    assert await target.produce("t", [b"2"]) == [2]
+    assert await read_committed(pair.bootstrap, "t") == [b"0", b"1", b"2"]
