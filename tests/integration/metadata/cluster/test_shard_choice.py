@@ -23,56 +23,63 @@ from fixtures.metadata.cluster_calls import create, fence, register, snapshot
 FEATURES = [COORDINATED_FEATURE, SHARDS_FEATURE]
 
 
+def execute(dsn, statement):
+    with psycopg.connect(dsn) as connection:
+        connection.execute(statement)
+
+
+async def add_coordinators(journal, dsn, *addresses):
+    for address in addresses:
+        await journal.claim(address, address, shards=ShardClaim(frozenset(), {}))
+    execute(dsn, "UPDATE coordinator SET seen_at = now() + interval '1 hour'")
+
+
+async def shards_of(stub, name):
+    [topic] = [each for each in (await snapshot(stub)).snapshot.topics if each.name == name]
+    return [each.shard for each in topic.partitions]
+
+
+async def created(stub, name):
+    await create(stub, name, num_partitions=4, configs=COORDINATED)
+    return await shards_of(stub, name)
+
+
 async def test_a_partition_gets_its_shard_once_and_no_older_process_meets_a_second(
     metadata_channel, metadata_database, metadata_dsn
 ):
     stub, journal = ClusterMetadataServiceStub(metadata_channel), GrpcJournalStore(metadata_channel)
 
-    def sql(statement):
-        with psycopg.connect(metadata_dsn) as connection:
-            connection.execute(statement)
-
-    async def add_coordinators(*addresses):
-        for address in addresses:
-            await journal.claim(address, address, shards=ShardClaim(frozenset(), {}))
-        sql("UPDATE coordinator SET seen_at = now() + interval '1 hour'")
-
-    async def shards_of(name):
-        [topic] = [each for each in (await snapshot(stub)).snapshot.topics if each.name == name]
-        return [each.shard for each in topic.partitions]
-
-    async def created(name):
-        await create(stub, name, num_partitions=4, configs=COORDINATED)
-        return await shards_of(name)
-
     await register(stub, 1, features=FEATURES)
-    await add_coordinators("a", "b")
-    assert await created("pair") == [0] * 4
+    await add_coordinators(journal, metadata_dsn, "a", "b")
+    assert await created(stub, "pair") == [0] * 4
 
-    await add_coordinators("c")
+    await add_coordinators(journal, metadata_dsn, "c")
     await register(stub, 2, features=[COORDINATED_FEATURE])
-    assert await created("old-broker") == [0] * 4
+    assert await created(stub, "old-broker") == [0] * 4
     await fence(stub, 2)
     with psycopg.connect(metadata_dsn, autocommit=True) as older:
         older.execute(LISTEN_OF_0_4)
-        assert await created("old-metadata") == [0] * 4
+        assert await created(stub, "old-metadata") == [0] * 4
         older.execute("SELECT 1")
     callers = OlderProcesses(lambda seen: record_older_processes(metadata_database, seen))
     callers.note("ListTaskPauses", f"{USER_AGENT} grpc-python", "ipv4:192.0.2.1:1")
     await callers.flush()
-    assert await created("old-manager") == [0] * 4
+    assert await created(stub, "old-manager") == [0] * 4
     assert await metadata_database.read(older_process) is None  # It knows rewritten segments.
-    sql("DELETE FROM older_process")
+    execute(metadata_dsn, "DELETE FROM older_process")
     callers.note("ListTaskPauses", f"{USER_AGENT} {SHARDS_USER_AGENT} grpc-python", "ipv4:a:1")
     await callers.flush()
     assert len((await journal.describe()).shards) == 1
 
-    assert await created("t") == [1, 2, 1, 2]
+    assert await created(stub, "t") == [1, 2, 1, 2]
     grown = pb.CreatePartitionsRequest(topics=[{"name": "pair", "total_count": 6}])
     await call_unary(stub.CreatePartitions, grown)
     await register(stub, 3, features=FEATURES)
     await fence(stub, 1)
-    assert (await shards_of("pair"), await shards_of("t")) == ([0, 0, 0, 0, 1, 2], [1, 2, 1, 2])
+    assert (await shards_of(stub, "pair"), await shards_of(stub, "t")) == (
+        [0, 0, 0, 0, 1, 2],
+        [1, 2, 1, 2],
+    )
     shards = await journal.describe()
     assert all(0 < each.floor <= shards.wal_floor for each in shards.shards[1:])
     with pytest.raises(InvalidConfigurationError, match="several shards; upgrade it"):
@@ -80,3 +87,29 @@ async def test_a_partition_gets_its_shard_once_and_no_older_process_meets_a_seco
     with pytest.raises(InvalidConfigurationError, match="several shards; upgrade it"):
         await journal.claim("older", "older:1")
     assert not any(each.owner for each in (await journal.describe()).shards)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE cluster SET version = version + 1",
+        "UPDATE cluster_recovery SET manifest_sequence = manifest_sequence + 1",
+    ],
+    ids=["change", "export"],
+)
+async def test_the_database_notices_an_older_service_and_refuses_it_beside_a_second_shard(
+    metadata_channel, metadata_dsn, statement
+):
+    """Behind a pooler, a service of 0.4.0 shows only by its writes. Its manifests and restored topics would lack their shards."""
+    stub, journal = ClusterMetadataServiceStub(metadata_channel), GrpcJournalStore(metadata_channel)
+    await register(stub, 1, features=FEATURES)
+    await add_coordinators(journal, metadata_dsn, "a", "b", "c")
+    execute(metadata_dsn, "INSERT INTO cluster_recovery VALUES (1, 1, false, '{}', false, '{}')")
+
+    execute(metadata_dsn, statement)
+    assert await created(stub, "beside") == [0] * 4
+
+    execute(metadata_dsn, "DELETE FROM older_process")
+    assert await created(stub, "after") == [1, 2, 1, 2]
+    with pytest.raises(psycopg.OperationalError, match="several shards; upgrade"):
+        execute(metadata_dsn, statement)

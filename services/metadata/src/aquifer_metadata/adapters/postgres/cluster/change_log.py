@@ -11,7 +11,7 @@ from typing import Final
 
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ids import KafkaUuid
-from sqlalchemy import BigInteger, cast, delete, func, select, update
+from sqlalchemy import BigInteger, Text, cast, delete, func, literal_column, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -24,6 +24,8 @@ KEPT_VERSIONS = 10_000
 
 _PRUNE_EVERY = 100
 _ROW = 1
+# Without it, the trigger `check_knows_shards` takes the transaction for one of release 0.4.0 or earlier.
+_KNOWS_SHARDS: Final = literal_column("set_config('aquifer.knows_shards', 'on', true)", Text)
 _WAL_GRACE_EPOCHS = 3
 _NOW_MS = cast(func.extract("epoch", func.now()) * 1000, BigInteger)
 
@@ -104,7 +106,9 @@ class ClusterTransaction:
 
 async def begin(connection: AsyncConnection) -> ClusterTransaction:
     """Locks the cluster row, giving this transaction exclusive access to the cluster state."""
-    query = select(cluster.c.cluster_id, cluster.c.version).where(cluster.c.id == _ROW)
+    query = select(cluster.c.cluster_id, cluster.c.version, _KNOWS_SHARDS).where(
+        cluster.c.id == _ROW
+    )
     row = (await connection.execute(query.with_for_update())).one_or_none()
     if row is None:
         raise not_initialized()

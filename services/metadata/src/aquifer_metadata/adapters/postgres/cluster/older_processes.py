@@ -59,7 +59,7 @@ async def runs_older_metadata(connection: AsyncConnection) -> bool:
 
 
 async def process_without_shards(connection: AsyncConnection) -> str | None:
-    """Describes a process of release 0.4.0 or earlier that has run in the last minute. It has the blind spots of `older_process`."""
+    """Describes a process of release 0.4.0 or earlier that has run in the last minute. Behind a pooler, a metadata service shows only by its changes."""
     if await runs_older_metadata(connection):
         return "a metadata service"
     caller: str | None = await connection.scalar(_FIND_WITHOUT_SHARDS)
