@@ -12,7 +12,7 @@ from aquifer_admin.recovery.journal import writer
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.errors import PreconditionError, UnavailableError
-from aquifer_core.journal.entries import Bounds, Kind, Marker, encode_floor, split_entries
+from aquifer_core.journal.entries import Bounds, Kind, Marker, Notice, encode_floor, split_entries
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, StoredLog
@@ -28,7 +28,6 @@ from fixtures.stored_journal import (
     LostCluster,
     client_batch,
     key_of,
-    marker,
     placed,
     producers_after,
 )
@@ -418,29 +417,40 @@ async def test_each_shard_keeps_its_logs_and_its_own_floor(cluster, lost):
             await cluster.lose_database()
 
 
-async def test_a_commit_in_one_shard_ends_the_transaction_in_another_if_it_is_certain(
-    cluster, lost
-):
-    """The producers 7 and 9 take a new epoch for each transaction; 8 does not. An earlier transaction of 9 is undecided."""
+async def test_a_notice_in_one_shard_ends_only_its_own_transaction_in_another(cluster, lost):
     u, second = builders.topic_id_partition("u"), lost.with_shard(1)
     lost.write_manifest(T, u, shards={"u": 1})
 
-    def batch(producer, epoch=0):
-        return client_batch(producer=producer, epoch=epoch, transactional=True)
+    def batch(producer, epoch=0, sequence=0):
+        return client_batch(producer=producer, epoch=epoch, sequence=sequence, transactional=True)
 
-    stored = await lost.upload(T, batch(7), batch(8), batch(9, 1), batch(7, 1))
-    ends = [marker(3, 7, commit=True, epoch=1), marker(4, 8, commit=True)]
-    ends.append(marker(5, 9, commit=True, epoch=2))
-    ends += [placed(stored[3], 6), marker(7, 7, commit=True, epoch=2)]
-    await lost.mirrored(T, *map(placed, stored, range(3)), *ends)
-    first, *_ = await second.upload(u, batch(7), batch(8), batch(9), batch(9, 1), batch(7, 1))
-    await second.mirrored(u, placed(first, 0))
+    firsts = await second.upload(u, *map(batch, range(1, 9)))
+    await second.mirrored(u, *map(placed, firsts, range(8)))
+    # The next transactions of the producers 1 and 2, and a batch that the abort of 3 has fenced.
+    await second.upload(u, batch(1, sequence=1), batch(2, epoch=1), batch(3, sequence=1))
+    ending = [
+        Notice(8, 1, 0, 0, 0, commit=True),
+        Notice(8, 2, 1, 0, 0, commit=True),
+        Notice(8, 3, 1, 0, 0, commit=False),
+    ]
+    of_earlier_transaction = Notice(3, 4, 0, 0, 0, commit=True)
+    of_later_epoch = Notice(8, 5, 2, 0, 1, commit=True)
+    beyond_the_mirror = Notice(9, 6, 0, 0, 0, commit=True)
+    of_former_coordinator = Notice(8, 7, 0, -2, 0, commit=True)
+    others = of_earlier_transaction, of_later_epoch, beyond_the_mirror, of_former_coordinator
+    await lost.mirrored(u, *(each.encode() for each in (*ending, *others)))
 
-    rows = (await cluster.json(APPLY))["journal"]["partitions"]
-
-    assert [each["open_transactions"] for each in rows] == [0, 2]
-    markers = [Marker.decode(x) for x in await cluster.entries(u) if x[0] == Kind.MARKER]
-    assert [(x.offset, x.producer_id, x.commit) for x in markers] == [(4, 7, True), (6, 7, True)]
+    for _ in range(2):
+        journal = (await cluster.json(APPLY))["journal"]
+        assert journal["damage"] == []
+        assert [(x["next_offset"], x["open_transactions"]) for x in journal["partitions"]] == [
+            (0, 0),
+            (13, 7),
+        ]
+        markers = [Marker.decode(x) for x in await cluster.entries(u) if x[0] == Kind.MARKER]
+        found = [(x.offset, x.producer_id, x.commit) for x in markers]
+        assert found == [(8, 1, True), (9, 2, True), (10, 3, False)]
+        assert await cluster.journal.logs(1, [key_of(u)])
 
 
 async def test_the_manifest_waits_for_the_mirror_of_each_shard(cluster, lost, monkeypatch):

@@ -2,15 +2,16 @@
 
 import asyncio
 
-import psycopg
 from aquifer_client.journal.mirror import GrpcJournalMirror
-from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_coordinator.domain.shard import Shard
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import UnavailableError
+from aquifer_core.journal.entries import Kind
+from aquifer_core.journal.rounds import decode_rounds
 from aquifer_metadata.domain.conversion import phases
 from fixtures.broker.node import bootstrap
 from fixtures.clients.wire_transactions import WireProducer, read_committed
+from fixtures.coordinator.candidates import counted_coordinators
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 
@@ -26,7 +27,8 @@ async def test_shards_work_separately_and_are_rebuilt_together(tmp_path, metadat
         for name in COORDINATORS:
             await cluster.start_coordinator(name)
         await cluster.start(1)
-        await _create_topics(cluster, metadata_dsn)
+        async with counted_coordinators(cluster.channel, metadata_dsn, len(COORDINATORS)):
+            await _create_topics(cluster)
 
         producer = WireProducer(cluster.nodes[1].port("PLAINTEXT"), "id", 2)
         assert not await producer.init()
@@ -47,14 +49,21 @@ async def test_shards_work_separately_and_are_rebuilt_together(tmp_path, metadat
         await cluster.wait_for_manifest(lambda each: _shards_in(each) == (2, [0, 1, 2]))
         put = GrpcJournalMirror.put
 
-        async def put_but_in_last_shard(self, name, rounds):
-            if name.shard == 2:
+        async def put_but_markers_of_last_shard(self, name, rounds):
+            kinds = {entry[0] for each in decode_rounds(rounds) for _, entry in each.entries()}
+            if name.shard == 2 and Kind.MARKER in kinds:
                 raise UnavailableError("the store is unreachable")
             await put(self, name, rounds)
 
         await eventually(lambda: _is_mirrored(cluster), interval_s=0.2)
         with monkeypatch.context() as patch:
-            patch.setattr(GrpcJournalMirror, "put", put_but_in_last_shard)
+            patch.setattr(GrpcJournalMirror, "put", put_but_markers_of_last_shard)
+            # Only their positions tell the transactions of this protocol version apart.
+            producer = WireProducer(cluster.nodes[1].port("PLAINTEXT"), "other", 1)
+            assert not await producer.init()
+            await asyncio.gather(*(producer.send(topic, b"late") for topic in TOPICS))
+            assert not await producer.end(commit=True)
+            await producer.until_state("CompleteCommit")
             await asyncio.gather(*(cluster.produce(topic, [b"last"]) for topic in TOPICS))
             await cluster.stop(1, "manager", *COORDINATORS)
         cluster.lose_disks(1)
@@ -65,27 +74,13 @@ async def test_shards_work_separately_and_are_rebuilt_together(tmp_path, metadat
         found = await asyncio.gather(
             *(read_committed(bootstrap(cluster.nodes[2]), topic) for topic in TOPICS)
         )
-        expected = [b"committed", b"beside", b"last"]
+        expected = [b"committed", b"beside", b"late", b"last"]
         assert found == [expected, expected, [b"classic", *expected]]
         assert await _shards_of(cluster) == [0, 1, 2]
 
 
-async def _create_topics(cluster, dsn):
+async def _create_topics(cluster):
     """The last one is converted."""
-    journal = GrpcJournalStore(cluster.channel)
-
-    async def have_claimed():
-        return len((await journal.describe()).candidates) == len(COORDINATORS)
-
-    await eventually(have_claimed)
-    with psycopg.connect(dsn) as connection:
-        # A stalled machine must not make a coordinator look absent.
-        connection.execute(
-            "CREATE FUNCTION ahead() RETURNS trigger LANGUAGE plpgsql AS"
-            " 'BEGIN NEW.seen_at = now() + interval ''1 minute''; RETURN NEW; END';"
-            " CREATE TRIGGER ahead BEFORE UPDATE ON coordinator FOR EACH ROW EXECUTE FUNCTION ahead();"
-            " UPDATE coordinator SET seen_at = now()"
-        )
     for topic in TOPICS[:2]:
         await cluster.json(f"aquifer topics create {topic} --diskless-mode coordinator")
     await cluster.json("aquifer topics create c")
@@ -95,8 +90,6 @@ async def _create_topics(cluster, dsn):
     )
     await eventually(lambda: is_coordinated(cluster.nodes[1].view.topic("c").configs))
     assert await _shards_of(cluster) == [0, 1, 2]
-    with psycopg.connect(dsn) as connection:
-        connection.execute("DROP FUNCTION ahead CASCADE")
 
 
 async def _write_beside_a_stalled_shard(cluster, monkeypatch):

@@ -47,8 +47,13 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
         if request.producer_id < 0 or not 0 <= request.producer_epoch <= _MAX_PRODUCER_EPOCH:
             raise InvalidRequestError("a marker needs a valid producer id and epoch")
         end = EndRequest(*(getattr(request, name) for name in EndRequest._fields))
+        COORDINATOR_REQUEST.check(len(request.other_logs))
+        other_keys = keys_from_pb([log.key for log in request.other_logs])
+        other_logs = [
+            (key, log.end_offset) for key, log in zip(other_keys, request.other_logs, strict=True)
+        ]
         shard = await self._shard_for(request.shard, request.keys)
-        results = await shard.end_transaction(keys_from_pb(request.keys), end)
+        results = await shard.end_transaction(keys_from_pb(request.keys), end, other_logs)
         return pb.WriteMarkersResponse(results=encode_results(results))
 
     async def FollowLogs(
@@ -67,7 +72,9 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
 
     async def SyncLogs(self, request: pb.SyncLogsRequest, context: object) -> pb.SyncLogsResponse:
         shard = await self._shard_for(request.shard, request.keys)
-        ends = await shard.sync(keys_from_pb(request.keys), mirrored=request.mirrored)
+        ends = await shard.sync(
+            keys_from_pb(request.keys), mirrored=request.mirrored, paced=request.paced
+        )
         return pb.SyncLogsResponse(end_offsets=ends)
 
     async def _shard_for(self, number: int, items: Sized) -> Shard:

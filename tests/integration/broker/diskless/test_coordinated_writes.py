@@ -270,8 +270,8 @@ async def test_a_delayed_marker_does_not_end_the_next_transaction(cluster, monke
 
     for node in cluster.nodes.values():
         markers = node.services.transactions.markers.coordinated
-        store, send = markers._journal()
-        monkeypatch.setattr(markers, "_journal", partial(Journal, store, delay_first(send)))
+        store, mirror, send = markers._journal()
+        monkeypatch.setattr(markers, "_journal", partial(Journal, store, mirror, delay_first(send)))
     producer = await new_producer(cluster, "x")
     await producer.send("t", b"committed")
     await finish(producer, commit=True)

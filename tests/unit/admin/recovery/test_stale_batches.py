@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer_admin.commands.metadata import _report
-from aquifer_core.journal.entries import Kind, batch_of
+from aquifer_core.journal.entries import Kind, Notice, batch_of
 from aquifer_core.journal.placeholder import coordinates_of
 from fixtures.memory_recovery import MemoryRecovery
 from fixtures.stored_journal import marker, placed
@@ -129,6 +129,14 @@ async def test_a_transaction_displaces_a_batch_only_if_it_is_committed(lost, com
     doubtful = lost.bucket.upload(keys=[A])
     later = lost.bucket.upload(RESTARTED, keys=[A], producer=7, transactional=True)
     lost.bucket.mirror(placed(later, 1), *([] if commit is None else [marker(2, 7, commit=commit)]))
+    assert await fate(lost, doubtful) == expected
+
+
+@pytest.mark.parametrize(("commit", "expected"), [(True, "left out"), (False, "appended")])
+async def test_a_transaction_also_counts_as_committed_by_a_notice(lost, commit, expected):
+    doubtful = lost.bucket.upload(keys=[A])
+    later = lost.bucket.upload(RESTARTED, keys=[A], producer=7, transactional=True)
+    lost.bucket.mirror(placed(later, 1), Notice(2, 7, 0, 0, 0, commit).encode())
     assert await fate(lost, doubtful) == expected
 
 

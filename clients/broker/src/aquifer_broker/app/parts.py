@@ -171,7 +171,9 @@ def coordinated_markers(starting: AsyncExitStack, base: Foundation) -> Coordinat
         clients = ShardClients(GrpcJournalStore(channel), client_settings(base.config.values))
         connections.push_async_exit(clients)
         return Journal(
-            clients.store, lambda shard, keys, end: clients.of(shard).end_transaction(keys, end)
+            clients.store,
+            lambda shard, keys: clients.of(shard).sync(keys, mirrored=True, paced=True),
+            lambda shard, *request: clients.of(shard).end_transaction(*request),
         )
 
     # The context of the start-up has the cluster's identity.

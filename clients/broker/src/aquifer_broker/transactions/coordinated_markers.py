@@ -3,6 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from itertools import starmap
 from typing import NamedTuple, TypeVar
 
 import structlog
@@ -21,9 +22,15 @@ from aquifer_broker.transactions.marker_messages import MarkerRequest, MarkerRes
 
 logger = structlog.get_logger(__name__)
 
-EndTransaction = Callable[[int, Sequence[LogKey], EndRequest], Awaitable[list[Result]]]
-"""Has the owner of a shard write markers to its logs."""
+LogEnd = tuple[LogKey, int]
 
+MirrorLogs = Callable[[int, Sequence[LogKey]], Awaitable[Sequence[int]]]
+"""Has the owner of a shard mirror its logs, and returns their end offsets; -1 for an unknown log."""
+
+EndTransaction = Callable[
+    [int, Sequence[LogKey], EndRequest, Sequence[LogEnd]], Awaitable[list[Result]]
+]
+"""Has the owner of a shard write markers to its logs, after notices of those in other shards."""
 
 K = TypeVar("K")
 
@@ -32,6 +39,7 @@ class Journal(NamedTuple):
     """Lists the logs, and orders markers in them."""
 
     store: JournalStore
+    mirror_logs: MirrorLogs
     end_transaction: EndTransaction
 
 
@@ -79,30 +87,71 @@ class CoordinatedMarkers:
         return await self.end(request, kept)
 
     async def end(
-        self, request: MarkerRequest, logs: Mapping[K, ShardLog]
+        self, request: MarkerRequest, logs: Mapping[K, ShardLog], marked: Iterable[ShardLog] = ()
     ) -> dict[K, MarkerResult]:
-        """Sends the markers to all shards at once, in one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may be later."""
+        """Sends the markers to all shards at once, in one attempt. NETWORK_EXCEPTION means that the marker may have been ordered, or may be later.
+
+        Shards are mirrored independently. So that a rebuild finds the outcome for all logs or for none, each shard first mirrors
+        its part of the transaction, and then records the outcome for the others' logs too (rule J10).
+
+        Args:
+            marked: The transaction's logs that have their marker from an earlier attempt.
+        """
         by_shard: defaultdict[int, dict[K, LogKey]] = defaultdict(dict)
         for name, (shard, key) in logs.items():
             by_shard[shard][name] = key
-        parts = await asyncio.gather(
-            *(self._end_in_shard(request, shard, keys) for shard, keys in by_shard.items())
-        )
-        return {name: result for part in parts for name, result in part.items()}
+        keys: defaultdict[int, list[LogKey]] = defaultdict(list)
+        for shard, key in (*logs.values(), *marked):
+            keys[shard].append(key)
+        ends: dict[int, list[LogEnd]] = {shard: [] for shard in keys}
+        if len(keys) > 1:
+            mirrored = await asyncio.gather(*starmap(self._mirror, keys.items()))
+            ends = {
+                shard: found
+                for shard, found in zip(keys, mirrored, strict=True)
+                if found is not None
+            }
+        results = dict.fromkeys(logs, MarkerResult(ErrorCode.coordinator_not_available))
+        # An abort does not wait for all shards, or one that is down would hold back the consumers of the others.
+        if request.commit and len(ends) < len(keys):
+            return results
+        for part in await asyncio.gather(
+            *(self._end_in_shard(request, shard, by_shard[shard], ends) for shard in ends)
+        ):
+            results |= part
+        return results
+
+    async def _mirror(self, shard: int, keys: Sequence[LogKey]) -> list[LogEnd] | None:
+        """Returns the ends of a shard's logs once they are mirrored; None if that fails."""
+        offsets: list[int] = []
+        try:
+            for start in range(0, len(keys), most := COORDINATOR_REQUEST.most):
+                offsets += await self._journal().mirror_logs(shard, keys[start : start + most])
+        except AquiferError as error:
+            logger.warning("transaction_not_mirrored", shard=shard, error=str(error))
+            return None
+        return [(key, offset) for key, offset in zip(keys, offsets, strict=True) if offset > 0]
 
     async def _end_in_shard(
-        self, request: MarkerRequest, shard: int, logs: Mapping[K, LogKey]
+        self,
+        request: MarkerRequest,
+        shard: int,
+        logs: Mapping[K, LogKey],
+        ends: Mapping[int, Sequence[LogEnd]],
     ) -> dict[K, MarkerResult]:
         end = EndRequest(
             *request.producer, request.coordinator_epoch, request.batch_epoch, request.commit
         )
         results = dict.fromkeys(logs, MarkerResult(ErrorCode.network_exception))
+        others = [log for other in ends.keys() - {shard} for log in ends[other]]
         names, most = list(logs), COORDINATOR_REQUEST.most
         try:
-            for start in range(0, len(names), most):
-                part = names[start : start + most]
+            while names or others:
+                noticed, others = others[:most], others[most:]
+                # No marker precedes a notice.
+                part, names = ([], names) if others else (names[:most], names[most:])
                 ordered = await self._journal().end_transaction(
-                    shard, [logs[name] for name in part], end
+                    shard, [logs[name] for name in part], end, noticed
                 )
                 for name, result in zip(part, ordered, strict=True):
                     results[name] = MarkerResult(ErrorCode(result.error_code))

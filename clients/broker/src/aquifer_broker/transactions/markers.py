@@ -118,11 +118,13 @@ class MarkerWriter:
         del sender
         return encode_results(await self.end(decode_request(payload)))
 
-    async def end(self, request: MarkerRequest) -> dict[PartitionName, MarkerResult]:
+    async def end(
+        self, request: MarkerRequest, marked: Iterable[PartitionName] = ()
+    ) -> dict[PartitionName, MarkerResult]:
         """Appends a marker to each partition and waits until it is replicated.
 
         A partition in which an earlier transaction hangs gets none, and reports INVALID_PRODUCER_EPOCH. It needs none either,
-        because it has refused this transaction's batches.
+        because it has refused this transaction's batches. `marked` has the transaction's partitions that an earlier attempt has ended.
         """
         if min(request.producer) < 0:
             return dict.fromkeys(request.partitions, MarkerResult(ErrorCode.invalid_request))
@@ -131,7 +133,8 @@ class MarkerWriter:
             return await self._end_led(request)
         others = {name: last for name, last in request.partitions.items() if name not in logs}
         ordered, led = await asyncio.gather(
-            self.coordinated.end(request, logs), self._end_led(replace(request, partitions=others))
+            self.coordinated.end(request, logs, self.coordinated.logs(marked).values()),
+            self._end_led(replace(request, partitions=others)),
         )
         return ordered | led
 
@@ -267,6 +270,11 @@ class MarkerSender:
 
         NETWORK_EXCEPTION means that there was no response.
         """
+        marked = [
+            (partition.topic, partition.partition)
+            for partition in state.partitions.difference(partitions)
+            if self._view.topic_by_id(partition.topic_id)
+        ]
         by_leader: dict[int, list[TopicIdPartition]] = {}
         deleted = []
         for partition in partitions:
@@ -282,7 +290,10 @@ class MarkerSender:
         failed = dict.fromkeys(by_leader.pop(NO_LEADER, ()), ErrorCode.leader_not_available)
         last_ended = LastEnded(state.last_ended)
         responses = await asyncio.gather(
-            *(self._write(state, last_ended, leader, led) for leader, led in by_leader.items())
+            *(
+                self._write(state, last_ended, leader, led, marked)
+                for leader, led in by_leader.items()
+            )
         )
         ended: dict[TopicIdPartition, Ended] = {}
         for led, results in zip(by_leader.values(), responses, strict=True):
@@ -305,11 +316,12 @@ class MarkerSender:
         last_ended: LastEnded,
         leader: int,
         partitions: list[TopicIdPartition],
+        marked: Iterable[PartitionName],
     ) -> dict[PartitionName, MarkerResult]:
         last = {(tip.topic, tip.partition): last_ended.get(tip) for tip in partitions}
         request = _request(state, last)
         if leader == self._node_id:
-            return await self._local.end(request)
+            return await self._local.end(request, marked)
         broker = self._view.brokers.get(leader)
         try:
             if broker is not None and CHECKED_MARKERS_FEATURE not in broker.features:

@@ -53,9 +53,14 @@ class CoordinatorClient:
         )
         return decode_results((await self._call(lambda stub: stub.CommitBatches, request)).results)
 
-    async def end_transaction(self, keys: Sequence[LogKey], end: EndRequest) -> list[Result]:
-        """Has the coordinator write a transaction's markers to the given logs."""
-        request = pb.WriteMarkersRequest(shard=self._shard, keys=keys, **end._asdict())
+    async def end_transaction(
+        self, keys: Sequence[LogKey], end: EndRequest, other_logs: Sequence[tuple[LogKey, int]] = ()
+    ) -> list[Result]:
+        """Has the coordinator write a transaction's markers to the given logs. `other_logs` has the mirrored end of each of its logs in other shards."""
+        others = (pb.LogEnd(key=key, end_offset=offset) for key, offset in other_logs)
+        request = pb.WriteMarkersRequest(
+            shard=self._shard, keys=keys, other_logs=others, **end._asdict()
+        )
         return decode_results((await self._call(lambda stub: stub.WriteMarkers, request)).results)
 
     async def follow(
@@ -79,9 +84,11 @@ class CoordinatorClient:
         response = await self._call(lambda stub: stub.FollowLogs, request, max_wait_s)
         return decode_updates(response.updates)
 
-    async def sync(self, keys: Sequence[LogKey], *, mirrored: bool = False) -> Sequence[int]:
+    async def sync(
+        self, keys: Sequence[LogKey], *, mirrored: bool = False, paced: bool = False
+    ) -> Sequence[int]:
         """Returns end offsets that are no lower than any acknowledged one, and -1 for an unknown log."""
-        request = pb.SyncLogsRequest(shard=self._shard, keys=keys, mirrored=mirrored)
+        request = pb.SyncLogsRequest(shard=self._shard, keys=keys, mirrored=mirrored, paced=paced)
         return list((await self._call(lambda stub: stub.SyncLogs, request)).end_offsets)
 
     async def _call(self, method: Callable[[Any], Any], request: Any, wait_s: float = 0) -> Any:

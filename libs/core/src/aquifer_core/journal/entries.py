@@ -19,6 +19,7 @@ _MARKER: Final = struct.Struct(">Bqiqqhi?")
 _BOUNDS: Final = struct.Struct(">Biqqi")
 _OUTCOME: Final = struct.Struct(">B40shqq")
 _FLOOR: Final = struct.Struct(">Bq")
+_NOTICE: Final = struct.Struct(">Bqqhii?")
 _OFFSET: Final = struct.Struct(">xq")
 
 BATCH_ENTRY: Final = struct.Struct(">xq4xixIhi8xqqhi14x28sIIIx")
@@ -37,6 +38,7 @@ class Kind(IntEnum):
     BOUNDS = 3
     OUTCOME = 4
     FLOOR = 5
+    NOTICE = 6
 
 
 _SIZES: Final[dict[int, int]] = {
@@ -45,6 +47,7 @@ _SIZES: Final[dict[int, int]] = {
     Kind.BOUNDS: _BOUNDS.size,
     Kind.OUTCOME: _OUTCOME.size,
     Kind.FLOOR: _FLOOR.size,
+    Kind.NOTICE: _NOTICE.size,
 }
 
 
@@ -97,6 +100,31 @@ class Marker(NamedTuple):
         )
         patch_header(data, 0, self.offset, self.leader_epoch)
         return RecordBatch(data)
+
+
+class Notice(NamedTuple):
+    """The marker that a log of another shard is to get. A rebuild writes it if that shard's mirror lacks it (rule J10).
+
+    Attributes:
+        end_offset: The log's end after the transaction was decided. Its mirror had reached that offset.
+        batch_epoch: No batch of the transaction has a lower producer epoch.
+    """
+
+    end_offset: int
+    producer_id: int
+    producer_epoch: int
+    coordinator_epoch: int
+    batch_epoch: int
+    commit: bool
+
+    def encode(self) -> bytes:
+        """Returns the journal entry."""
+        return _NOTICE.pack(Kind.NOTICE, *self)
+
+    @classmethod
+    def decode(cls, entry: bytes) -> "Notice":
+        """Inverts `encode`."""
+        return cls(*_NOTICE.unpack(entry)[1:])
 
 
 class Bounds(NamedTuple):

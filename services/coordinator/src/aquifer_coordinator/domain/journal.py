@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from math import inf
 from typing import Final, Protocol
 
 from aquifer_core._concurrency.task_owner import TaskOwner
@@ -20,6 +21,8 @@ from aquifer_coordinator.domain.sequencer import ClosedRound, Sequencer
 # A round and one more request fit a gRPC message, as does a mirror object.
 _ROUND_BYTES: Final = 1 << 20
 _MIRROR_OBJECT_BYTES: Final = 3 << 20
+# Transactions then cost a shard no more uploads than WAL files cost a broker.
+_PACE_S: Final = 0.25
 
 
 class RoundTracing(Protocol):
@@ -82,6 +85,7 @@ class ShardJournal:
         self._now_s = asyncio.get_running_loop().time
         self._unmirrored: deque[tuple[Round, float]] = deque()
         self._mirroring = asyncio.Lock()
+        self._paced_s = -inf
         self._uploads = TaskOwner()
         self._repeater = WriteRepeater[MirrorObject](self._uploads)
         self._checkpointing = asyncio.Lock()
@@ -170,6 +174,15 @@ class ShardJournal:
                 await self._upload(name, b"".join(written.data for written in rounds))
                 for _ in rounds:
                     self._unmirrored.popleft()
+
+    async def mirror_paced(self) -> None:
+        """As `mirror`, but the calls of a short interval share one upload."""
+        if not self._unmirrored:
+            return
+        if self._paced_s < (now_s := self._now_s()):
+            self._paced_s = max(now_s, self._paced_s + _PACE_S)
+        await asyncio.sleep(self._paced_s - now_s)
+        await self.mirror()
 
     async def checkpoint(self) -> None:
         """Stores the changed logs. Their rounds are mirrored first, because the checkpoint's floor allows WAL files to be deleted."""

@@ -15,7 +15,15 @@ from aquifer_core.formats.batches.record_batch import (
     patch_max_timestamp_and_type,
 )
 from aquifer_core.journal.commits import Code, Commit, EndRequest, Result
-from aquifer_core.journal.entries import Bounds, Kind, Marker, Outcome, batch_of, encode_floor
+from aquifer_core.journal.entries import (
+    Bounds,
+    Kind,
+    Marker,
+    Notice,
+    Outcome,
+    batch_of,
+    encode_floor,
+)
 from aquifer_core.journal.logs import NO_LOG, LogKey, log_name
 from aquifer_core.journal.placeholder import encoded_coordinates
 from aquifer_core.journal.rounds import Head, Round
@@ -38,6 +46,7 @@ _STEP_WORK: Final = 20_000
 _LOG_WORK: Final = 40
 _PATIENCE_MS: Final = 1_000
 _NONE: Final = int(Code.NONE)
+_NO_LOG_STATE: Final = frozenset({Kind.OUTCOME, Kind.NOTICE})
 _EARLY: Final = Result(Code.EARLY)
 _UNKNOWN: Final = Result(Code.UNKNOWN_TOPIC_OR_PARTITION)
 _UNREADABLE: Final = Result(Code.NOT_ENOUGH_REPLICAS)
@@ -181,6 +190,11 @@ class Sequencer:
         self._add_log_entry(log, marker.encode())
         return Result(Code.NONE, marker.offset)
 
+    def add_notices(self, logs: Iterable[tuple[LogKey, int]], request: EndRequest) -> None:
+        """Records a transaction's end for its logs in other shards, given with their end offsets (rule J10)."""
+        for key, end_offset in logs:
+            self._add_entry(key, Notice(end_offset, *request).encode())
+
     def raise_bounds(self, key: LogKey, proposed: Bounds) -> None:
         """Raises a log's bounds to those that a broker proposes. Ignores a stale leader epoch, and offsets past the published end."""
         if (log := self.logs.get(key)) is None or proposed == (before := log.bounds):
@@ -223,7 +237,7 @@ class Sequencer:
         """
         now_ms = self._clock.now_ms()
         for key, entry in entries:
-            if (log := self.logs.get(key)) is None or entry[0] == Kind.OUTCOME:
+            if (log := self.logs.get(key)) is None or entry[0] in _NO_LOG_STATE:
                 continue
             if entry[0] == Kind.BOUNDS:
                 log.bounds = Bounds.decode(entry)

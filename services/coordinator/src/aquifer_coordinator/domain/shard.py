@@ -16,6 +16,7 @@ from aquifer_core.errors import AquiferError, CorruptDataError, NotLeaderError, 
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal._shards import FIRST_SHARD
 from aquifer_core.journal.commits import Commit, EndRequest, Result
+from aquifer_core.journal.entries import Kind
 from aquifer_core.journal.following import Position, Update, decode_updates
 from aquifer_core.journal.generations import generation_of, start_of
 from aquifer_core.journal.logs import LogKey, log_name
@@ -125,7 +126,7 @@ class Shard:
         """
         keys: set[LogKey] = set()
         for written in tail.rounds:
-            keys.update(key for key, _ in written.entries())
+            keys.update(key for key, entry in written.entries() if entry[0] != Kind.NOTICE)
             await asyncio.sleep(0)
         await self._load(keys)
         for written in tail.rounds:
@@ -219,12 +220,21 @@ class Shard:
             await self.journal.flush()
         return results
 
-    async def end_transaction(self, keys: Sequence[LogKey], request: EndRequest) -> list[Result]:
-        """Appends a transaction's marker to each log, and returns the results once those are durable."""
-        with self._admit(len(keys)), self._holding(keys):
+    async def end_transaction(
+        self,
+        keys: Sequence[LogKey],
+        request: EndRequest,
+        other_logs: Sequence[tuple[LogKey, int]] = (),
+    ) -> list[Result]:
+        """Appends a transaction's marker to each log, and returns the results once those are durable.
+
+        `other_logs` has the mirrored end of each of the transaction's logs in other shards.
+        """
+        with self._admit(len(keys) + len(other_logs)), self._holding(keys):
             await self._load(keys)
             await self.loader.load_producers(self._loaded(keys))
             self._check_capacity()
+            self.sequencer.add_notices(other_logs, request)
             results = []
             for key in keys:
                 self._verifications.note_marker(key, request.producer_id)
@@ -268,7 +278,9 @@ class Shard:
         self._write_soon()
         return await self.feed.updates(session, max_wait_s)
 
-    async def sync(self, keys: Sequence[LogKey], *, mirrored: bool) -> list[int]:
+    async def sync(
+        self, keys: Sequence[LogKey], *, mirrored: bool, paced: bool = False
+    ) -> list[int]:
         """Returns end offsets that are no lower than any acknowledged one; -1 for an unknown log."""
         with self._admit(len(keys)), self._holding(keys):
             await self._load(keys)
@@ -276,7 +288,7 @@ class Shard:
             await self.journal.flush()
         ends = [-1 if log is None else log.published.end_offset for log in logs]
         if mirrored:
-            await self.journal.mirror()
+            await (self.journal.mirror_paced() if paced else self.journal.mirror())
         return ends
 
     async def _learn_epoch(self, commits: Sequence[Commit]) -> None:

@@ -85,6 +85,8 @@ class Generation:
                 self._floor_round, self.floor = place, decode_floor(entry)
             return False
         self.is_used |= written.term > SEALING_TERM
+        if entry[0] == Kind.NOTICE:
+            return True  # Its log is in another shard.
         known = self.bounds.setdefault(key, Bounds())
         if entry[0] == Kind.BOUNDS:
             self.bounds[key] = Bounds(*map(max, known, Bounds.decode(entry)))

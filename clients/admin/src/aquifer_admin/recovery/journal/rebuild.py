@@ -6,7 +6,7 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import partial
 from itertools import chain, groupby, islice, takewhile
 from typing import Final
 
@@ -198,10 +198,6 @@ class _Rebuild:
                 self._result.damage.append(
                     f"{mirror} is missing, so recent records may appear twice"
                 )
-        if len(generations) > 1:
-            committed = cache(self._spool.committed_epochs)
-            for log in self._logs.values():
-                log.committed_epochs = committed
         return shards
 
     async def write(self, shards: LogShards, *, keep_stale: bool) -> RebuiltJournal:
@@ -416,9 +412,10 @@ class _Rebuild:
         verdicts: Mapping[Coordinates, Verdict],
     ) -> None:
         log = LogReplay(self._logs[key], tiered, producers, self._files)
+        now_ms = time.time_ns() // 1_000_000
         entries = chain(
             log.mirrored(self._spool.entries(key, tiered.end_offset)),
-            log.unmirrored(self._spool.undecided(key), time.time_ns() // 1_000_000, verdicts),
+            log.unmirrored(self._spool.undecided(key), now_ms, verdicts, self._spool.notices(key)),
         )
         if writer is None:
             deque(entries, maxlen=0)

@@ -1,6 +1,6 @@
 """Works out one partition's log, without I/O."""
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,7 +15,7 @@ from aquifer_core.formats.batches.record_batch import (
     patch_max_timestamp_and_type,
 )
 from aquifer_core.formats.log_dir._producer_rows import with_timestamp
-from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of
+from aquifer_core.journal.entries import Bounds, Kind, Marker, Notice, batch_of
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.producers.entry import ProducerEntry
 from aquifer_core.producers.errors import InvalidTxnStateError, ProducerError
@@ -42,7 +42,6 @@ class Evidence:
         displaced_aborts: By producer id, the offsets of abort markers that a later coordinator assigned again.
         decisions: The transaction outcomes in the manifest. Their markers, if any, are at or after `decided_from`.
         accepted: The offsets whose loss an operator has accepted.
-        committed_epochs: Returns the producer ids and epochs whose only transaction has committed in another shard.
     """
 
     manifest_epoch: int = 0
@@ -55,7 +54,6 @@ class Evidence:
     decided_from: int = 0
     accepted: Sequence[range] = ()
     is_compacted: bool = False
-    committed_epochs: Callable[[], Container[tuple[int, int]]] = frozenset
 
 
 class LogReplay:
@@ -136,10 +134,11 @@ class LogReplay:
         batches: Iterable[Undecided],
         now_ms: int,
         verdicts: Mapping[Coordinates, Verdict] | None = None,
+        notices: Iterable[Notice] = (),
     ) -> Iterator[bytes]:
         """Appends the batches that the mirror lacks, in a new leader epoch, so that consumers that have read beyond the mirror notice.
 
-        No marker follows a transactional batch, unless another shard shows the outcome. If the mirror is known to
+        No marker follows a transactional batch: the outcome of its transaction is unknown. If the mirror is known to
         lack entries of this log, any of the batches may have been acknowledged, so only superseded ones are left out.
         """
         is_whole = not without(self.gaps, [range(self._tiered.end_offset)])
@@ -147,17 +146,14 @@ class LogReplay:
         mirrored_end, epoch = self.end_offset, self._leader_epoch
         if self.rewind_offset is None:
             self.rewind_offset = mirrored_end
+        yield from self._noticed_markers(notices, now_ms)
         for producer in self._open_producers():
             if (committed := self._outcome(producer)) is not None:
                 yield self._end(producer, epoch, now_ms, commit=committed)
         for stored in batches:
-            batch = RecordBatch(stored.placeholder)
-            earlier = self.producers.peek(batch.producer_id)
-            ended = [earlier] if earlier and earlier.epoch < batch.producer_epoch else []
-            yield from self._end_committed(ended, now_ms)
             if not self._is_admitted(stored):
                 continue
-            where = coordinates_of(batch)
+            where = coordinates_of(RecordBatch(stored.placeholder))
             verdict = verdicts.get(where) if verdicts else None
             is_spare = verdict is Verdict.SUPERSEDED or (verdict is Verdict.LEAVE_OUT and is_whole)
             if is_spare and not stored.was_accepted:
@@ -168,7 +164,6 @@ class LogReplay:
             self._check(entry, batch_of(entry))
             self._note_overtaken(range(first, self.end_offset), verdict)
             yield entry
-        yield from self._end_committed(self._open_producers(), now_ms)
         if self.gaps and self._last_end < self.gaps[-1].stop == self.end_offset:
             # A broker's view of the log ends with its last entry, so a final gap needs one.
             yield Marker.padding(self.end_offset - 1, epoch).encode()
@@ -206,15 +201,29 @@ class LogReplay:
                     return decision.committed
         return producer.txn_committed
 
-    def _end_committed(self, producers: Iterable[ProducerEntry], now_ms: int) -> Iterator[bytes]:
-        """Commits the open transactions that another shard has committed. Shards are mirrored independently."""
-        for producer in producers:
+    def _noticed_markers(self, notices: Iterable[Notice], now_ms: int) -> Iterator[bytes]:
+        """Ends the transactions that are open at the mirror's end, if another shard has their markers' notices (rule J10)."""
+        mirrored_end = self.end_offset
+        for notice in notices:
+            producer = self.producers.peek(notice.producer_id)
+            if producer is None or (first := producer.txn_first_offset) is None:
+                continue
+            aborts = self._evidence.displaced_aborts.get(producer.producer_id, ())
             if (
-                producer.txn_first_offset is not None
-                and producer.producer_id not in self._maybe_aborted
-                and (producer.producer_id, producer.epoch) in self._evidence.committed_epochs()
+                first < notice.end_offset <= mirrored_end
+                # The checks of a marker, which refuse that of a former coordinator.
+                and notice.batch_epoch <= producer.epoch <= notice.producer_epoch
+                and notice.coordinator_epoch >= producer.coordinator_epoch
+                and not (notice.commit and producer.producer_id in self._maybe_aborted)
+                and not (notice.commit and any(first < offset for offset in aborts))
             ):
-                yield self._end(producer, self._leader_epoch, now_ms, commit=True)
+                self._maybe_aborted.discard(producer.producer_id)
+                identity = notice.producer_id, notice.producer_epoch, notice.coordinator_epoch
+                marker = Marker(
+                    self.end_offset, self._leader_epoch, now_ms, *identity, notice.commit
+                )
+                self._append(entry := marker.encode())
+                yield entry
 
     def _end(
         self, producer: ProducerEntry, leader_epoch: int, time_ms: int, *, commit: bool
@@ -272,7 +281,6 @@ class LogReplay:
         except InvalidTxnStateError:
             # The marker between two transactions was not mirrored. They hang as one.
             is_admitted = batch.is_transactional
-            self._maybe_aborted.add(batch.producer_id)
         except ProducerError as error:
             is_admitted = False
             if stored.was_accepted:

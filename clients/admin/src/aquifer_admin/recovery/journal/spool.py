@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.wal import WalFileId
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal.entries import Kind, Marker, Outcome, batch_of
+from aquifer_core.journal.entries import Kind, Notice, Outcome, batch_of
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.placeholder import (
     Coordinates,
@@ -24,6 +24,7 @@ CREATE TABLE entry (
   key, first_offset, term, last_offset, stored, data, PRIMARY KEY (key, first_offset, term)) WITHOUT ROWID;
 CREATE INDEX entry_by_coordinates ON entry (key, stored);
 CREATE TABLE outcome (stored, error_code, PRIMARY KEY (stored, error_code)) WITHOUT ROWID;
+CREATE TABLE notice (key, data, PRIMARY KEY (key, data)) WITHOUT ROWID;
 CREATE TABLE batch (
   arrival INTEGER PRIMARY KEY, key, stored UNIQUE, producer_id, producer_epoch, sequence, time_ms, was_accepted, data);
 CREATE INDEX batch_by_log ON batch (key);
@@ -71,15 +72,19 @@ class Spool:
 
     def clear(self) -> None:
         """Removes everything."""
-        self._database.executescript("DELETE FROM entry; DELETE FROM outcome; DELETE FROM batch")
+        self._database.executescript(
+            "DELETE FROM entry; DELETE FROM outcome; DELETE FROM notice; DELETE FROM batch"
+        )
 
     def add_entries(self, term: int, entries: Iterable[tuple[LogKey, bytes]]) -> None:
-        """Adds the batches, markers and outcomes that a coordinator wrote in one term."""
-        placed, outcomes = [], []
+        """Adds the batches, markers, outcomes and notices that a coordinator wrote in one term."""
+        placed, outcomes, notices = [], [], []
         for key, entry in entries:
             if entry[0] == Kind.OUTCOME:
                 coordinates, error_code = Outcome.decode(entry)[:2]
                 outcomes.append((_identity(coordinates), error_code))
+            elif entry[0] == Kind.NOTICE:
+                notices.append((key, entry))
             else:
                 batch = batch_of(entry)
                 is_batch = entry[0] == Kind.BATCH
@@ -87,6 +92,7 @@ class Spool:
                 placed.append((key, batch.base_offset, term, batch.last_offset, stored, entry))
         self._database.executemany("INSERT OR IGNORE INTO entry VALUES (?, ?, ?, ?, ?, ?)", placed)
         self._database.executemany("INSERT OR IGNORE INTO outcome VALUES (?, ?)", outcomes)
+        self._database.executemany("INSERT OR IGNORE INTO notice VALUES (?, ?)", notices)
 
     def add_batch(
         self, key: LogKey, batch: RecordBatch, time_ms: int, *, was_accepted: bool = False
@@ -141,28 +147,10 @@ class Spool:
         rows = self._database.execute(query)
         return [(term, coordinates_of(batch_of(entry)).file) for term, entry in rows]
 
-    def committed_epochs(self) -> set[tuple[int, int]]:
-        """The producer ids and epochs whose batches a marker of the next epoch has committed in some log.
-
-        Only a producer that takes a new epoch for each transaction (KIP-890) has such markers, so all batches of that epoch are committed.
-        """
-        query = "SELECT key, data FROM entry WHERE key IN (SELECT key FROM entry WHERE stored IS NULL) ORDER BY key, first_offset"
-        committed = set()
-        epochs: dict[int, int] = {}
-        reached = None
-        for key, entry in self._database.execute(query):
-            batch = batch_of(entry)
-            if reached != (key, batch.base_offset):
-                epochs.clear()  # A gap may hide a marker.
-            reached = key, batch.next_offset
-            if entry[0] == Kind.MARKER:
-                marker = Marker.decode(entry)
-                epoch = epochs.pop(marker.producer_id, None)
-                if marker.commit and epoch == marker.producer_epoch - 1:
-                    committed.add((marker.producer_id, marker.producer_epoch - 1))
-            elif batch.is_transactional:
-                epochs[batch.producer_id] = batch.producer_epoch
-        return committed
+    def notices(self, key: LogKey) -> Iterator[Notice]:
+        """What other shards have recorded of a log's markers, in the order of its offsets."""
+        query = "SELECT data FROM notice WHERE key = ? ORDER BY data"
+        return map(Notice.decode, self._column(query, key))
 
     def _column(self, query: str, *values: object) -> Iterator[bytes]:
         return (row[0] for row in self._database.execute(query, values))

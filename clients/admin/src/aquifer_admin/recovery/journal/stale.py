@@ -142,6 +142,10 @@ class StaleBatches:
                     undecided[batch.producer_id].append(_Placed(term, file, batch))
                 else:
                     yield _Placed(term, file, batch)
+        for notice in self._spool.notices(key) if undecided else ():
+            batches = undecided.get(notice.producer_id)
+            if batches and notice.commit and batches[0].batch.base_offset < notice.end_offset:
+                yield from undecided.pop(notice.producer_id)
 
     def _has_overtaken(self, placed: _Placed, file: WalFileId, batch: RecordBatch) -> bool:
         """Whether `batch` would have been committed before `placed` if its broker had still been trying."""

@@ -105,6 +105,7 @@ class WriteMarkersRequest(_message.Message):
     COORDINATOR_EPOCH_FIELD_NUMBER: _builtins.int
     BATCH_EPOCH_FIELD_NUMBER: _builtins.int
     COMMIT_FIELD_NUMBER: _builtins.int
+    OTHER_LOGS_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     """Shard."""
     producer_id: _builtins.int
@@ -121,6 +122,10 @@ class WriteMarkersRequest(_message.Message):
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Keys of the logs."""
 
+    @_builtins.property
+    def other_logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogEnd]:
+        """The transaction's logs in other shards. The journal gets a notice of their markers, before those of `keys`."""
+
     def __init__(
         self,
         *,
@@ -131,14 +136,41 @@ class WriteMarkersRequest(_message.Message):
         coordinator_epoch: _builtins.int = ...,
         batch_epoch: _builtins.int = ...,
         commit: _builtins.bool = ...,
+        other_logs: _abc.Iterable[Global___LogEnd] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_epoch", b"batch_epoch", "commit", b"commit", "coordinator_epoch", b"coordinator_epoch", "keys", b"keys", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "shard", b"shard"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_epoch", b"batch_epoch", "commit", b"commit", "coordinator_epoch", b"coordinator_epoch", "keys", b"keys", "other_logs", b"other_logs", "producer_epoch", b"producer_epoch", "producer_id", b"producer_id", "shard", b"shard"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___WriteMarkersRequest: _TypeAlias = WriteMarkersRequest  # noqa: Y015
+
+@_typing.final
+class LogEnd(_message.Message):
+    """The end of a log, which its shard has mirrored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    key: _builtins.bytes
+    """Key of the log."""
+    end_offset: _builtins.int
+    """From `SyncLogs`."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.bytes = ...,
+        end_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "key", b"key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LogEnd: _TypeAlias = LogEnd  # noqa: Y015
 
 @_typing.final
 class WriteMarkersResponse(_message.Message):
@@ -237,10 +269,13 @@ class SyncLogsRequest(_message.Message):
     SHARD_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     MIRRORED_FIELD_NUMBER: _builtins.int
+    PACED_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     """Shard."""
     mirrored: _builtins.bool
     """Also wait until the bucket's mirror has everything below the returned offsets."""
+    paced: _builtins.bool
+    """Wait up to a quarter of a second for other such requests, so that they share an upload to the mirror."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Keys of the logs."""
@@ -251,10 +286,11 @@ class SyncLogsRequest(_message.Message):
         shard: _builtins.int = ...,
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
         mirrored: _builtins.bool = ...,
+        paced: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "mirrored", b"mirrored", "shard", b"shard"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "mirrored", b"mirrored", "paced", b"paced", "shard", b"shard"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
