@@ -23,6 +23,7 @@ from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_core.journal.rounds import Head, Round
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, ShardClaim, ShardReport, StoredLog
 from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4
+from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.journal import store as sql_store
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
@@ -189,6 +190,35 @@ async def test_the_lowest_floor_and_every_shards_chunks_keep_an_epoch(postgres):
     use = await postgres.epoch_use()
     assert (use.floor, use.used) == (5, {(1, 1), (2, 2)})
     assert (await postgres.epoch_use(1)).used == {(2, 2)}
+
+
+async def test_the_checkpoints_of_many_shards_take_turns(postgres, monkeypatch):
+    """So they leave the service's connections and time to claims and rounds."""
+    postgres.sql(_RESET)
+    start_logs(postgres.dsn, len(KEYS), shards=6)
+    shards = (await postgres.claim("a", "a:1", shards=ShardClaim(frozenset(range(6)), {}))).shards
+    postgres.set_lease(3600)
+    leases = [Lease(info.shard, info.term) for info in shards]
+    for lease in leases:
+        await postgres.append(lease, Head(), Round.after(Head(), lease.term, 1, b""))
+    write_alone, running, counts = Database.write, set(), []
+
+    async def write_counted(database, work, **options):
+        if "SqlJournalStore.checkpoint" in repr(work):
+            running.add(work)
+            counts.append(len(running))
+            await asyncio.sleep(0.05)
+        try:
+            return await write_alone(database, work, **options)
+        finally:
+            running.discard(work)
+
+    monkeypatch.setattr(Database, "write", write_counted)
+    await asyncio.gather(*(postgres.checkpoint(lease, saved(1)) for lease in leases))
+
+    assert len(counts) == len(leases)
+    assert max(counts) <= 2
+    assert {info.checkpoint_sequence for info in (await postgres.describe()).shards} == {1}
 
 
 @pytest.mark.parametrize("load", [-1, float("nan"), float("inf")])

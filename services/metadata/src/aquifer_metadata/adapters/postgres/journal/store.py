@@ -1,5 +1,6 @@
 """Stores the journal's rounds, leases and checkpoints. Only the report of a lost round locks the cluster row."""
 
+import asyncio
 import json
 import uuid
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
@@ -55,6 +56,8 @@ _CHECKPOINTS: Final = 0x4A524E4C
 _STATEMENT_BYTES: Final = 8 << 20
 # Encoding the rows of a statement holds up the service's other requests.
 _ROWS_PER_STATEMENT: Final = 4_000
+# A new epoch starts a checkpoint in every shard. Together they would take all connections, and hold up claims until leases end.
+_MAX_CHECKPOINTS: Final = 2
 # The first change of a log also moves its snapshot, which may have megabytes.
 _AMENDED_PER_STATEMENT: Final = 100
 _SHARD: Final = journal_shard.c
@@ -207,6 +210,7 @@ class SqlJournalStore:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._reserved = database.reserved
+        self._checkpoints = asyncio.Semaphore(_MAX_CHECKPOINTS)
 
     async def describe(self) -> Shards:
         return await self._database.read(describe_shards)
@@ -347,7 +351,8 @@ class SqlJournalStore:
                 if not (await connection.execute(advance)).rowcount:
                     raise _deposed(lease)
 
-        await self._database.write(work)
+        async with self._checkpoints:
+            await self._database.write(work)
 
     async def epoch_use(self, shard: int | None = None) -> EpochUse | None:
         chunk = coordinated_chunk.c
