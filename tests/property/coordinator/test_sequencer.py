@@ -59,8 +59,8 @@ class Journaled:
 
     def successor(self):
         results = RememberedResults()
-        for _, entry in (pair for each in self.rounds for pair in each.entries()):
-            results.add_entry(entry)
+        for written in self.rounds:
+            results.add_round(written)
         head = self.rounds[-1].head if self.rounds else Head()
         sequencer = Sequencer(
             1, head, FIRST_EPOCH, results, clock=self._clock, producer_expiration_ms=10**9

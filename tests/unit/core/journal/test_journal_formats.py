@@ -147,6 +147,16 @@ def test_a_cut_round_or_entry_is_corrupt():
             list(split_entries(data))
 
 
+def test_the_runs_of_a_round_join_only_consecutive_batches():
+    batch, bounds = KEY + b"\1" + PLACEHOLDER, b"\1" * len(KEY) + Bounds(1, 1, 1, 1).encode()
+    runs = [bounds, batch * 3, bounds, bounds, NO_LOG + encode_floor(1), batch]
+
+    assert list(Round.after(Head(), 1, 1, b"".join(runs)).runs()) == runs
+    for body in (batch + batch[:-1], batch + bounds[:-1], KEY + b"\x63" + PLACEHOLDER, KEY):
+        with pytest.raises(CorruptDataError):
+            list(Round.after(Head(), 1, 1, body).runs())
+
+
 def test_a_round_of_a_later_release_asks_for_an_upgrade():
     with pytest.raises(PreconditionError, match="upgrade"):
         decode_rounds(b"\2" + bytes(100))

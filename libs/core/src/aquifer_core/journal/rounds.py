@@ -1,17 +1,23 @@
 """A round: the entries that one write adds to a shard's journal."""
 
 import hashlib
+import re
 import struct
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptDataError, ErrorReason, PreconditionError
-from aquifer_core.journal.entries import split_entries
+from aquifer_core.journal.entries import BATCH_ENTRY, Kind, split_entries
 from aquifer_core.journal.logs import KEY_BYTES, LogKey
 
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">Bqqq16sI")
 _HASH_BYTES: Final = 16
+# No entry is larger than that of a batch.
+_MAX_ENTRY_BYTES: Final = KEY_BYTES + BATCH_ENTRY.size
+_BATCHES: Final = re.compile(
+    b"(?:.{%d}%c.{%d})+" % (KEY_BYTES, Kind.BATCH, BATCH_ENTRY.size - 1), re.DOTALL
+)
 
 
 class Head(NamedTuple):
@@ -51,6 +57,21 @@ class Round(NamedTuple):
         """Yields the round's entries in order, each with the key of its log."""
         for entry in split_entries(self.data[_HEADER.size :], KEY_BYTES):
             yield LogKey(entry[:KEY_BYTES]), entry[KEY_BYTES:]
+
+    def runs(self) -> Iterator[bytes]:
+        """Yields the round's entries in order, each after the key of its log, and consecutive batches as one string.
+
+        Raises:
+            CorruptDataError: An entry is incomplete, or of an unknown kind.
+        """
+        data, start = self.data, _HEADER.size
+        while start < len(data):
+            if batches := _BATCHES.match(data, start):
+                run = batches[0]
+            else:
+                run = next(split_entries(data[start : start + _MAX_ENTRY_BYTES], KEY_BYTES))
+            yield run
+            start += len(run)
 
 
 def decode_rounds(data: bytes) -> Sequence[Round]:

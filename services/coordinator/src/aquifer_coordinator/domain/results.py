@@ -2,16 +2,23 @@
 
 import struct
 from array import array
+from itertools import groupby
+from operator import itemgetter
 from typing import Final
 
-from aquifer_core.formats.batches.batch_layout import BATCH_HEADER, TIMESTAMP_TYPE_MASK, Field
+from aquifer_core.formats.batches.batch_layout import TIMESTAMP_TYPE_MASK
 from aquifer_core.journal.commits import Code
-from aquifer_core.journal.entries import Kind, Outcome
-from aquifer_core.journal.placeholder import encoded_coordinates
+from aquifer_core.journal.entries import Kind, Outcome, decode_floor
+from aquifer_core.journal.logs import KEY_BYTES
+from aquifer_core.journal.rounds import Round
 
 # Encoded coordinates begin with the file's id, which begins with its WAL epoch.
 _EPOCH: Final = struct.Struct(">q")
 _FILE_AND_POSITION: Final = struct.Struct(">28sI")
+# Of a key and a `BATCH_ENTRY`: base offset, attributes, largest timestamp, file and position.
+_KEYED_BATCH: Final = struct.Struct(f">{KEY_BYTES}xxq13xh12xq28x28sI9x")
+_file_of: Final = itemgetter(3)
+_NONE: Final = int(Code.NONE)
 _FIELDS: Final = 4
 _RESULT_BYTES: Final = 8 * _FIELDS
 _FILE_BYTES: Final = 250
@@ -56,27 +63,27 @@ class RememberedResults:
     def add(self, coordinates: bytes, result: RememberedResult) -> None:
         """Remembers a batch's result, unless its file is at or below the floor."""
         file, position = _FILE_AND_POSITION.unpack_from(coordinates)
-        if (results := self._files.get(file)) is None:
-            if wal_epoch_of(file) <= self.floor:
-                return
-            results = self._files[file] = array("q")
-            self.size_bytes += _FILE_BYTES
+        if (results := self._files.get(file) or self._results_of(file)) is None:
+            return
         if (index := self._indexes.get(file)) is not None:
             index[position] = len(results)
         results.extend((position, *result))
         self.size_bytes += _RESULT_BYTES
 
-    def add_entry(self, entry: bytes) -> None:
-        """Remembers the result that a journal entry records, if any."""
-        if entry[0] == Kind.BATCH:
-            header = BATCH_HEADER.unpack_from(entry, 1)
-            is_log_append_time = header[Field.ATTRIBUTES] & TIMESTAMP_TYPE_MASK
-            time_ms = header[Field.MAX_TIMESTAMP] if is_log_append_time else -1
-            result = Code.NONE, header[Field.BASE_OFFSET], time_ms
-            self.add(encoded_coordinates(entry[1:]), result)
-        elif entry[0] == Kind.OUTCOME:
-            outcome = Outcome.decode(entry)
-            self.add(outcome.coordinates, outcome[1:])
+    def add_round(self, written: Round) -> None:
+        """Remembers the results that a round records, and follows its floor.
+
+        Raises:
+            CorruptDataError: An entry is malformed. Nothing was added.
+        """
+        for run in list(written.runs()):
+            if (kind := run[KEY_BYTES]) == Kind.BATCH:
+                self._add_batches(run)
+            elif kind == Kind.OUTCOME:
+                outcome = Outcome.decode(run[KEY_BYTES:])
+                self.add(outcome.coordinates, outcome[1:])
+            elif kind == Kind.FLOOR:
+                self.raise_floor(decode_floor(run[KEY_BYTES:]))
 
     def forget_indexes(self) -> None:
         """Frees the lookup indexes. Call it after each request."""
@@ -89,3 +96,26 @@ class RememberedResults:
             for file in [file for file in self._files if wal_epoch_of(file) <= floor]:
                 count = len(self._files.pop(file)) // _FIELDS
                 self.size_bytes -= _FILE_BYTES + count * _RESULT_BYTES
+
+    def _add_batches(self, run: bytes) -> None:
+        """Adds a file's batches together, because a standby does this for every batch of another shard."""
+        for file, batches in groupby(_KEYED_BATCH.iter_unpack(run), _file_of):
+            if (results := self._results_of(file)) is not None:
+                added: list[int] = []
+                for offset, attributes, time_ms, _, position in batches:
+                    added += (
+                        position,
+                        _NONE,
+                        offset,
+                        time_ms if attributes & TIMESTAMP_TYPE_MASK else -1,
+                    )
+                results.fromlist(added)
+                self.size_bytes += len(added) // _FIELDS * _RESULT_BYTES
+                self._indexes.pop(file, None)
+
+    def _results_of(self, file: bytes) -> "array[int] | None":
+        """Returns a file's results, which may be new; None if it is at or below the floor."""
+        if (results := self._files.get(file)) is None and wal_epoch_of(file) > self.floor:
+            results = self._files[file] = array("q")
+            self.size_bytes += _FILE_BYTES
+        return results

@@ -6,7 +6,6 @@ from contextlib import aclosing
 from itertools import pairwise
 
 from aquifer_core.errors import CorruptDataError
-from aquifer_core.journal.entries import Kind, decode_floor
 from aquifer_core.journal.rounds import Head, Round
 from aquifer_core.journal.store import JournalStore, ShardInfo
 
@@ -74,11 +73,7 @@ class JournalTail:
             self.head = info.head
 
     def _add(self, written: Round, info: ShardInfo) -> None:
-        for _, entry in list(written.entries()):
-            if entry[0] == Kind.FLOOR:
-                self.results.raise_floor(decode_floor(entry))
-            else:
-                self.results.add_entry(entry)
+        self.results.add_round(written)
         self.head, self.wal_epoch = written.head, written.wal_epoch
         if written.head.sequence > info.checkpoint_sequence:
             self.rounds.append(written)
