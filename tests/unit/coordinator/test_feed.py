@@ -122,3 +122,50 @@ async def test_a_session_has_one_waiting_request(world):
 
     assert [each.done() for each in requests] == [True, True, False]
     await requests[2]
+
+
+@pytest.mark.parametrize(("brokers", "most_responses"), [(8, None), (30, 12), (200, 6)])
+@in_world
+async def test_many_brokers_get_several_rounds_in_a_response_and_few_get_each(
+    world, brokers, most_responses
+):
+    owner, responses = await world.start(), []
+
+    async def follow(session, update):
+        while update.end_offset < 20:
+            position = Position(KEYS[0], update.end_offset, update.version)
+            [update] = await owner.follow(position, session=session, max_wait_s=10)
+            if not session:
+                responses.append(offsets_in(update.entries))
+
+    async with asyncio.TaskGroup() as tasks:
+        for session in range(brokers):
+            [update] = await owner.follow(Position(KEYS[0], 0), session=session)
+            tasks.create_task(follow(session, update))
+        await asyncio.sleep(1)
+        for _ in range(20):
+            await asyncio.gather(owner.commit(commit_of()), asyncio.sleep(0.05))
+
+    assert [offset for offsets in responses for offset in offsets] == list(range(20))
+    assert responses[0] == [0]
+    assert len(responses) <= most_responses if most_responses else len(responses) == 20
+
+
+@in_world
+async def test_among_many_brokers_one_that_catches_up_or_cannot_wait_is_not_held_back(
+    world, monkeypatch
+):
+    owner = await world.start()
+    for session in range(2, 100):
+        await owner.follow(session=session)
+    await owner.commit(*map(commit_of, KEYS))
+    monkeypatch.setattr(feed, "_RESPONSE_BYTES", 1)
+    positions, started_s = [Position(key, 0) for key in KEYS], now_s()
+
+    for key in KEYS:
+        [update] = await owner.follow(*positions, max_wait_s=10)
+        assert update.key == key
+        positions = [Position(key, update.end_offset, update.version)]
+    assert await owner.follow(Position(KEYS[0], 0))
+
+    assert now_s() == started_s

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import dropwhile, groupby
+from math import inf
 from typing import Final
 
 import structlog
@@ -25,6 +26,10 @@ _RESPONSE_BYTES: Final = 1 << 20
 _LOGS_PER_READ: Final = 256
 _SESSION_S: Final = 60.0
 _PAUSE_S: Final = 2.0
+# Every round may concern every broker, and a response costs as much as several batches. So with many brokers, each gets several rounds at once.
+_UNPACED_SESSIONS: Final = 8
+_SPACING_PER_SESSION_S: Final = 0.005
+_MAX_SPACING_S: Final = 0.25
 
 
 @dataclass(slots=True, eq=False)
@@ -32,6 +37,8 @@ class _Session:
     """The logs that one broker follows, and the offset that it has reached in each."""
 
     used_s: float
+    # A request that may wait gets no response before this time.
+    due_s: float = -inf
     offsets: dict[LogKey, int] = field(default_factory=dict)
     # The logs that have unsent updates, least recently served first.
     behind: dict[LogKey, None] = field(default_factory=dict)
@@ -101,6 +108,9 @@ class Feed:
         """Returns the encoded updates that a session lacks, waiting up to `max_wait_s` for one."""
         session = self._session(session_id)
         session.changed.clear()
+        if (early_s := min(session.due_s - self._clock.monotonic_s(), max_wait_s)) > 0:
+            await asyncio.sleep(early_s)
+            max_wait_s -= early_s
         if (updates := await self._collect(session)) or max_wait_s <= 0:
             return updates
         with suppress(TimeoutError):
@@ -148,6 +158,10 @@ class Feed:
             updates.append(update)
             if (room := room - len(update)) <= 0:
                 break
+        # A broker that is catching up is not held back.
+        if updates and len(updates) == len(session.behind):
+            spacing_s = (len(self._sessions) - _UNPACED_SESSIONS) * _SPACING_PER_SESSION_S
+            session.due_s = now_s + min(spacing_s, _MAX_SPACING_S)
         if in_chunks:
             try:
                 updates += await self._from_chunks(in_chunks)
