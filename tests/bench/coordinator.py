@@ -44,6 +44,7 @@ from fixtures.polling import eventually
 
 _WAL_EPOCH_MS = 30_000
 _IDLE_S = 10
+_BATCHES_PER_GIB = (1 << 30) // (16 << 10)
 
 
 class Load(NamedTuple):
@@ -99,6 +100,7 @@ class _Broker:
         offsets, most = dict.fromkeys(served, 0), COORDINATOR_REQUEST.most
         while True:
             news = {key: Position(key, offset, -1, Bounds()) for key, offset in offsets.items()}
+            opens = True
             with suppress(UnavailableError, ConcurrentUpdateError):
                 while True:
                     if not news:
@@ -108,9 +110,10 @@ class _Broker:
                         self._number,
                         positions,
                         (),
-                        opens=True,
+                        opens=opens,
                         max_wait_s=10 if is_following.is_set() and not news else 0,
                     )
+                    opens = False
                     for key, version, _, _, entries in updates:
                         if key not in news:
                             offsets[key] += len(entries) // (1 + PLACEHOLDER_BYTES)
@@ -173,11 +176,14 @@ async def _run(load: Load, dsn: str, folder: Path, postgres: psutil.Process) -> 
         idle_s = _by_role(_cpu_s(processes, before_s))
         brokers = [_Broker(each, clients, load, keys) for each in range(load.brokers)]
         async with _following(brokers, load.shards, dsn, wal_epoch):
+            terms = [each.term for each in (await store.describe()).shards]
             before_s, started_s, sizes = _cpu_s(processes), time.monotonic(), _sizes(dsn)
             await asyncio.gather(*(each.produce(wal_epoch) for each in brokers))
             wall_s, shards = time.monotonic() - started_s, (await store.describe()).shards
             if load.zones > 1:
-                # Otherwise a quicker run would leave more of its checkpoints unpaid.
+                # Otherwise a quicker run would leave more of its checkpoints unpaid. A new epoch starts them.
+                async with await psycopg.AsyncConnection.connect(dsn) as connection:
+                    await connection.execute("UPDATE cluster SET wal_epoch = wal_epoch + 1")
                 await eventually(lambda: _is_checkpointed(store, shards), 120, interval_s=0.5)
             used_s, elapsed_s = _by_role(_cpu_s(processes, before_s)), time.monotonic() - started_s
         # A small machine stretches the run, and with it the share of the work that is done once a second.
@@ -187,6 +193,8 @@ async def _run(load: Load, dsn: str, folder: Path, postgres: psutil.Process) -> 
             "batches_per_core_s_above_idle": load.batches / busy_s,
             "batches_per_s": load.batches / wall_s,
             "rounds_per_s": sum(each.head.sequence for each in shards) / wall_s,
+            # Unless this is 0, the machine was so busy that leases ended, and the owners' figures include takeovers.
+            "shards_moved": sum(each.term not in terms for each in shards),
             "owner_memory_mb": processes["owner_0"].memory_info().rss / 1e6,
             **{f"{role}_cpu_us_per_batch": s / load.batches * 1e6 for role, s in used_s.items()},
             **{
@@ -194,6 +202,8 @@ async def _run(load: Load, dsn: str, folder: Path, postgres: psutil.Process) -> 
                 for role in idle_s.keys() & {"owner", "standby"}
             },
         }
+        for role in ("all_owners", "metadata", "postgres"):
+            figures[f"{role}_cores_for_gib_s"] = used_s[role] / load.batches * _BATCHES_PER_GIB
         pause_s = await _longest_pause_s(clients.of(0), keys[0], processes["owner_0"])
         figures["handover_pause_ms"] = pause_s * 1000
         for name, size in _sizes(dsn).items():
