@@ -188,8 +188,8 @@ class Channel(grpc.aio.Channel):
         return self._method("stream_unary", method, args, kwargs)
 
     def stream_stream(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        """Bidirectional streaming is not supported."""
-        raise TypeError(f"{method}: bidirectional streaming is not supported")
+        """A bidirectional stream, which can be used only with `call_on_stream`."""
+        return self._method("stream_stream", method, args, kwargs)
 
     def _method(
         self, shape: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -26,7 +26,7 @@ from aquifer_coordinator.adapters.metrics import Gauges
 from aquifer_coordinator.adapters.ownership import Ownership
 from aquifer_coordinator.adapters.storage_probe import StorageProbe
 from aquifer_coordinator.domain.shard import ShardOptions, ShardPorts
-from aquifer_coordinator.servicer import BatchCoordinatorServicer
+from aquifer_coordinator.servicer import ENDLESS_METHODS, BatchCoordinatorServicer
 from aquifer_coordinator.settings import WILDCARD_HOSTS, CoordinatorSettings
 
 
@@ -83,6 +83,7 @@ async def running_server(settings: CoordinatorSettings) -> AsyncIterator[GrpcSer
         server: GrpcServer = GrpcServer(
             settings.grpc,
             name="coordinator",
+            endless_methods=ENDLESS_METHODS,
             probes={"metadata service": ownership.probe},
             before_draining=ownership.hand_over,
             guard=IdentityGuard("batch coordinator", identity, partial(refresh_identity, metadata)),

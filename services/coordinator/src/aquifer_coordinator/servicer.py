@@ -1,7 +1,9 @@
 """gRPC front end of the shards."""
 
+import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sized
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sized
+from contextlib import suppress
 from typing import Final
 
 from aquifer.coordinator.v1 import batch_coordinator_service_pb2 as pb
@@ -24,6 +26,10 @@ _BATCHES: Final = metrics.get_meter("aquifer_coordinator").create_counter(
 _DECISIONS: Final[dict[int, str]] = {Code.NONE: "accepted", Code.EARLY: "deferred"}
 _MAX_WAIT_MS: Final = 10_000
 _MAX_PRODUCER_EPOCH: Final = 2**15 - 1
+# A new stream brings the caller's current token. An unused one must end before it counts as stalled.
+_STREAM_S: Final = 20.0
+ENDLESS_METHODS: Final = ("/aquifer.coordinator.v1.BatchCoordinatorService/PollLogs",)
+"""The streams that a stopping server ends at once."""
 
 
 class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
@@ -69,6 +75,21 @@ class BatchCoordinatorServicer(BatchCoordinatorServiceServicer):
             max_wait_s=min(request.max_wait_ms, _MAX_WAIT_MS) / 1000,
         )
         return pb.FollowLogsResponse(updates=updates)
+
+    async def PollLogs(
+        self, requests: AsyncIterator[pb.PollLogsRequest], context: object
+    ) -> AsyncIterator[pb.PollLogsResponse]:
+        loop = asyncio.get_running_loop()
+        ends_s = loop.time() + _STREAM_S
+        if (poll := await anext(requests, None)) is None:
+            raise InvalidRequestError("the call has no request")
+        while poll is not None:
+            yield pb.PollLogsResponse(response=await self.FollowLogs(poll.request, context))
+            poll = None
+            if loop.time() < ends_s:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(ends_s):
+                        poll = await anext(requests, None)
 
     async def SyncLogs(self, request: pb.SyncLogsRequest, context: object) -> pb.SyncLogsResponse:
         shard = await self._shard_for(request.shard, request.keys)

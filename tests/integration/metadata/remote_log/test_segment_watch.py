@@ -46,7 +46,7 @@ async def manager(metadata_database):
 
 @pytest.fixture
 async def channel(metadata_server):
-    """A plain channel, since Aquifer's own has no bidirectional streams."""
+    """A plain channel, since Aquifer's own expects one response to each request of a stream."""
     async with grpc.aio.insecure_channel(f"127.0.0.1:{metadata_server.port}") as opened:
         yield opened
 

@@ -1,23 +1,32 @@
 """Client of the batch coordinator that owns a shard."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+import time
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from math import inf
 from typing import Any, Final, Self
 
 from aquifer.coordinator.v1 import batch_coordinator_service_pb2 as pb
 from aquifer.coordinator.v1.batch_coordinator_service_pb2_grpc import BatchCoordinatorServiceStub
-from aquifer_core.errors import DeadlineExceededError, NotLeaderError, UnavailableError
+from aquifer_core.errors import (
+    AquiferError,
+    DeadlineExceededError,
+    NotLeaderError,
+    UnavailableError,
+)
 from aquifer_core.journal.commits import Commit, EndRequest, Result, decode_results, encode_commits
 from aquifer_core.journal.following import Position, Update, decode_updates, encode_positions
 from aquifer_core.journal.logs import LogKey
 from aquifer_core.journal.store import JournalStore
 from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.channel import Channel, connect
-from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.client.calls import call_on_stream, call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings
 
 _DEADLINE_S: Final = 5.0
 _MAX_WAITING: Final = 100_000
+_STREAM_RETRY_S: Final = 60.0
 
 
 class CoordinatorClient:
@@ -37,6 +46,7 @@ class CoordinatorClient:
         )
         self._is_current = False
         self._address = ""
+        self._streams_from_s = -inf
         self._owner: tuple[Channel, BatchCoordinatorServiceStub] | None = None
 
     async def __aenter__(self) -> Self:
@@ -51,7 +61,8 @@ class CoordinatorClient:
         request = pb.CommitBatchesRequest(
             shard=self._shard, commits=encode_commits(commits), transactional_ids=ids
         )
-        return decode_results((await self._call(lambda stub: stub.CommitBatches, request)).results)
+        response = await self._call(lambda stub: _unary(stub.CommitBatches, request))
+        return decode_results(response.results)
 
     async def end_transaction(
         self, keys: Sequence[LogKey], end: EndRequest, other_logs: Sequence[tuple[LogKey, int]] = ()
@@ -61,7 +72,8 @@ class CoordinatorClient:
         request = pb.WriteMarkersRequest(
             shard=self._shard, keys=keys, other_logs=others, **end._asdict()
         )
-        return decode_results((await self._call(lambda stub: stub.WriteMarkers, request)).results)
+        response = await self._call(lambda stub: _unary(stub.WriteMarkers, request))
+        return decode_results(response.results)
 
     async def follow(
         self,
@@ -81,7 +93,15 @@ class CoordinatorClient:
             forgotten=forgotten,
             max_wait_ms=int(max_wait_s * 1000),
         )
-        response = await self._call(lambda stub: stub.FollowLogs, request, max_wait_s)
+        # A stream's caller is identified only at its start. A new owner knows no session, so opening one is checked again.
+        is_poll = max_wait_s > 0 and not opens
+        response = await self._call(
+            lambda stub: (
+                self._poll(stub, request)
+                if is_poll
+                else _unary(stub.FollowLogs, request, max_wait_s)
+            )
+        )
         return decode_updates(response.updates)
 
     async def sync(
@@ -89,14 +109,30 @@ class CoordinatorClient:
     ) -> Sequence[int]:
         """Returns end offsets that are no lower than any acknowledged one, and -1 for an unknown log."""
         request = pb.SyncLogsRequest(shard=self._shard, keys=keys, mirrored=mirrored, paced=paced)
-        return list((await self._call(lambda stub: stub.SyncLogs, request)).end_offsets)
+        return list((await self._call(lambda stub: _unary(stub.SyncLogs, request))).end_offsets)
 
-    async def _call(self, method: Callable[[Any], Any], request: Any, wait_s: float = 0) -> Any:
+    async def _poll(self, stub: Any, request: pb.FollowLogsRequest) -> Any:
+        """Sends a request on a stream, and as a call of its own if that gives no response."""
+        wait_s = request.max_wait_ms / 1000
+        if time.monotonic() >= self._streams_from_s:
+            try:
+                polled = await call_on_stream(
+                    stub.PollLogs,
+                    pb.PollLogsRequest(request=request),
+                    deadline_s=_DEADLINE_S + wait_s,
+                )
+                if polled is not None:
+                    return polled.response
+            except AquiferError as error:
+                if not is_unimplemented(error):
+                    raise
+                # The owner is of a release before 0.5.0.
+                self._streams_from_s = time.monotonic() + _STREAM_RETRY_S
+        return await _unary(stub.FollowLogs, request, wait_s)
+
+    async def _call(self, send: Callable[[BatchCoordinatorServiceStub], Awaitable[Any]]) -> Any:
         try:
-            stub = await self._stub()
-            return await call_unary(
-                method(stub), request, deadline_s=_DEADLINE_S + wait_s, retry=False
-            )
+            return await send(await self._stub())
         except (NotLeaderError, UnavailableError, DeadlineExceededError) as error:
             self._is_current = False
             raise UnavailableError(f"the batch coordinator is unavailable: {error}") from error
@@ -127,3 +163,7 @@ class CoordinatorClient:
             self._address, self._owner = address, (channel, BatchCoordinatorServiceStub(channel))
             if previous is not None:
                 await previous[0].close()
+
+
+def _unary(method: Any, request: Any, wait_s: float = 0) -> Awaitable[Any]:
+    return call_unary(method, request, deadline_s=_DEADLINE_S + wait_s, retry=False)

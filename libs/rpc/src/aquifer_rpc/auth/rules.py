@@ -167,6 +167,7 @@ _SERVICES: Final = {
         "CommitBatches": Rule(_BROKER),
         "WriteMarkers": Rule(_BROKER),
         "FollowLogs": Rule(_BROKER),
+        "PollLogs": Rule(_BROKER),
         "SyncLogs": Rule(_BROKER),
     },
     "aquifer.metadata.v1.JournalService": {

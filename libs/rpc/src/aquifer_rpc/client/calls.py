@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar, cast
@@ -11,6 +12,7 @@ import grpc
 import grpc.aio
 from aquifer_core.cluster_metadata.database_position import POSITION_HEADER
 from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER
+from aquifer_core.errors import DeadlineExceededError
 
 from aquifer_rpc.auth.tokens import GivenToken, TokenFile
 from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions
@@ -19,7 +21,8 @@ from aquifer_rpc.client.endpoints import Endpoint
 from aquifer_rpc.client.membership import Membership
 from aquifer_rpc.client.resolver import Resolver
 from aquifer_rpc.client.retry import RetryPolicy
-from aquifer_rpc.client.sender import Sender
+from aquifer_rpc.client.sender import Sender, is_written
+from aquifer_rpc.errors import is_synthetic
 from aquifer_rpc.request_context import text_metadata
 
 Req = TypeVar("Req")
@@ -100,6 +103,23 @@ async def call_upload(
     return answer
 
 
+async def call_on_stream(
+    method: grpc.aio.StreamStreamMultiCallable[Req, Res], request: Req, *, deadline_s: float
+) -> Res | None:
+    """Exchanges a request for a response on a bidirectional stream, which stays open for later calls. It is never retried.
+
+    The server must answer each request once, and end its streams after a while: it sees only the headers of a stream's first call.
+
+    Returns:
+        None if the stream ended without a response or an error that can be read. The request may have taken effect.
+
+    Raises:
+        AquiferError: a server or transport error.
+    """
+    answer: Res | None = await _ours(method).exchange(request, deadline_s)
+    return answer
+
+
 def with_token(method: M, token: str) -> M:
     """A stub method that sends another bearer token than its channel's.
 
@@ -121,6 +141,7 @@ class Method:
     name: str
     bind: Callable[[grpc.aio.Channel], Any]
     bound: WeakKeyDictionary[Endpoint, Any] = field(default_factory=WeakKeyDictionary)
+    idle_streams: list[tuple[Endpoint, Any]] = field(default_factory=list)
     resolver: Resolver
     policy: RetryPolicy
     token: TokenFile | GivenToken | None
@@ -131,6 +152,8 @@ class Method:
 
     def __call__(self, request: Any, *, timeout: float | None = None) -> Any:
         """Dispatches by RPC type; `timeout` is the deadline in seconds."""
+        if self.request_streaming and self.response_streaming:
+            raise TypeError(f"{self.name}: a bidirectional stream needs `call_on_stream`")
         if self.request_streaming:
             return self.upload(request, timeout, None)
         return (self.stream if self.response_streaming else self.unary)(
@@ -211,6 +234,45 @@ class Method:
                 finally:
                     if call is not None:
                         call.cancel()
+
+    async def exchange(self, request: Any, deadline_s: float) -> Any:
+        with CallRecord(self.name) as record:
+            attempts = self._attempts(deadline_s, False, None, record)
+            endpoint, call = self._idle_stream() or ((await attempts.next())[0], None)
+            try:
+                async with asyncio.timeout(deadline_s):
+                    if call is None:
+                        call = self._start(endpoint, record, None)
+                    # If the stream has ended, the read raises its status.
+                    await is_written(call, request)
+                    if (answer := await call.read()) is grpc.aio.EOF:
+                        return None
+            except TimeoutError:
+                raise DeadlineExceededError(
+                    f"{endpoint.target} has not responded within {deadline_s:g} s"
+                ) from None
+            except CALL_FAILURES as error:
+                if isinstance(error, grpc.aio.AioRpcError) and is_synthetic(
+                    error.code(), error.details() or ""
+                ):
+                    return None
+                attempts.give_up(endpoint, error)
+            else:
+                attempts.succeeded(endpoint)
+                self.idle_streams.append((endpoint, call))
+                call = None
+                return answer
+            finally:
+                # A late response must not be taken for that of the next request.
+                if call is not None:
+                    call.cancel()
+
+    def _idle_stream(self) -> tuple[Endpoint, Any] | None:
+        while self.idle_streams:
+            endpoint, call = self.idle_streams.pop()
+            if not call.done():
+                return endpoint, call
+        return None
 
     def _attempts(
         self,

@@ -48,20 +48,9 @@ class Sender:
         await self._call.wait_for_connection()
         self.connected = True
         async for message in messages:
-            if not await self._written(message):
+            if not await is_written(self._call, message):
                 return
-        await self._written(None)
-
-    async def _written(self, message: Any | None) -> bool:
-        """Sends a message or the half-close; False if the peer has already responded."""
-        try:
-            if message is None:
-                await self._call.done_writing()
-            else:
-                await self._call.write(message)
-        except (grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError):
-            return False
-        return True
+        await is_written(self._call, None)
 
     def instead_of(self, error: BaseException) -> BaseException:
         """Replace a generic send failure with the peer's status; return other errors unchanged."""
@@ -77,6 +66,18 @@ class Sender:
             self._error = error
         if self._sending is not None and not self._sending.expired():
             self._sending.reschedule(asyncio.get_running_loop().time())
+
+
+async def is_written(call: Any, message: Any | None) -> bool:
+    """Sends a message, or the half-close for None. Returns False if the call has ended."""
+    try:
+        if message is None:
+            await call.done_writing()
+        else:
+            await call.write(message)
+    except (grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError):
+        return False
+    return True
 
 
 async def _error_of(call: Any) -> grpc.aio.AioRpcError:

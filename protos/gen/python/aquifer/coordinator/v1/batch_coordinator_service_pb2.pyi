@@ -261,6 +261,54 @@ class FollowLogsResponse(_message.Message):
 Global___FollowLogsResponse: _TypeAlias = FollowLogsResponse  # noqa: Y015
 
 @_typing.final
+class PollLogsRequest(_message.Message):
+    """One poll of a stream."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def request(self) -> Global___FollowLogsRequest:
+        """Changes to the session."""
+
+    def __init__(
+        self,
+        *,
+        request: Global___FollowLogsRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PollLogsRequest: _TypeAlias = PollLogsRequest  # noqa: Y015
+
+@_typing.final
+class PollLogsResponse(_message.Message):
+    """The response to one poll."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESPONSE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def response(self) -> Global___FollowLogsResponse:
+        """Updates of followed logs."""
+
+    def __init__(
+        self,
+        *,
+        response: Global___FollowLogsResponse | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["response", b"response"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["response", b"response"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PollLogsResponse: _TypeAlias = PollLogsResponse  # noqa: Y015
+
+@_typing.final
 class SyncLogsRequest(_message.Message):
     """Names logs."""
 

@@ -55,6 +55,11 @@ class BatchCoordinatorServiceStub:
                 request_serializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.FollowLogsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.FollowLogsResponse.FromString,
                 _registered_method=True)
+        self.PollLogs = channel.stream_stream(
+                '/aquifer.coordinator.v1.BatchCoordinatorService/PollLogs',
+                request_serializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.PollLogsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.PollLogsResponse.FromString,
+                _registered_method=True)
         self.SyncLogs = channel.unary_unary(
                 '/aquifer.coordinator.v1.BatchCoordinatorService/SyncLogs',
                 request_serializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.SyncLogsRequest.SerializeToString,
@@ -101,6 +106,17 @@ class BatchCoordinatorServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PollLogs(self, request_iterator, context):
+        """Responds to each request as `FollowLogs` does, one at a time, which saves the cost of a call for each. The server ends the stream
+        after some seconds, and a request without a response must then be repeated.
+
+        Errors:
+        * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SyncLogs(self, request, context):
         """Returns end offsets that are no lower than any that was acknowledged before the call.
 
@@ -127,6 +143,11 @@ def add_BatchCoordinatorServiceServicer_to_server(servicer, server):
                     servicer.FollowLogs,
                     request_deserializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.FollowLogsRequest.FromString,
                     response_serializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.FollowLogsResponse.SerializeToString,
+            ),
+            'PollLogs': grpc.stream_stream_rpc_method_handler(
+                    servicer.PollLogs,
+                    request_deserializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.PollLogsRequest.FromString,
+                    response_serializer=aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.PollLogsResponse.SerializeToString,
             ),
             'SyncLogs': grpc.unary_unary_rpc_method_handler(
                     servicer.SyncLogs,
@@ -221,6 +242,33 @@ class BatchCoordinatorService:
             '/aquifer.coordinator.v1.BatchCoordinatorService/FollowLogs',
             aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.FollowLogsRequest.SerializeToString,
             aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.FollowLogsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PollLogs(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/aquifer.coordinator.v1.BatchCoordinatorService/PollLogs',
+            aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.PollLogsRequest.SerializeToString,
+            aquifer_dot_coordinator_dot_v1_dot_batch__coordinator__service__pb2.PollLogsResponse.FromString,
             options,
             channel_credentials,
             insecure,

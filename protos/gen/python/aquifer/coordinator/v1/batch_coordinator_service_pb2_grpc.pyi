@@ -57,6 +57,13 @@ class BatchCoordinatorServiceStub:
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
     """
+    PollLogs: _grpc.StreamStreamMultiCallable[_batch_coordinator_service_pb2.PollLogsRequest, _batch_coordinator_service_pb2.PollLogsResponse]
+    """Responds to each request as `FollowLogs` does, one at a time, which saves the cost of a call for each. The server ends the stream
+    after some seconds, and a request without a response must then be repeated.
+
+    Errors:
+    * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
+    """
     SyncLogs: _grpc.UnaryUnaryMultiCallable[_batch_coordinator_service_pb2.SyncLogsRequest, _batch_coordinator_service_pb2.SyncLogsResponse]
     """Returns end offsets that are no lower than any that was acknowledged before the call.
 
@@ -88,6 +95,13 @@ class BatchCoordinatorServiceAsyncStub(BatchCoordinatorServiceStub):
     FollowLogs: _aio.UnaryUnaryMultiCallable[_batch_coordinator_service_pb2.FollowLogsRequest, _batch_coordinator_service_pb2.FollowLogsResponse]  # type: ignore[assignment]
     """Returns the journal entries and bounds that a broker lacks, waiting until there are some. A session remembers its positions.
     Idempotent.
+
+    Errors:
+    * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
+    """
+    PollLogs: _aio.StreamStreamMultiCallable[_batch_coordinator_service_pb2.PollLogsRequest, _batch_coordinator_service_pb2.PollLogsResponse]  # type: ignore[assignment]
+    """Responds to each request as `FollowLogs` does, one at a time, which saves the cost of a call for each. The server ends the stream
+    after some seconds, and a request without a response must then be repeated.
 
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
@@ -138,6 +152,19 @@ class BatchCoordinatorServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_batch_coordinator_service_pb2.FollowLogsResponse, _abc.Awaitable[_batch_coordinator_service_pb2.FollowLogsResponse]]:
         """Returns the journal entries and bounds that a broker lacks, waiting until there are some. A session remembers its positions.
         Idempotent.
+
+        Errors:
+        * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
+        """
+
+    @_abc_1.abstractmethod
+    def PollLogs(
+        self,
+        request_iterator: _MaybeAsyncIterator[_batch_coordinator_service_pb2.PollLogsRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_batch_coordinator_service_pb2.PollLogsResponse], _abc.AsyncIterator[_batch_coordinator_service_pb2.PollLogsResponse]]:
+        """Responds to each request as `FollowLogs` does, one at a time, which saves the cost of a call for each. The server ends the stream
+        after some seconds, and a request without a response must then be repeated.
 
         Errors:
         * `ABORTED` (CONCURRENT_UPDATE): the session is unknown. Open one with all positions.
