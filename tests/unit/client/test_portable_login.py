@@ -5,6 +5,7 @@ from aquifer_client._kafka.login import check_portable, portable
 from aquifer_client.kafka_security import security_arguments
 from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES
 from aquifer_core.errors import InvalidConfigurationError
+from fixtures.clients.key_stores import PASSWORD, key_store, trust_store
 from fixtures.tls_authority import Authority
 
 
@@ -21,6 +22,33 @@ def test_stores_are_inlined_and_a_key_in_a_trust_store_is_left_out(tmp_path):
     assert "PRIVATE" not in str(plain)
     assert not mutual.keys() <= PLAIN_PROPERTIES
     assert security_arguments(mutual)["ssl_context"].get_ca_certs()
+
+
+def test_settings_that_only_java_uses_need_no_key_ring():
+    given = {"security.protocol": "SSL", "ssl.provider": "SunJSSE", "ssl.key.password": "unused"}
+    assert portable(given) == {"security.protocol": "SSL"}
+
+
+def test_the_stores_for_an_identity_provider_are_inlined_too(tmp_path):
+    authority, trust, keys = Authority(), tmp_path / "trust.p12", tmp_path / "keys.p12"
+    trust.write_bytes(trust_store(authority))
+    keys.write_bytes(key_store(authority.issue("link"), authority))
+    given = {
+        "security.protocol": "SASL_SSL",
+        "sasl.mechanism": "OAUTHBEARER",
+        "sasl.oauthbearer.token.endpoint.url": "https://127.0.0.1/token",
+        "sasl.jaas.config": f"""Module required clientId="link" clientSecret='a"b'
+            ssl.truststore.location="{trust}" ssl.truststore.password="{PASSWORD}"
+            ssl.keystore.location="{keys}" ssl.keystore.password="{PASSWORD}";""",
+    }
+
+    moved = portable(given)
+    trust.unlink()
+    keys.unlink()
+
+    login = security_arguments(moved)["sasl_oauth_token_provider"]._login
+    assert (login.client_secret, login.trust.pem.encode()) == ('a"b', authority.certificate)
+    assert login.identity.key_pem
 
 
 @pytest.mark.parametrize(

@@ -104,6 +104,11 @@ def unused_prefixes(protocol: str) -> tuple[str, ...]:
     return tuple(f"{layer}." for layer in ("sasl", "ssl") if layer.upper() not in protocol.upper())
 
 
+def is_ignored(key: str) -> bool:
+    """Whether a valid security property only concerns Java's client."""
+    return bool(_JAVA_TUNING.fullmatch(key) or _JAVA_CODE.fullmatch(key))
+
+
 def check_spelling(key: str) -> None:
     """Raises `InvalidConfigurationError` if the key is nearly that of a security property."""
     is_known = key in _KEYS or key == "ssl.crl.location"  # only librdkafka has that one

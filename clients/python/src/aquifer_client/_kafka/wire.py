@@ -94,8 +94,10 @@ class Connections(Generic[L]):
         *,
         address_option: str = "--bootstrap",
         if_silent: str = "check the address, or increase --timeout",
+        has_login_options: bool = True,
     ) -> None:
-        """`address_option` and `if_silent` go into the remedies of errors."""
+        """The keyword arguments go into the remedies of errors. Without `has_login_options`, only a file sets the login."""
+        self._has_login_options = has_login_options
         self._address_option = address_option
         self._if_silent = if_silent
         self.security = security
@@ -167,17 +169,20 @@ class Connections(Generic[L]):
     @contextmanager
     def _translated(self, address: Address) -> Iterator[None]:
         where = f"broker at {address_text(address)}"
+        or_property, tls_ca_or = (
+            (" or --property", "--tls-ca or ") if self._has_login_options else ("", "")
+        )
         closed = UnavailableError(
             f"{where}: it closed the {self.security.protocol} connection; if its listener uses another"
-            " protocol or needs a login, set that with --command-config or --property",
+            f" protocol or needs a login, set that with --command-config{or_property}",
             reason=ErrorReason.PEER_UNAVAILABLE,
         )
         try:
             yield
         except ssl.SSLCertVerificationError as error:
             raise UnauthenticatedError(
-                f"{where}: its certificate is not trusted ({error.verify_message}); check --tls-ca"
-                " or ssl.truststore.location"
+                f"{where}: its certificate is not trusted ({error.verify_message});"
+                f" check {tls_ca_or}ssl.truststore.location"
             ) from error
         except errors.UnsupportedSaslMechanismError as error:
             raise UnauthenticatedError(
