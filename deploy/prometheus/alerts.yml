@@ -159,6 +159,14 @@ groups:
           summary: "aquifer status fails with {{ $value }} findings of the kind {{ $labels.aquifer_finding_code }}"
           description: "`aquifer status` reports an error. Run it, and look up the finding (docs/operate/failures.md#symptoms-and-findings)."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
+      - alert: AquiferLinkBehind
+        expr: max by (aquifer_finding_code) (aquifer_health_findings{aquifer_finding_code=~"link_behind|link_too_late"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "a link does not keep up with its source: {{ $labels.aquifer_finding_code }}"
+          description: "A link does not keep up with its source. Run `aquifer link status`. Raise the link's `--rate`, or the source's retention."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferShardsUnserved
         expr: max(aquifer_cluster_shards_unserved) > 0
         for: 1m

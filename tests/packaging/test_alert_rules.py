@@ -69,6 +69,12 @@ CASES = [
             'aquifer_health_findings{aquifer_finding_code="offsets_missing",aquifer_finding_severity="error"}': "0x35 1x5"
         },
     ),
+    (
+        "AquiferLinkBehind",
+        {
+            'aquifer_health_findings{aquifer_finding_code="link_behind",aquifer_finding_severity="warning"}': "0x25 1x15"
+        },
+    ),
     ("AquiferShardsUnserved", {"aquifer_cluster_shards_unserved": "0x35 1x5"}),
     ("AquiferCoordinatorBusy", {LOAD % (1, "a"): "0.3x40"}),
     ("AquiferShardBusy", {LOAD % (0, "a"): "0.8x40"}),

@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack
 import pytest
 from aquifer_admin.kafka.cluster import KafkaCluster
 from aquifer_admin.kafka.settings import Security
+from aquifer_admin.links.companions import GroupComparison, compare_configs
 from aquifer_admin.links.verification import compare_topics
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.config.broker_config import BrokerConfig
@@ -18,6 +19,7 @@ from fixtures.broker.node import broker_properties
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
+from fixtures.stack.read_replica import Served
 
 
 class Side:
@@ -70,6 +72,49 @@ async def test_differences_and_lag_are_told_apart(sides):
         (0, 3, 0, "the records at offset 1 differ"),
     ]
     assert (await compared(last=1))[2] == (2, 3, 0, None)
+
+
+async def test_a_copy_that_is_ahead_of_its_source_differs_until_it_is_promoted(sides):
+    source, copy = sides
+    await source.write("longer", "a=1", retention_ms="-1")
+    await copy.write("longer", "a=1 b=2", retention_ms="-1")
+    await source.write("cut", "a=1 b=2", retention_ms="-1")
+    await (await copy.write("cut", "a=1 b=2", retention_ms="-1")).delete_records(1)
+    names = ["longer", "cut"]
+
+    async def differences(copying):
+        results = await compare_topics(source.cluster, copy.cluster, names, copying=copying)
+        return [row.difference for row in results]
+
+    assert await differences(()) == [None, None]
+    assert await differences(names) == [
+        "the copy ends at offset 2, and the source already at 1",
+        "the copy starts at offset 1, and the source already at 0",
+    ]
+
+
+async def test_configs_and_group_offsets_are_compared(sides):
+    source, copy = sides
+    await source.write("t", "a=1 b=2 c=3", retention_ms="-1", unclean_leader_election_enable="true")
+    await copy.write("t", "a=1 b=2 c=3", retention_ms="-1", max_message_bytes="5000")
+    for side, offsets in (
+        (source, {"same": 2, "behind": 2, "further": 2, "missing": 2, "other": 2}),
+        (copy, {"same": 2, "behind": 1, "further": 3}),
+    ):
+        for group, offset in offsets.items():
+            await Served(f"127.0.0.1:{side.address[1]}", "t", 0).commit(group, offset)
+    groups = GroupComparison(["t"], lambda group: group != "other")
+    await groups.read_source(source.cluster)
+    copy.cluster.timeout_s = 0
+
+    [config] = await compare_configs(source.cluster, copy.cluster, ["t"])
+    assert config.difference == "max.message.bytes is 5000 here, and 1048588 at the source"
+    found = await groups.compare(source.cluster, copy.cluster)
+    assert {row.subject: (row.difference, row.is_expected) for row in found} == {
+        "behind": ("t-0 has offset 1 here, and 2 at the source", False),
+        "further": ("t-0 has offset 3 here, and 2 at the source", True),
+        "missing": ("t-0 has no offset here, and 2 at the source", False),
+    }
 
 
 async def test_a_link_reads_offsets_epochs_configs_and_batches(sides):

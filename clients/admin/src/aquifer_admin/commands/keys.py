@@ -4,11 +4,12 @@ from dataclasses import asdict
 from typing import Annotated, Final
 
 import typer
+from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_admin.services.connection import Session
-from aquifer_admin.store.keys import read_key_usage, rewrap_key, rewrap_trash
+from aquifer_admin.store.keys import read_key_usage, read_link_keys, rewrap_key, rewrap_trash
 from aquifer_admin.terminal.command import command
-from aquifer_admin.terminal.render import Column, Report, stacked, stages, table
+from aquifer_admin.terminal.render import Column, Report, stacked, stages, table, with_notices
 from aquifer_admin.terminal.segment_reports import rewrapped_report
 
 app = typer.Typer(help="Find and retire encryption keys.", no_args_is_help=True)
@@ -39,11 +40,12 @@ async def usage(
     verdict = f"Active: {', '.join(found.active) or 'none'}."
     if key is not None:
         verdict += f" Key {key!r} is still needed." if needed else f" Nothing needs key {key!r}."
-    return Report(
+    report = Report(
         document={"key_id": key, "needed": needed, "active": found.active, "usage": rows},
         body=stacked(table("Key usage", _USAGE, rows), verdict),
         exit_code=int(bool(needed)),
     )
+    return with_notices(report, found.notices)
 
 
 @command(app, "rewrap")
@@ -56,7 +58,13 @@ async def rewrap(
         outcomes, files, mirrored = await rewrap_key(session, key, progress)
     trashed = await rewrap_trash(session, key)
     report = rewrapped_report(outcomes)
-    return Report(
+    logins, notices = await read_link_keys(session)
+    notices += (
+        f"The login of link {name} still needs the key; run `aquifer link alter {shell_arguments(name, options='--command-config FILE')}`."
+        for name, key_id in logins.items()
+        if key_id == key
+    )
+    whole = Report(
         document={
             **report.document,
             "wal_files_rewrapped": files,
@@ -71,3 +79,4 @@ async def rewrap(
         ),
         exit_code=report.exit_code,
     )
+    return with_notices(whole, notices)

@@ -1,30 +1,45 @@
 """`aquifer link`: copy topics from a Kafka cluster with their offsets, and take them over."""
 
-from collections.abc import Sequence
+import sys
+import time
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.cluster_metadata._links import SKIPPABLE
+from aquifer_core.cluster_metadata._links import GROUPS, SKIPPABLE, LinkPatterns
+from aquifer_core.errors import AquiferError
 from aquifer_core.text.amounts import as_bytes, as_duration
+from aquifer_core.text.escaping import shortened
 from rich.console import RenderableType
 
 from aquifer_admin.kafka.cluster import connect
+from aquifer_admin.kafka.failures import extended
 from aquifer_admin.kafka.settings import ClientSettings
+from aquifer_admin.links.companions import GroupComparison, Mismatch, compare_configs
 from aquifer_admin.links.definition import LinkOptions, alter_link, create_link
 from aquifer_admin.links.promotion import chosen_topics, promote
 from aquifer_admin.links.source import connect_source, source_settings
 from aquifer_admin.links.status import LinkStatus, link_status, read_link, read_links
-from aquifer_admin.links.verification import compare_topics
+from aquifer_admin.links.verification import Comparison, compare_topics
 from aquifer_admin.output.values import as_count, counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.columns import PARTITION, TOPIC
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
 from aquifer_admin.terminal.prompts import YesOption, confirm
-from aquifer_admin.terminal.render import Column, Report, stacked, stages, table, with_notices
+from aquifer_admin.terminal.render import (
+    Column,
+    Report,
+    print_aside,
+    sentences,
+    stacked,
+    stages,
+    table,
+    with_notices,
+)
 from aquifer_admin.terminal.units import bytes_per_second, duration_ms, seconds
 
 app = typer.Typer(
@@ -32,12 +47,20 @@ app = typer.Typer(
     no_args_is_help=True,
 )
 
+_SAY_WAITING_S: Final = 5.0
+_DIFFERENCE: Final = Column(key="difference", header="DIFFERENCE", wraps=True, bad=bool)
 _LAG: Final = Column(key="lag", header="LAG", show=as_count, justify="right")
 _TOPICS: Final = (
     TOPIC,
     Column(key="state", header="STATE", bad=lambda state: state == "refused"),
     Column(key="copied_offsets", header="COPIED", show=as_count, justify="right"),
     _LAG,
+    Column(
+        key="percent",
+        header="DONE",
+        show=lambda value: "-" if value is None else f"{value} %",
+        justify="right",
+    ),
     Column(
         key="behind_ms",
         header="BEHIND",
@@ -52,7 +75,7 @@ _COMPARED: Final = (
     Column(key="start_offset", header="FROM", justify="right"),
     Column(key="end_offset", header="UNTIL", justify="right"),
     _LAG,
-    Column(key="difference", header="DIFFERENCE", wraps=True, bad=bool),
+    _DIFFERENCE,
 )
 
 LinkArgument = Annotated[str, typer.Argument(metavar="LINK", help="Name of the link.")]
@@ -76,7 +99,21 @@ PatternOption = Annotated[
     typer.Option(
         "--topics",
         metavar="PATTERN",
-        help="A regular expression for whole topic names. A new link takes all topics by default.",
+        help="A regular expression (RE2) for whole topic names. A new link takes all topics by default.",
+    ),
+]
+ExcludeOption = Annotated[
+    str | None,
+    typer.Option(
+        "--exclude", metavar="PATTERN", help="Leave out the topics that match this; '' for none."
+    ),
+]
+GroupsOption = Annotated[
+    str | None,
+    typer.Option(
+        "--groups",
+        metavar="PATTERN",
+        help="Copy the offsets of the groups that match this. A new link takes all groups by default.",
     ),
 ]
 RateOption = Annotated[
@@ -94,7 +131,7 @@ DelayOption = Annotated[
         "--delay",
         parser=duration_ms,
         metavar="DURATION",
-        help="How long new records are gathered for one segment. A new link has 30s by default.",
+        help="How long new records are gathered for one segment. By default 30s, rising to 10m with the number of busy partitions.",
     ),
 ]
 SkipOption = Annotated[
@@ -115,6 +152,8 @@ async def create(
     source: SourceOption = None,
     command_config: LoginOption = None,
     topics: PatternOption = None,
+    exclude: ExcludeOption = None,
+    groups: GroupsOption = None,
     rate: RateOption = None,
     delay_ms: DelayOption = None,
     skip: SkipOption = None,
@@ -125,10 +164,16 @@ async def create(
     """
     await session.metadata.snapshot()  # refuses a read replica
     await create_link(
-        session, name, LinkOptions(source, command_config, topics, rate, delay_ms, _kinds(skip))
+        session,
+        name,
+        LinkOptions(source, command_config, topics, exclude, groups, rate, delay_ms, _kinds(skip)),
     )
     found = await read_link(session.metadata, name, session.options.timeout_s)
-    notices = [] if found.HasField("report") else ["No manager has taken the link up yet."]
+    notices = (
+        []
+        if found.HasField("report")
+        else ["No manager has reported on the link yet. If that lasts, see `aquifer status`."]
+    )
     return with_notices(_report([link_status(found)]), notices)
 
 
@@ -140,12 +185,16 @@ async def alter(
     source: SourceOption = None,
     command_config: LoginOption = None,
     topics: PatternOption = None,
+    exclude: ExcludeOption = None,
+    groups: GroupsOption = None,
     rate: RateOption = None,
     delay_ms: DelayOption = None,
     skip: SkipOption = None,
 ) -> Report:
     """Change a link's options, or its login. Topics that it already copies stay."""
-    options = LinkOptions(source, command_config, topics, rate, delay_ms, _kinds(skip))
+    options = LinkOptions(
+        source, command_config, topics, exclude, groups, rate, delay_ms, _kinds(skip)
+    )
     if all(value is None for value in options):
         raise typer.BadParameter("give an option to change, such as --rate")
     await alter_link(session, name, options)
@@ -201,43 +250,43 @@ async def verify(
         ),
     ] = None,
 ) -> Report:
-    """Read both sides, and compare the offsets that both have; exit code 1 if they differ.
+    """Read both sides, and compare their records, configs and group offsets; exit code 1 if they differ.
 
-    A compacted topic must have the same latest record for each key.
+    Records that have not arrived yet are no difference, and neither is a group that has read on here. A compacted topic must have the same latest record for each key.
     """
     found = await read_link(session.metadata, name)
     link, status = found.link, link_status(found)
-    names, settings = (
-        chosen_topics(status, topics or ()),
-        source_settings(link, source, command_config),
-    )
-    async with (
-        connect_source(session, settings, link.source_cluster_id) as theirs,
-        connect(session, ClientSettings.read(target, target_config)) as ours,
-    ):
+    names = chosen_topics(status, topics or ())
+    settings = source_settings(link, source, command_config)
+    copying = {row.topic for row in status.topics if row.state == "copying"}
+    groups = GroupComparison(names, LinkPatterns(link.topics, groups=link.groups).has_group)
+    async with AsyncExitStack() as stack:
+        theirs = await stack.enter_async_context(
+            connect_source(session, settings, link.source_cluster_id)
+        )
+        try:
+            own = ClientSettings.read(target, target_config, option="--target")
+            ours = await stack.enter_async_context(connect(session, own))
+        except AquiferError as error:
+            options = "for this cluster, use --target and --target-command-config"
+            raise extended(error, options) from error
         if ours.cluster_id != (await session.metadata.snapshot()).cluster_id:
             raise typer.BadParameter(
                 "it leads to another cluster than --metadata", param_hint="--target"
             )
+        if GROUPS not in link.skipped:
+            await groups.read_source(theirs)
         with stages() as progress:
-            results = await compare_topics(theirs, ours, names, last=last, progress=progress)
-    promoted = {row.topic for row in status.topics if row.state != "copying"}
+            results = await compare_topics(
+                theirs, ours, names, last=last, copying=copying, progress=progress
+            )
+        of_groups = await groups.compare(theirs, ours)
+        # A promoted topic's configs are this cluster's own.
+        configs = await compare_configs(theirs, ours, sorted(copying.intersection(names)))
     for result in results:
-        if result.lag and result.topic in promoted and not result.difference:
+        if result.lag and result.topic not in copying and not result.difference:
             result.difference = "the source has offsets that were not copied before the promotion"
-    rows, differing = list(map(asdict, results)), sum(bool(row.difference) for row in results)
-    offsets = sum(row.end_offset - row.start_offset for row in results)
-    verdict = f"Both sides are the same in {counted(offsets, 'offset')}."
-    if lag := sum(row.lag for row in results):
-        verdict += f" The source has {lag:,} more."
-    return Report(
-        document={"ok": not differing, "partitions": rows},
-        body=stacked(
-            table("Compared", _COMPARED, rows),
-            f"Found {counted(differing, 'difference')}." if differing else verdict,
-        ),
-        exit_code=int(bool(differing)),
-    )
+    return _verdict(results, configs, of_groups, groups.count)
 
 
 @command(app, "promote")
@@ -288,14 +337,28 @@ async def promote_topics(
                 connect_source(session, settings, before.source_cluster_id)
             )
         blockers = await promote(
-            session.metadata, before, names, force=force, fenced=fenced, wait_s=wait_s
+            session.metadata,
+            before,
+            names,
+            force=force,
+            fenced=fenced,
+            wait_s=wait_s,
+            on_wait=_waiting(),
         )
     after = link_status(await read_link(session.metadata, name))
     wanted = set(names)
     rows = [asdict(row) for row in after.topics if row.topic in wanted]
     return Report(
-        document={"ok": not blockers, "link": name, "topics": rows, "blockers": blockers},
-        body=_table(after, names),
+        document={
+            "ok": not blockers,
+            "link": name,
+            "topics": rows,
+            "blockers": blockers,
+            "not_copied": _not_copied(after),
+        },
+        body=stacked(
+            _table(after, names), *(f"Not copied: {what}." for what in _not_copied(after))
+        ),
         exit_code=int(bool(blockers)),
         errors=[f"not promoted: {blocker}" for blocker in blockers],
     )
@@ -323,6 +386,61 @@ async def delete(
     )
 
 
+def _waiting() -> Callable[[Sequence[str]], None]:
+    """Returns a function that now and then tells a terminal what a promotion waits for."""
+    said_s = time.monotonic()
+
+    def say(blockers: Sequence[str]) -> None:
+        nonlocal said_s
+        if sys.stderr.isatty() and time.monotonic() - said_s >= _SAY_WAITING_S:
+            said_s = time.monotonic()
+            print_aside(sentences([f"Waiting: {blocker}" for blocker in blockers[:3]]))
+
+    return say
+
+
+def _verdict(
+    results: Sequence[Comparison],
+    configs: Sequence[Mismatch],
+    groups: Sequence[Mismatch],
+    group_count: int,
+) -> Report:
+    differing = sum(bool(row.difference) for row in results)
+    differing += sum(not row.is_expected for row in (*configs, *groups))
+    offsets = counted(sum(row.end_offset - row.start_offset for row in results), "offset")
+    verdict = f"Both sides are the same in {offsets} and {counted(max(0, group_count - len(groups)), 'group')}."
+    if lag := sum(row.lag for row in results):
+        verdict += f" The source has {counted(lag, 'more offset')}."
+    partitions = list(map(asdict, results))
+    config_rows = [{"topic": row.subject, "difference": row.difference} for row in configs]
+    group_rows = [
+        {"group": row.subject, "difference": row.difference, "expected": row.is_expected}
+        for row in groups
+    ]
+    tables = [table("Compared", _COMPARED, partitions)]
+    if config_rows:
+        tables.append(table("Configs", (TOPIC, _DIFFERENCE), config_rows))
+    if group_rows:
+        columns = (Column(key="group", header="GROUP"), Column(key="expected", header="EXPECTED"))
+        tables.append(table("Groups", (*columns, _DIFFERENCE), group_rows))
+    return Report(
+        document={
+            "ok": not differing,
+            "partitions": partitions,
+            "configs": config_rows,
+            "groups": group_rows,
+        },
+        body=stacked(
+            *tables, f"Found {counted(differing, 'difference')}." if differing else verdict
+        ),
+        exit_code=int(bool(differing)),
+    )
+
+
+def _not_copied(link: LinkStatus) -> list[str]:
+    return [*link.skipped, *link.not_copied]
+
+
 def _kinds(text: str | None) -> list[str] | None:
     return (
         None
@@ -345,11 +463,14 @@ def _report(links: Sequence[LinkStatus]) -> Report:
         parts.append(_table(link))
         if link.name:
             rate = link.max_bytes_per_second
+            scope = f" but not {shortened(link.excluded_topics)}" if link.excluded_topics else ""
+            scope += f", and the groups that match {shortened(link.groups)}" if link.groups else ""
+            scope += f", every {as_duration(link.delay_ms)}" if link.delay_ms else ""
             parts.append(
-                f"It copies the topics that match {link.pattern}{f' at up to {as_bytes(rate)}/s' if rate else ''}."
+                f"It copies the topics that match {shortened(link.pattern)}{scope}{f', at up to {as_bytes(rate)}/s' if rate else ''}."
                 f" Its manager has read {as_bytes(link.broker_bytes)} from brokers and {as_bytes(link.bucket_bytes)} from the bucket."
             )
-        parts += (f"Not copied: {what}." for what in (*link.skipped, *link.not_copied))
+        parts += (f"Not copied: {what}." for what in _not_copied(link))
         parts += finding_lines(link.findings)
     has_error = any(finding.is_error for link in links for finding in link.findings)
     return Report(

@@ -13,6 +13,7 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
     TopicResult,
 )
+from aquifer_core.config._linked import link_of
 from aquifer_core.config.declared import implied_of
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
@@ -78,6 +79,7 @@ _PARTITION = (
     Column(key="isr", header="ISR"),
 )
 _DISKLESS = Column(key="diskless_mode", header="DISKLESS")
+_LINK = Column(key="link", header="LINK")
 _CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (TOPIC, TOPIC_ID)
@@ -103,7 +105,7 @@ async def list_topics(
     found = [(topic, view) for view in views for topic in view.snapshot.topics]
     found.sort(key=lambda pair: pair[0].name)
     rows = [_row(topic, view) for topic, view in found]
-    shown = [*_TOPIC, *_used((_DISKLESS, _CLUSTER), rows)]
+    shown = [*_TOPIC, *_used((_DISKLESS, _LINK, _CLUSTER), rows)]
     notices: Sequence[str] = clusters.notices
     if sizes:
         extents = await _read_sizes(session, clusters, None)
@@ -134,7 +136,7 @@ async def describe(
             reason=ErrorReason.TOPIC_NOT_FOUND,
         )
     row |= _topic_sizes(found, measured)
-    columns = _used((*_TOPIC, _DISKLESS, _CLUSTER, *_SIZES, _CONFIGS), [row])
+    columns = _used((*_TOPIC, _DISKLESS, _LINK, _CLUSTER, *_SIZES, _CONFIGS), [row])
     if view.kafka_cluster_id is None and (implied := implied_of(found.configs)):
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
@@ -150,7 +152,9 @@ async def describe(
         table("Partitions", (*_PARTITION, *sizes), partitions, caption=caption),
     )
     document = {"topic": {**row, "partitions": partitions}} | _notices(extents.notices)
-    return Report(document=document, body=body)
+    linked = link_of(found.configs)
+    notices = [f"The {linked.refusal(found.name)}."] if linked else []
+    return with_notices(Report(document=document, body=body), notices)
 
 
 @command(app, "create", kafka_tool="kafka-topics.sh")

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, WalLimits
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config._linked import link_of
 from aquifer_core.config.topic import (
     REMOTE_STORAGE_ENABLE,
     diskless_mode,
@@ -123,6 +124,12 @@ class TopicExtents:
     def kafka_cluster_id(self) -> str | None:
         """The id of the Apache Kafka cluster that is known to have the topic."""
         return self.cluster.kafka_cluster_id if self.cluster else None
+
+    @property
+    def link(self) -> str | None:
+        """The name of the link whose read-only copy the topic is."""
+        linked = link_of(self.layout.configs) if self.layout else None
+        return linked.link if linked else None
 
     @property
     def has_settings(self) -> bool:

@@ -51,8 +51,10 @@ class ClientSettings:
         bootstrap: str | None = None,
         file: Path | None = None,
         properties: Sequence[str] | None = None,
+        *,
+        option: str = "--bootstrap",
     ) -> Self:
-        """Reads the values of `--bootstrap`, `--command-config` and `--property`.
+        """Reads the values of `--bootstrap`, `--command-config` and `--property`. Errors call the first one `option`.
 
         Raises:
             InvalidConfigurationError: one is malformed. The message has no secret.
@@ -73,7 +75,7 @@ class ClientSettings:
         servers = merged.pop(_BOOTSTRAP, bootstrap)
         security = security_of(merged)
         return cls(
-            bootstrap=() if servers is None else parse_addresses(servers),
+            bootstrap=() if servers is None else parse_addresses(servers, option),
             security=security,
             tuning=for_librdkafka({key: merged[key] for key in merged if key not in security}),
         )
@@ -121,14 +123,14 @@ def _implied(properties: Mapping[str, str], tls: TlsClientSettings | None, liste
     return "SSL" if properties or (tls and listener != "PLAINTEXT") else "PLAINTEXT"
 
 
-def parse_addresses(text: str) -> tuple[Address, ...]:
+def parse_addresses(text: str, option: str = "--bootstrap") -> tuple[Address, ...]:
     """Parses a comma-separated list; raises `InvalidConfigurationError`."""
     found = []
     for part in [address.strip() for address in text.split(",") if address.strip()] or [""]:
         match = _ADDRESS.fullmatch(part)
         if match is None or not 0 < int(match[3]) < 65_536:
             raise InvalidConfigurationError(
-                f"invalid broker address {quotable(part)!r}; --bootstrap and {_BOOTSTRAP} take a"
+                f"invalid broker address {quotable(part)!r}; {option} and {_BOOTSTRAP} take a"
                 " comma-separated list of host:port"
             )
         found.append((match[1] or match[2], int(match[3])))

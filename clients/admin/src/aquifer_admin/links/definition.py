@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import DEFAULT_DELAY_MS, PLAIN_PROPERTIES, login_purpose
+from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES, LinkPatterns, login_purpose
 from aquifer_core.errors import InvalidRequestError
 
 from aquifer_admin.kafka.settings import Security
@@ -21,6 +21,8 @@ class LinkOptions(NamedTuple):
     source: str | None
     command_config: Path | None
     topics: str | None
+    excluded_topics: str | None
+    groups: str | None
     max_bytes_per_second: int | None
     delay_ms: int | None
     skipped: Sequence[str] | None
@@ -28,7 +30,7 @@ class LinkOptions(NamedTuple):
 
 async def create_link(session: Session, name: str, options: LinkOptions) -> None:
     """Creates a link to the cluster that answers at the source's address."""
-    link = pb.Link(name=name, topics=".*", delay_ms=DEFAULT_DELAY_MS)
+    link = pb.Link(name=name, topics=".*")
     _apply(link, options)
     with requiring_links():
         sealed = await _sign_in(session, link, options)
@@ -51,6 +53,11 @@ async def alter_link(session: Session, name: str, options: LinkOptions) -> None:
 def _apply(link: pb.Link, options: LinkOptions) -> None:
     if options.topics is not None:
         link.topics = options.topics
+    if options.excluded_topics is not None:
+        link.excluded_topics = options.excluded_topics
+    if options.groups is not None:
+        link.groups = options.groups
+    LinkPatterns(link.topics, link.excluded_topics, link.groups)
     if options.max_bytes_per_second is not None:
         link.max_bytes_per_second = options.max_bytes_per_second
     if options.delay_ms is not None:

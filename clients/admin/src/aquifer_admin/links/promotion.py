@@ -2,7 +2,7 @@
 
 import asyncio
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
@@ -45,11 +45,13 @@ async def promote(
     force: bool,
     fenced: KafkaCluster | None,
     wait_s: float,
+    on_wait: Callable[[Sequence[str]], None],
 ) -> list[str]:
     """Promotes topics. Returns what still stands in the way after the wait; the request is then withdrawn.
 
     Args:
         fenced: The source, if writes to the topics are to be denied there. Those that are not promoted are left as they were.
+        on_wait: Gets the blockers after each poll that has not ended the wait.
     """
     promotion = pb.Promotion(id=uuid.uuid4().hex, topics=topics, force=force)
     fences = await _missing_fences(fenced, topics) if fenced else []
@@ -76,6 +78,7 @@ async def promote(
             state = await metadata.promote_link(name=status.name, promotion=promotion)
             if state.done or loop.time() >= deadline_s:
                 break
+            on_wait(state.blockers)
             await asyncio.sleep(POLL_S)
     except (AquiferError, asyncio.CancelledError):
         await give_up()

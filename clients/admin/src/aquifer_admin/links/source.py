@@ -25,7 +25,10 @@ async def connect_source(
 
     timeout_s = session.options.timeout_s
     connections = Connections(
-        Security(settings.security, None), timeout_s, address_option="--source"
+        Security(settings.security, None),
+        timeout_s,
+        address_option="--source",
+        has_login_options=False,
     )
     try:
         source = KafkaCluster(
@@ -52,7 +55,7 @@ def source_settings(link: pb.Link, source: str | None, file: Path | None) -> Cli
         raise InvalidRequestError(
             f"only managers can read the login of link {link.name!r}; give one for the source with --command-config"
         )
-    given = ClientSettings.read(source, file)
+    given = ClientSettings.read(source, file, option="--source")
     return ClientSettings(
         bootstrap=given.bootstrap or tuple((row.host, row.port) for row in link.bootstrap),
         security=given.security if file else dict(link.properties),

@@ -25,6 +25,7 @@ class TopicStatus:
     Attributes:
         state: A topic is `promoting` from the end of its copy until it takes writes, and `refused` if it has no copy.
         lag: The offsets that the source has and the copy lacks; None until the source has been read.
+        percent: The share of the source's offsets that the copy has, rounded down; None if that is unknown.
         behind_ms: The age of the newest state of the source that the copy has whole; None if that is unknown.
         notes: What keeps it from a promotion, or what a forced one has left behind.
     """
@@ -33,6 +34,7 @@ class TopicStatus:
     state: Literal["copying", "promoting", "promoted", "refused"]
     copied_offsets: int
     lag: int | None
+    percent: int | None = None
     behind_ms: int | None
     notes: Sequence[str]
 
@@ -43,6 +45,8 @@ class LinkStatus:
 
     Attributes:
         name: Empty for topics whose link no longer exists.
+        excluded_topics, groups: The patterns of `--exclude` and `--groups`; None without the option.
+        delay_ms: The present time between two segments of a partition that has caught up; None before the first report.
         key_id: The key that its login is sealed with; None if the login has no secret.
     """
 
@@ -50,8 +54,10 @@ class LinkStatus:
     source: str
     source_cluster_id: str
     pattern: str
+    excluded_topics: str | None
+    groups: str | None
     max_bytes_per_second: int | None
-    delay_ms: int
+    delay_ms: int | None
     skipped: Sequence[str]
     key_id: str | None
     broker_bytes: int
@@ -104,8 +110,10 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
         source=",".join(address_text((row.host, row.port)) for row in link.bootstrap),
         source_cluster_id=link.source_cluster_id,
         pattern=link.topics,
+        excluded_topics=link.excluded_topics or None,
+        groups=link.groups or None,
         max_bytes_per_second=link.max_bytes_per_second or None,
-        delay_ms=link.delay_ms,
+        delay_ms=link.delay_ms if link.HasField("delay_ms") else report.delay_ms or None,
         skipped=list(link.skipped),
         key_id=link.key_id or None,
         broker_bytes=report.broker_bytes,
@@ -114,6 +122,13 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
         topics=sorted(_topics(found), key=lambda row: row.topic),
         findings=list(map(finding_from_pb, found.findings)),
     )
+
+
+def _percent(row: pb.TopicProgress) -> int | None:
+    if not row.lag:
+        return 100 if row.seen_ms else None
+    retained = row.retained_offsets
+    return (retained - row.lag) * 100 // retained if retained >= row.lag else None
 
 
 def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
@@ -128,6 +143,7 @@ def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
             state="copying",
             copied_offsets=row.copied_offsets,
             lag=row.lag if row.seen_ms else None,
+            percent=_percent(row),
             behind_ms=max(0, found.now_ms - row.complete_ms) if row.complete_ms else None,
             notes=list(filter(None, [row.problem or row.blocker])),
         )

@@ -2,7 +2,7 @@
 
 import asyncio
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -42,9 +42,10 @@ async def compare_topics(
     names: Sequence[str],
     *,
     last: int | None = None,
+    copying: Collection[str] = (),
     progress: Progress = unobserved,
 ) -> list[Comparison]:
-    """Compares every partition, or only the `last` offsets of each."""
+    """Compares every partition, or only the `last` offsets of each. The topics in `copying` must also have no other bounds than the source allows."""
     results: list[Comparison] = []
     pairs: list[tuple[Comparison, _Pair]] = []
     for name in names:
@@ -67,6 +68,8 @@ async def compare_topics(
         async with slots:
             try:
                 await pair.compare(result, last)
+                if result.topic in copying and not result.difference:
+                    result.difference = await pair.compare_bounds()
             except AquiferError as error:
                 result.difference = f"it cannot be read: {error.message}"
         advance(1)
@@ -104,6 +107,16 @@ class _Pair:
                         raise
         finally:
             self._latest = ({}, {})
+
+    async def compare_bounds(self) -> str | None:
+        """A copy follows its source, so neither of its bounds may be ahead. Read them at the copy first."""
+        source, copy = self._cursors
+        start, end = await copy.listed(EARLIEST), await copy.listed(LATEST)
+        if end > (stable := await source.listed(LATEST)):
+            return f"the copy ends at offset {end}, and the source already at {stable}"
+        if start > (first := await source.listed(EARLIEST)):
+            return f"the copy starts at offset {start}, and the source already at {first}"
+        return None
 
     async def _difference(self, offsets: range) -> str | None:
         source, copy = self._cursors

@@ -7,6 +7,7 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer.storage.v1 import remote_storage_service_pb2 as storage_pb2
 from aquifer_core.capabilities.task_pauses import TaskPause
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo, TopicResult
+from aquifer_core.config._linked import link_of
 from aquifer_core.config.declared import declared_factor, operator_configs
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, diskless_mode
 from aquifer_core.metadata_manager import SegmentEvent
@@ -80,7 +81,7 @@ def store_check(result: storage_pb2.CheckStoreResponse) -> Document:
 
 
 def topic(described: TopicInfo) -> Document:
-    """A topic in one line. Only a diskless one has `diskless_mode`."""
+    """A topic in one line. Only a diskless one has `diskless_mode`, and only a read-only copy has `link`."""
     mode = diskless_mode(described.configs)
     replicas = max((len(info.replicas) for info in described.partitions), default=0)
     declared = declared_factor(described.configs) if mode == "coordinator" else None
@@ -92,6 +93,7 @@ def topic(described: TopicInfo) -> Document:
         "leaderless_partitions": sum(partition.leader < 0 for partition in described.partitions),
         "tiered": described.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
         **({"diskless_mode": mode} if mode else {}),
+        **({"link": linked.link} if (linked := link_of(described.configs)) else {}),
         "configs": dict(sorted(operator_configs(described.configs).items())),
         "remote_segments": None,
         "remote_bytes": None,

@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core.errors import PreconditionError
+from aquifer_core.errors import AquiferError, PreconditionError
 
 from aquifer_admin.links.status import read_links
 from aquifer_admin.output.errors import UsageError
@@ -30,10 +30,11 @@ class References:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyUsage:
-    """What needs each key. `active` has the keys that any storage service wrote with before or after the count."""
+    """What needs each key. `active` has the keys that any storage service wrote with before or after the count, and `notices` what was not examined."""
 
     active: list[str]
     references: list[References]
+    notices: list[str]
 
     def needs(self, key_id: str) -> bool:
         """Whether the key must be kept."""
@@ -56,17 +57,30 @@ async def read_key_usage(session: Session, progress: Progress = unobserved) -> K
             counts[reference.key_id, reference.kind] += 1
             examples.setdefault((reference.key_id, reference.kind), reference.object_key)
             advance(1)
-    for link in await read_links(session.metadata):
-        if link.key_id:
-            counts[link.key_id, "link login"] += 1
-            examples.setdefault((link.key_id, "link login"), link.name)
+    logins, notices = await read_link_keys(session)
+    for name, key_id in logins.items():
+        counts[key_id, "link login"] += 1
+        examples.setdefault((key_id, "link login"), name)
     return KeyUsage(
         active=sorted(active | await _active_keys(session)),
         references=[
             References(key_id=key_id, kind=kind, objects=count, example=examples[key_id, kind])
             for (key_id, kind), count in sorted(counts.items())
         ],
+        notices=notices,
     )
+
+
+async def read_link_keys(session: Session) -> tuple[dict[str, str], list[str]]:
+    """Returns the key of each link's login by the link's name, or else a notice.
+
+    Keys can be retired without the metadata service, because a login can always be given again.
+    """
+    try:
+        links = await read_links(session.metadata)
+    except AquiferError as error:
+        return {}, [f"The logins of links were not examined: {error.message}."]
+    return {link.name: link.key_id for link in links if link.key_id}, []
 
 
 async def rewrap_key(

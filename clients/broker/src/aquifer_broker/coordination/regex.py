@@ -4,6 +4,7 @@ import functools
 from typing import Any, Final
 
 from aquifer_core.bounds.coordination import REGEX_EXPANSIONS, REGEX_LENGTH, REGEX_PROGRAM
+from aquifer_core.text._patterns import compile_pattern
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.coordination.limits import GroupError, check
@@ -24,18 +25,9 @@ def checked_regex(regex: str) -> Any:
 @functools.lru_cache(maxsize=32)
 def compiled_regex(regex: str) -> Any:
     """Compiles a regex with RE2, which the protocol prescribes. Matching takes time in proportion to the compiled size."""
-    import re2  # noqa: PLC0415 - most brokers never need the native library
-
-    options = re2.Options()
-    options.log_errors = False
-    options.max_mem = 1 << 20
-    # With captures, memory grows with the square of the number of groups.
-    options.never_capture = True
     try:
-        compiled = re2.compile(regex, options)
-    except re2.error:
+        return compile_pattern(regex)
+    except ValueError:
         raise GroupError(
             _INVALID, "the regex is not a valid RE2 expression, or compiles to over 1 MiB"
         ) from None
-    re2.purge()  # Its own cache would keep 128 programs.
-    return compiled

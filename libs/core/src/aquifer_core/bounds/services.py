@@ -17,6 +17,9 @@ SOURCE_RANGES: Final = Bound(
 )
 LINKS: Final = Bound("Links", 100, "links", "Delete one.")
 LINK_TOPICS: Final = Bound("Topics of a link", 5_000, "topics", "Split the pattern among links.")
+LINK_PATTERN: Final = Bound(
+    "Length of a link's pattern", 32_768, "characters", "Match prefixes, such as `orders-.*`."
+)
 LINK_DEFINITION: Final = Bound(
     "Definition of a link, with its login", 1 << 19, "bytes", "Use a smaller trust store."
 )

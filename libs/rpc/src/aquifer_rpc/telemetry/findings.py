@@ -29,12 +29,15 @@ class FindingsGauge:
 
 
 def _observe(_options: CallbackOptions) -> list[Observation]:
+    # A process can have several gauges, and of equal series only the last would count.
+    totals = Counter[tuple[str, Severity]]()
+    for gauge in list(_GAUGES):
+        totals.update(gauge.counts)
     return [
         Observation(
             count, {semconv.FINDING_CODE.key: code, semconv.FINDING_SEVERITY.key: severity.value}
         )
-        for gauge in list(_GAUGES)
-        for (code, severity), count in gauge.counts.items()
+        for (code, severity), count in totals.items()
     ]
 
 

@@ -687,8 +687,23 @@ HEALTH_FINDINGS: Final = Metric(
     name="aquifer.health.findings",
     unit="{finding}",
     kind=InstrumentKind.GAUGE,
-    doc="Findings in the whole cluster. Every manager reports those of its audit, every metadata replica those of Apache Kafka's brokers, and every console all those of `aquifer status`.",
+    doc="Findings in the whole cluster. Every manager reports those of its audit, every metadata replica those of Apache Kafka's brokers and of links, and every console all those of `aquifer status`.",
     attributes=(FINDING_CODE, FINDING_SEVERITY),
+)
+LINK: Final = Attribute(key="aquifer.link", doc="Name of a link.")
+LINK_LAG: Final = Metric(
+    name="aquifer.link.lag",
+    unit="{record}",
+    kind=InstrumentKind.GAUGE,
+    doc="Offsets that a link's source has and the copies lack. Every metadata replica reports the total.",
+    attributes=(LINK,),
+)
+LINK_BEHIND: Final = Metric(
+    name="aquifer.link.behind",
+    unit="s",
+    kind=InstrumentKind.GAUGE,
+    doc="Age of the newest state of the source that all topics of a link have whole. It also grows while the source or the managers are down.",
+    attributes=(LINK,),
 )
 KAFKA_CLUSTER: Final = Attribute(key="aquifer.kafka.cluster", doc="Id of an Apache Kafka cluster.")
 KAFKA_COPY_LAG_BYTES: Final = Metric(

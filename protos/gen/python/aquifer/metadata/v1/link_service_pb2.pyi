@@ -57,18 +57,24 @@ class Link(_message.Message):
     SKIPPED_FIELD_NUMBER: _builtins.int
     PROPERTIES_FIELD_NUMBER: _builtins.int
     KEY_ID_FIELD_NUMBER: _builtins.int
+    EXCLUDED_TOPICS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Has the form of a topic name."""
     source_cluster_id: _builtins.str
     """The link follows no other cluster."""
     topics: _builtins.str
-    """A regular expression for whole topic names."""
+    """An RE2 expression for whole topic names."""
     max_bytes_per_second: _builtins.int
     """The rate at which records are read; 0 for no limit."""
     delay_ms: _builtins.int
-    """The shortest time between two segments of a partition that has caught up."""
+    """The shortest time between two segments of a partition that has caught up. If absent, it follows the number of busy partitions."""
     key_id: _builtins.str
     """Otherwise they are sealed, and this is the key of the ring that they need."""
+    excluded_topics: _builtins.str
+    """An RE2 expression for the topics to leave out; empty for none."""
+    groups: _builtins.str
+    """An RE2 expression for the groups whose offsets are copied; empty for all."""
     @_builtins.property
     def bootstrap(self) -> _containers.RepeatedCompositeFieldContainer[Global___BrokerAddress]:
         """Brokers of the source."""
@@ -89,16 +95,20 @@ class Link(_message.Message):
         source_cluster_id: _builtins.str = ...,
         topics: _builtins.str = ...,
         max_bytes_per_second: _builtins.int = ...,
-        delay_ms: _builtins.int = ...,
+        delay_ms: _builtins.int | None = ...,
         skipped: _abc.Iterable[_builtins.str] | None = ...,
         properties: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         key_id: _builtins.str = ...,
+        excluded_topics: _builtins.str = ...,
+        groups: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_delay_ms", b"_delay_ms", "delay_ms", b"delay_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bootstrap", b"bootstrap", "delay_ms", b"delay_ms", "key_id", b"key_id", "max_bytes_per_second", b"max_bytes_per_second", "name", b"name", "properties", b"properties", "skipped", b"skipped", "source_cluster_id", b"source_cluster_id", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delay_ms", b"_delay_ms", "bootstrap", b"bootstrap", "delay_ms", b"delay_ms", "excluded_topics", b"excluded_topics", "groups", b"groups", "key_id", b"key_id", "max_bytes_per_second", b"max_bytes_per_second", "name", b"name", "properties", b"properties", "skipped", b"skipped", "source_cluster_id", b"source_cluster_id", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__delay_ms: _TypeAlias = _typing.Literal["delay_ms"]  # noqa: Y015
+    _WhichOneofArgType__delay_ms: _TypeAlias = _typing.Literal["_delay_ms", b"_delay_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__delay_ms) -> _WhichOneofReturnType__delay_ms | None: ...
 
 Global___Link: _TypeAlias = Link  # noqa: Y015
 
@@ -265,6 +275,8 @@ class LinkReport(_message.Message):
     BUCKET_BYTES_FIELD_NUMBER: _builtins.int
     PROMOTION_ID_FIELD_NUMBER: _builtins.int
     BLOCKERS_FIELD_NUMBER: _builtins.int
+    OBSTACLES_FIELD_NUMBER: _builtins.int
+    DELAY_MS_FIELD_NUMBER: _builtins.int
     problem: _builtins.str
     """Why the source cannot be followed; usually empty."""
     broker_bytes: _builtins.int
@@ -273,6 +285,8 @@ class LinkReport(_message.Message):
     """Bytes read from the source's segments in the bucket since then."""
     promotion_id: _builtins.str
     """The promotion that `blockers` is about."""
+    delay_ms: _builtins.int
+    """The present time between two segments of a partition that has caught up."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicProgress]:
         """The linked and promoted topics, and those that cannot be linked."""
@@ -285,6 +299,10 @@ class LinkReport(_message.Message):
     def blockers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Why that promotion has to wait."""
 
+    @_builtins.property
+    def obstacles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Why group offsets, ACLs or quotas cannot be copied, each with its remedy. They hold up every promotion."""
+
     def __init__(
         self,
         *,
@@ -295,10 +313,12 @@ class LinkReport(_message.Message):
         bucket_bytes: _builtins.int = ...,
         promotion_id: _builtins.str = ...,
         blockers: _abc.Iterable[_builtins.str] | None = ...,
+        obstacles: _abc.Iterable[_builtins.str] | None = ...,
+        delay_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockers", b"blockers", "broker_bytes", b"broker_bytes", "bucket_bytes", b"bucket_bytes", "not_copied", b"not_copied", "problem", b"problem", "promotion_id", b"promotion_id", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockers", b"blockers", "broker_bytes", b"broker_bytes", "bucket_bytes", b"bucket_bytes", "delay_ms", b"delay_ms", "not_copied", b"not_copied", "obstacles", b"obstacles", "problem", b"problem", "promotion_id", b"promotion_id", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -322,6 +342,7 @@ class TopicProgress(_message.Message):
     EXPIRED_OFFSETS_FIELD_NUMBER: _builtins.int
     EXPIRED_MS_FIELD_NUMBER: _builtins.int
     HAS_DIVERGED_FIELD_NUMBER: _builtins.int
+    RETAINED_OFFSETS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name."""
     topic_id: _builtins.str
@@ -346,6 +367,8 @@ class TopicProgress(_message.Message):
     """When that last happened."""
     has_diverged: _builtins.bool
     """The source was found to lack records of the copy, and has not shown them since."""
+    retained_offsets: _builtins.int
+    """The offsets between the starts and the ends of the source's logs."""
     def __init__(
         self,
         *,
@@ -361,10 +384,11 @@ class TopicProgress(_message.Message):
         expired_offsets: _builtins.int = ...,
         expired_ms: _builtins.int = ...,
         has_diverged: _builtins.bool = ...,
+        retained_offsets: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "complete_ms", b"complete_ms", "copied_offsets", b"copied_offsets", "expired_ms", b"expired_ms", "expired_offsets", b"expired_offsets", "has_diverged", b"has_diverged", "lag", b"lag", "name", b"name", "problem", b"problem", "seen_ms", b"seen_ms", "source_offsets", b"source_offsets", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "complete_ms", b"complete_ms", "copied_offsets", b"copied_offsets", "expired_ms", b"expired_ms", "expired_offsets", b"expired_offsets", "has_diverged", b"has_diverged", "lag", b"lag", "name", b"name", "problem", b"problem", "retained_offsets", b"retained_offsets", "seen_ms", b"seen_ms", "source_offsets", b"source_offsets", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -595,7 +619,7 @@ class DeleteLinkResponse(_message.Message):
 
     @_builtins.property
     def access(self) -> Global___CopyAccessResponse:
-        """The ACLs and quotas that went with it."""
+        """The quotas, and the first 1,000 ACLs, that went with it."""
 
     def __init__(
         self,
@@ -1146,7 +1170,7 @@ Global___CopyGroupOffsetsResponse: _TypeAlias = CopyGroupOffsetsResponse  # noqa
 
 @_typing.final
 class CopyAccessRequest(_message.Message):
-    """All of the source's ACLs or quotas that the link copies."""
+    """The source's ACLs or quotas that the link copies."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1155,10 +1179,16 @@ class CopyAccessRequest(_message.Message):
     ACLS_FIELD_NUMBER: _builtins.int
     HAS_QUOTAS_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
+    ACL_PARTS_FIELD_NUMBER: _builtins.int
+    ACL_PART_FIELD_NUMBER: _builtins.int
     has_acls: _builtins.bool
     """Whether `acls` counts."""
     has_quotas: _builtins.bool
     """Whether `quotas` counts."""
+    acl_parts: _builtins.int
+    """The ACLs come in this many requests, each with those of one hash value; 0 stands for 1."""
+    acl_part: _builtins.int
+    """The hash value that this request is about."""
     @_builtins.property
     def run(self) -> Global___LinkRun:
         """The link and its manager."""
@@ -1179,10 +1209,12 @@ class CopyAccessRequest(_message.Message):
         acls: _abc.Iterable[_access_control_service_pb2.Acl] | None = ...,
         has_quotas: _builtins.bool = ...,
         quotas: _abc.Iterable[_access_control_service_pb2.ClientQuota] | None = ...,
+        acl_parts: _builtins.int = ...,
+        acl_part: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "has_acls", b"has_acls", "has_quotas", b"has_quotas", "quotas", b"quotas", "run", b"run"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_part", b"acl_part", "acl_parts", b"acl_parts", "acls", b"acls", "has_acls", b"has_acls", "has_quotas", b"has_quotas", "quotas", b"quotas", "run", b"run"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

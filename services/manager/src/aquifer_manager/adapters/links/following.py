@@ -1,7 +1,6 @@
 """Keeps a link's topics in step with the source's, and watches the source of the promoted ones."""
 
 import math
-import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
@@ -26,6 +25,10 @@ logger = structlog.get_logger(__name__)
 _PARTITIONS_PER_REQUEST: Final = 2_000
 _EPOCH_STEP: Final = 1 << 19
 """A source's leader epoch is rounded up to a multiple of this, so that an election there changes nothing here."""
+_LISTING_S: Final = 0.0005
+"""The pause between two listings of all the source's topics grows by this for each of their partitions."""
+_MAX_TEXTS: Final = 256 << 10
+"""After this many characters, a report shortens its topics' texts further, so that it fits a message."""
 _RECOPIES: Final = Backoff.between(1.0, 600.0)
 
 
@@ -36,7 +39,7 @@ class Topics:
         copying: By name.
         sealed: The ids of the topics that wait to be opened.
         promoted: The sealed and the writable topics, by name.
-        source_partitions: How many partitions the source has, in all its topics.
+        source_partitions: How many partitions the linked and promoted topics have at the source.
         has_news: A topic was created or changed, which the next `adopt` shows.
     """
 
@@ -52,11 +55,15 @@ class Topics:
         self._followed: dict[str, pb.FollowedTopic] = {}
         self._refused: dict[str, Failure] = {}
         self._recopies: dict[str, tuple[int, float]] = {}
-        self._cursor_is_behind = False
+        self._cursor_is_behind = self._may_retry = False
+        self._listing_due_s = -math.inf
+        self._listed_for = context.patterns
 
     def is_linked(self, name: str) -> bool:
-        """Whether the link copies a topic of this name, or would."""
-        return name in self.copying or re.fullmatch(self._context.link.topics, name) is not None
+        """Whether the link copies a topic of this name, or would, or has promoted it."""
+        return (
+            name in self.copying or name in self.promoted or self._context.patterns.has_topic(name)
+        )
 
     def continuing(self, at_ms: int) -> dict[str, str]:
         """The ids of the promoted topics, by name, whose source has had no further record up to a time."""
@@ -131,16 +138,25 @@ class Topics:
         `hurried` are about to be promoted. If that `is_forced`, it would not wait for a new copy, so none of them is replaced.
         """
         at_ms = self._context.clock.now_ms()
-        found = await source.topics(hurried if only_hurried else None)
+        now_s, patterns = self._context.clock.monotonic_s(), self._context.patterns
+        lists_all = not only_hurried and (
+            now_s >= self._listing_due_s or patterns is not self._listed_for
+        )
+        known = hurried if only_hurried else [*self.copying, *self.promoted]
+        found = await source.topics(None if lists_all else known)
         copies = [
             copy for name, copy in self.copying.items() if not only_hurried or name in hurried
         ]
         for copy in copies:
             copy.find(found.get(copy.name))
         new = []
+        self._may_retry |= with_configs
         if not only_hurried:
-            self.source_partitions = sum(len(topic.partitions) for topic in found.values())
-            new = self._new(found, retry=with_configs)
+            self.source_partitions = sum(
+                len(found[name].partitions) for name in known if name in found
+            )
+        if lists_all:
+            new, self._may_retry = self._new(found, retry=self._may_retry), False
         outdated = {
             copy.name
             for copy in copies
@@ -148,6 +164,9 @@ class Topics:
             and self._may_recopy(copy, is_hurried=copy.name in hurried)
         }
         await self._follow(source, copies, new, outdated, with_configs=with_configs)
+        if lists_all:
+            pause_s = sum(len(topic.partitions) for topic in found.values()) * _LISTING_S
+            self._listing_due_s, self._listed_for = now_s + pause_s, patterns
         watched = [] if only_hurried else [found[name] for name in self.promoted if name in found]
         described = [*watched, *(copy.source for copy in copies if copy.source)]
         logs = await source.logs(partition for topic in described for partition in topic.partitions)
@@ -166,11 +185,16 @@ class Topics:
             for name, failure in self._refused.items()
             if (cause := failure.lasting(now_s))
         )
-        return [
+        rows = [
             *(copy.progress() for copy in self.copying.values()),
             *self._watched.values(),
             *refused,
         ]
+        room = _MAX_TEXTS
+        for row in rows:
+            if (room := room - len(row.problem) - len(row.blocker)) < 0:
+                row.problem, row.blocker = shortened(row.problem, 50), shortened(row.blocker, 50)
+        return rows
 
     def notes(self) -> list[str]:
         """What is not copied."""

@@ -40,6 +40,7 @@ from aquifer_manager.domain.links.next_segment import (
     NextSegment,
     may_be_same_batch,
 )
+from aquifer_manager.domain.links.pacing import segment_bytes
 from aquifer_manager.domain.ports import segment_attributes, segment_log_fields
 
 logger = structlog.get_logger(__name__)
@@ -357,7 +358,8 @@ class PartitionCopy:
         """Fills a segment until it is full or has the decided records."""
         reader = SourceReader(self._context, source, seen.partition, is_tiered=configs.is_tiered)
         empty_fetches = 0
-        while (offset := segment.end.offset) < seen.stable and segment.size_bytes < SEGMENT_BYTES:
+        max_bytes = segment_bytes(self._context.link.max_bytes_per_second, SEGMENT_BYTES)
+        while (offset := segment.end.offset) < seen.stable and segment.size_bytes < max_bytes:
             if self.is_held:
                 return
             latest = segment.end.lineage.latest

@@ -7,6 +7,7 @@ from typing import IO, Final
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
 from aquifer_client._tiered_ranges import TieredRanges
+from aquifer_core.cluster_metadata._links import LinkPatterns
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_rpc.channel import Channel
@@ -47,7 +48,8 @@ class LinkContext:
     """One link on this manager.
 
     Attributes:
-        link: The definition; empty until it has been read.
+        link, patterns: The definition; empty until it has been read.
+        delay_ms: The time between two segments of a partition that has caught up.
         broker_bytes, bucket_bytes: What has been read from the source's brokers, and from its segments.
     """
 
@@ -58,5 +60,6 @@ class LinkContext:
         self.service: Final = LinkServiceStub(parts.channels[0])
         self.ranges: Final = TieredRanges(parts.channels[0])
         self.quota: Final = ByteQuota(None, reason=ErrorReason.COPY_QUOTA, clock=parts.clock)
-        self.link = pb.Link()
+        self.link, self.patterns = pb.Link(), LinkPatterns("")
+        self.delay_ms = 0
         self.broker_bytes = self.bucket_bytes = 0

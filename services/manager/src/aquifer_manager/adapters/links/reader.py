@@ -8,6 +8,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import FETCH_BYTES, Source, SourcePartition
+from aquifer_manager.domain.links.pacing import read_bytes
 
 
 class SourceReader:
@@ -25,21 +26,31 @@ class SourceReader:
 
     async def read(self, offset: int, lowest_epoch: int) -> bytes | None:
         """Returns batches from the one that holds an offset, like `Source.fetch`. None of them has an epoch below `lowest_epoch`."""
+        context, data = self._context, None
+        max_bytes = read_bytes(context.link.max_bytes_per_second, FETCH_BYTES)
+        wait_s = context.quota.charge(max_bytes)
+        try:
+            if wait_s > 0:
+                await context.clock.sleep(wait_s)
+            data = await self._read(offset, lowest_epoch, max_bytes)
+        finally:
+            context.quota.give_back(max_bytes - len(data or b""))
+        return data
+
+    async def _read(self, offset: int, lowest_epoch: int, max_bytes: int) -> bytes | None:
         context = self._context
         data: bytes | None = (
-            await self._tiered(offset, lowest_epoch) if self._may_be_tiered else b""
+            await self._tiered(offset, lowest_epoch, max_bytes) if self._may_be_tiered else b""
         )
         if data:
             context.bucket_bytes += len(data)
         else:
             self._may_be_tiered = False
-            data = await self._source.fetch(self._partition, offset)
+            data = await self._source.fetch(self._partition, offset, max_bytes)
             context.broker_bytes += len(data or b"")
-        if (wait_s := context.quota.charge(len(data or b""))) > 0:
-            await context.clock.sleep(wait_s)
         return data
 
-    async def _tiered(self, offset: int, lowest_epoch: int) -> bytes:
+    async def _tiered(self, offset: int, lowest_epoch: int, max_bytes: int) -> bytes:
         """Reads from the segment that the leader itself would choose. Records that an unclean election gave up are thus left out."""
         (metadata, storage), partition = self._context.parts.history, self._partition
         if offset > self._last_offset:
@@ -53,7 +64,7 @@ class SourceReader:
         if self._segment is None:
             return b""
         try:
-            async with closing(storage.fetch_records(self._segment, offset, FETCH_BYTES)) as pieces:
+            async with closing(storage.fetch_records(self._segment, offset, max_bytes)) as pieces:
                 return b"".join([data async for data in batches_until(pieces, self._last_offset)])
         except (RemoteResourceNotFoundError, CorruptDataError):
             return b""  # The leader may still have the records.

@@ -12,19 +12,26 @@ from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.storage.v1.secret_service_pb2 import OpenSecretRequest
 from aquifer.storage.v1.secret_service_pb2_grpc import SecretServiceStub
 from aquifer_core._concurrency.task_owner import TaskOwner
-from aquifer_core.cluster_metadata._links import GROUPS, login_purpose
-from aquifer_core.errors import AquiferError
-from aquifer_core.text.escaping import shortened
+from aquifer_core.cluster_metadata._links import GROUPS, LinkPatterns, login_purpose
+from aquifer_core.errors import (
+    AquiferError,
+    InvalidRequestError,
+    PreconditionError,
+    UnavailableError,
+)
+from aquifer_core.text.escaping import shell_arguments, shortened
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_manager.adapters.links.clients import Access, GroupOffsets
+from aquifer_manager.adapters.links.clients import Access, GroupOffsets, named
 from aquifer_manager.adapters.links.following import Topics
-from aquifer_manager.adapters.links.partition import PartitionCopy
+from aquifer_manager.adapters.links.hidden import HiddenTopics
+from aquifer_manager.adapters.links.partition import Failure, PartitionCopy
 from aquifer_manager.adapters.links.parts import LinkContext, LinkParts
 from aquifer_manager.adapters.links.promotion import Promotion
 from aquifer_manager.adapters.links.source import Login, Source
 from aquifer_manager.adapters.links.topic import TopicCopy
+from aquifer_manager.domain.links.pacing import automatic_delay_ms
 
 logger = structlog.get_logger(__name__)
 
@@ -50,6 +57,8 @@ class LinkRunner:
         self._topics = Topics(context)
         self._groups = GroupOffsets(context)
         self._access = Access(context)
+        self._hidden = HiddenTopics(context)
+        self._of_clients = Failure()
         self._source: Source | None = None
         self._copiers: asyncio.Queue[Source] = asyncio.Queue()
         self._connections = AsyncExitStack()
@@ -78,15 +87,16 @@ class LinkRunner:
         topics = self._topics
         await self._sync()
         own_problem = await _failure(self._record())
-        await topics.refresh_copies()
         promotion = self._promotion if self._promotion and self._promotion.chosen else None
         is_due = self._context.clock.monotonic_s() >= self._look_due_s
         if is_due or promotion:
+            await topics.refresh_copies()
             self._source_problem = await _failure(self._look(promotion, is_due=is_due))
         blockers = [own_problem or "the promotion is stored in the bucket"] if topics.sealed else []
         if promotion:
             blockers = await self._advance(promotion) or blockers
-        self._start_copies(promotion)
+        if is_due or promotion:
+            self._start_copies(promotion)
         if is_due or self._promotion or self._context.clock.monotonic_s() >= self._report_due_s:
             self._report = self._reported(own_problem, blockers)
         if promotion or topics.has_news:
@@ -102,6 +112,9 @@ class LinkRunner:
             if (state.link, state.sealed_properties) != (context.link, self._sealed_login):
                 await self._disconnect()
                 context.link, self._sealed_login = state.link, state.sealed_properties
+                context.patterns = LinkPatterns(
+                    state.link.topics, state.link.excluded_topics, state.link.groups
+                )
                 context.quota.set_rate(state.link.max_bytes_per_second or None)
                 self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
             before = {copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()}
@@ -144,7 +157,11 @@ class LinkRunner:
         with_details = is_last or (is_due and now_s >= self._details_due_s)
         with_groups = with_details and GROUPS not in context.link.skipped
         if with_details:
-            self._groups_problem = await _failure(self._groups.read(source)) if with_groups else ""
+            self._groups_problem = (
+                await _failure(self._groups.read(source, topics.is_linked, is_last=is_last))
+                if with_groups
+                else ""
+            )
         at_ms = clock.now_ms()
         hurried = [copy.name for copy in promotion.chosen] if promotion else []
         await topics.look(
@@ -159,6 +176,8 @@ class LinkRunner:
         if not with_details:
             return
         everything = is_last or now_s >= self._everything_due_s
+        if everything and not is_last:
+            await self._hidden.look(source)
         if with_groups and not self._groups_problem:
             copying = {
                 name: copy.topic_id for name, copy in topics.copying.items() if copy.is_confirmed
@@ -171,16 +190,16 @@ class LinkRunner:
             self._access_problem = await _failure(
                 self._access.copy(source, topics.is_linked, anyway=everything)
             )
-        if everything and not self._groups_problem:
-            self._everything_due_s = now_s + _EVERYTHING_S
         entries = self._groups.count + 10 * len(topics.copying)
+        if everything and not self._groups_problem:
+            self._everything_due_s = now_s + max(_EVERYTHING_S, 10 * entries * _ENTRY_S)
         self._details_due_s = now_s + max(_DETAILS_S, entries * _ENTRY_S)
 
     async def _advance(self, promotion: Promotion) -> list[str]:
         doubts = [self._source_problem]
         if promotion.is_ripe and not self._source_problem:
             unsettled = (self._groups.unsettled(copy.name) for copy in promotion.chosen)
-            doubts = [*self._client_problems(), *dict.fromkeys(unsettled)]
+            doubts = [*self._client_problems(), *self._missing_rights(), *dict.fromkeys(unsettled)]
         source = None if self._source_problem else self._source
         try:
             return await promotion.advance(source, list(filter(None, doubts)))
@@ -188,7 +207,15 @@ class LinkRunner:
             return [error.message]
 
     def _start_copies(self, promotion: Promotion | None) -> None:
-        for topic in self._topics.copying.values() if self._source else ():
+        context, copies = self._context, self._topics.copying.values()
+        context.delay_ms = (
+            context.link.delay_ms
+            if context.link.HasField("delay_ms")
+            else automatic_delay_ms(
+                sum(bool(one.lag) for copy in copies for one in copy.partitions)
+            )
+        )
+        for topic in copies if self._source else ():
             if topic.is_recorded and topic.source is not None:
                 delay_s = 0 if promotion and topic.name in promotion.names else topic.delay_s
                 for partition in topic.partitions:
@@ -223,9 +250,14 @@ class LinkRunner:
             request = OpenSecretRequest(
                 purpose=login_purpose(link.name, addresses), sealed=self._sealed_login
             )
-            properties = json.loads(
-                (await call_unary(SecretServiceStub(storage).OpenSecret, request)).secret
-            )
+            try:
+                opened = await call_unary(SecretServiceStub(storage).OpenSecret, request)
+            except (InvalidRequestError, PreconditionError) as error:
+                alter = shell_arguments(link.name, options="--command-config FILE")
+                raise InvalidRequestError(
+                    f"{error.message}; to give it a new login, run `aquifer link alter {alter}`"
+                ) from error
+            properties = json.loads(opened.secret)
         login = await asyncio.to_thread(Login, properties)
 
         def connections(timeout_s: float) -> Source:
@@ -247,13 +279,32 @@ class LinkRunner:
         problems = {"group offsets": self._groups_problem, "ACLs and quotas": self._access_problem}
         return [f"{what}: {cause}" for what, cause in problems.items() if cause]
 
+    def _missing_rights(self) -> list[str]:
+        missing = [*self._groups.missing_rights(), *self._access.missing_rights]
+        return [f"cannot copy {what}" for what in missing]
+
     def _reported(self, own_problem: str, blockers: list[str]) -> pb.LinkReport:
         context = self._context
-        self._report_due_s = context.clock.monotonic_s() + _DETAILS_S
-        notes = [*self._client_problems(), *self._groups.notes(), *self._access.notes]
+        now_s, hidden, rows = context.clock.monotonic_s(), self._hidden, self._topics.progress()
+        self._report_due_s = now_s + max(_DETAILS_S, len(rows) * 4 * _ENTRY_S)
+        problems = "; ".join(self._client_problems())
+        self._of_clients.note(
+            UnavailableError(f"cannot copy {problems}") if problems else None, now_s
+        )
+        lasting, seen = self._of_clients.lasting(now_s), {row.name for row in rows}
+        notes = [
+            *(() if lasting else self._client_problems()),
+            *self._groups.notes(),
+            *self._access.notes,
+            *named("topics that the source lacks", hidden.absent(seen)),
+            *named("internal topics", hidden.internal),
+            *["topics that the link's user may not describe, if any match"] * hidden.hides_some,
+        ]
         return pb.LinkReport(
             problem=own_problem or self._source_problem,
-            topics=self._topics.progress(),
+            topics=[*rows, *hidden.refused(seen)],
+            obstacles=filter(None, [*self._missing_rights(), lasting]),
+            delay_ms=context.delay_ms,
             not_copied=[*notes, *self._topics.notes()],
             broker_bytes=context.broker_bytes,
             bucket_bytes=context.bucket_bytes,

@@ -42,6 +42,14 @@ _EARLIEST, _LATEST = -2, -1
 _UNCOMMITTED, _COMMITTED = 0, 1
 _OFFSET_OUT_OF_RANGE: Final = 1
 _TOPICS_PER_REQUEST: Final = 100
+_PARTITIONS_PER_REQUEST: Final = 1_000
+_RIGHTS: Final = {
+    "Fetch": "Read on the topic",
+    "DescribeProducers": "Read on the topic",
+    "DescribeConfigs": "DescribeConfigs on the topic",
+    "DescribeAcls": "Describe on the cluster",
+    "DescribeClientQuotas": "DescribeConfigs on the cluster",
+}
 _MAX_WAIT: Final = timedelta(milliseconds=500)
 
 
@@ -101,7 +109,8 @@ class Source:
             login,
             timeout_s,
             address_option="`aquifer link alter LINK --source HOST:PORT`",
-            if_silent="check the network",
+            if_silent="check that the managers can reach it",
+            has_login_options=False,
         )
         self._bootstrap = list(bootstrap)
         self._cluster_id = cluster_id
@@ -260,20 +269,22 @@ class Source:
                 low = middle + 1
         return high, end
 
-    async def fetch(self, partition: SourcePartition, offset: int) -> bytes | None:
+    async def fetch(
+        self, partition: SourcePartition, offset: int, max_bytes: int = FETCH_BYTES
+    ) -> bytes | None:
         """Fetches decided batches, aborted ones and markers included. Returns None if the source has only throttled the link."""
         asked = {
             "partition": partition.number,
             "current_leader_epoch": partition.leader_epoch,
             "fetch_offset": offset,
-            "partition_max_bytes": FETCH_BYTES,
+            "partition_max_bytes": max_bytes,
         }
         response = await self.ask(
             partition.leader,
             "fetch",
             max_wait=_MAX_WAIT,
             min_bytes=1,
-            max_bytes=FETCH_BYTES,
+            max_bytes=max_bytes,
             isolation_level=_COMMITTED,
             topics=[{"topic_id": partition.topic_id, "partitions": [asked]}],
             forgotten_topics_data=(),
@@ -359,7 +370,8 @@ def refusal(request: str, code: Any) -> AquiferError:
     """The error for one of Kafka's codes in the response to a request."""
     text = f"the source answers {request} with {code.name.upper()}"
     if code.name.endswith("authorization_failed"):
-        return PermissionDeniedError(f"{text}; grant the link's user that right")
+        right = _RIGHTS.get(request, f"Describe on the {code.name.partition('_')[0]}")
+        return PermissionDeniedError(f"{text}; grant the link's user {right}")
     if code.retriable or code == _OFFSET_OUT_OF_RANGE:
         return UnavailableError(text)
     return InvalidRequestError(text)
@@ -378,10 +390,12 @@ async def _at_leaders(
         failed: dict[SourcePartition, T | AquiferError] = dict.fromkeys(
             led, UnavailableError("it has no leader at the source that describes it")
         )
-        try:
-            return failed | (await ask(led) if led[0].leader else {})
-        except AquiferError as error:
-            return dict.fromkeys(led, error)
+        for start in range(0, len(led) if led[0].leader else 0, _PARTITIONS_PER_REQUEST):
+            try:
+                failed |= await ask(led[start : start + _PARTITIONS_PER_REQUEST])
+            except AquiferError as error:
+                return failed | dict.fromkeys(led[start:], error)
+        return failed
 
     results = await asyncio.gather(*map(of_leader, by_leader.values()))
     return {partition: result for some in results for partition, result in some.items()}

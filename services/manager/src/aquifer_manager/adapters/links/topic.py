@@ -1,6 +1,5 @@
 """The state of one topic that a link copies."""
 
-import math
 from collections.abc import Mapping
 from typing import Final
 
@@ -84,10 +83,10 @@ class TopicCopy:
 
     @property
     def delay_s(self) -> float:
-        """The shortest time between two segments. Tombstones are fetched well before they can go."""
-        tombstone_ms = self.configs.tombstone_ms if self.configs else None
-        limit_ms = math.inf if tombstone_ms is None else tombstone_ms / 4
-        return min(self._context.link.delay_ms, limit_ms) / 1000
+        """The shortest time between two segments. Records and tombstones are fetched well before they can go."""
+        kept_ms = (self.configs.tombstone_ms, self.configs.retention_ms) if self.configs else ()
+        limits_ms = (limit_ms / 4 for limit_ms in kept_ms if limit_ms is not None)
+        return min([self._context.delay_ms, *limits_ms]) / 1000
 
     def grow(self, count: int) -> None:
         """Adds the partitions up to a count."""
@@ -144,6 +143,7 @@ class TopicCopy:
             topic_id=self.topic_id,
             copied_offsets=sum(one.extent.end_offset for one in partitions if one.extent),
             source_offsets=sum(self._ends) if self.seen_ms else earlier.source_offsets,
+            retained_offsets=sum(one.seen.end - one.seen.start for one in partitions if one.seen),
             seen_ms=self.seen_ms or earlier.seen_ms,
             complete_ms=min(partition.complete_ms for partition in partitions),
             problem=shortened(self.problem(), _MAX_TEXT),

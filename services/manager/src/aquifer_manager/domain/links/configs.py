@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
+from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, TOPIC_DEFINITIONS, is_true
 
 # These decide which records are kept or accepted, so the source's defaults count too.
@@ -15,11 +16,6 @@ _EFFECTIVE: Final = frozenset(
         *("max.message.bytes", "compression.type", "message.timestamp.type"),
         *("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"),
     }
-)
-# These say where the source keeps its replicas and segments.
-_OF_STORAGE: Final = (
-    *("remote.", "local.retention.", "diskless.", "aquifer.", "unclean.leader.", "internal."),
-    *("leader.replication.", "follower.replication."),
 )
 
 
@@ -55,7 +51,7 @@ class LinkedConfigs:
         own = {
             config.key
             for config in given
-            if config.is_own and not config.key.startswith(_OF_STORAGE)
+            if config.is_own and not config.key.startswith(STORAGE_CONFIGS)
         }
         is_tiered = is_true(values, REMOTE_STORAGE_ENABLE)
         keys = (own & TOPIC_DEFINITIONS.keys()) | (_EFFECTIVE & values.keys())
@@ -73,6 +69,12 @@ class LinkedConfigs:
             return None
         text = self.copied.get("delete.retention.ms", "")
         return int(text) if text.isdecimal() else 0
+
+    @property
+    def retention_ms(self) -> int | None:
+        """The age at which the source deletes records; None if there is none."""
+        text = self.copied.get("retention.ms", "")
+        return int(text) if self.expires and text.isdecimal() else None
 
     @property
     def expires(self) -> bool:

@@ -7,7 +7,7 @@ from typing import Final
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.text.amounts import as_duration
-from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.escaping import shell_arguments, shortened
 
 _SILENT_MS: Final = 60_000
 _BEHIND_MS: Final = 300_000
@@ -20,7 +20,7 @@ def link_findings(status: pb.ListLinksResponse, reported_ms: int) -> list[Findin
     if not status.HasField("link"):
         return [_orphan(topic) for topic in status.topics[:_MAX_OF_A_KIND]]
     by_code: dict[str, list[Finding]] = {}
-    for finding in (*_of_link(status, reported_ms), *_of_topics(status)):
+    for finding in (*_of_link(status, reported_ms), *_of_reading(status), *_of_topics(status)):
         by_code.setdefault(finding.code, []).append(finding)
     return [finding for alike in by_code.values() for finding in alike[:_MAX_OF_A_KIND]]
 
@@ -44,7 +44,9 @@ def promotion_state(
 def _of_link(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding]:
     name = status.link.name
     if abs(status.now_ms - reported_ms) > _SILENT_MS:
-        cause, remedy = f"no manager runs link {name}", "start one of this release"
+        silent = as_duration(abs(status.now_ms - reported_ms))
+        cause = f"no manager has reported on link {name} for {silent}"
+        remedy = "start one of this release, or see the managers' logs"
     elif status.report.problem:
         cause, remedy = f"link {name} cannot continue: {status.report.problem}", ""
     else:
@@ -58,8 +60,23 @@ def _of_link(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding
         yield FindingCode.LINK_DOWN.found(name, cause, remedy)
 
 
+def _of_reading(status: pb.ListLinksResponse) -> Iterator[Finding]:
+    """Says what the link does not get from a source that responds."""
+    name, report = status.link.name, status.report
+    for obstacle in report.obstacles if status.topics else ():
+        yield FindingCode.LINK_BLOCKED.found(name, f"link {name} {obstacle}", "")
+    has_topic = status.topics or status.promoted or report.topics
+    if status.HasField("report") and not (has_topic or report.problem):
+        yield FindingCode.LINK_EMPTY.found(
+            name,
+            f"no topic that the user of link {name} may describe matches {shortened(status.link.topics, 100)!r}",
+            f"grant that right, or run `aquifer link alter {shell_arguments(name, options='--topics PATTERN')}`"
+            " with a regular expression for whole names, such as 'orders.*'",
+        )
+
+
 def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
-    link, now_ms = status.link, status.now_ms
+    link, now_ms, delay_ms = status.link, status.now_ms, status.report.delay_ms
     copying = {topic.topic_id for topic in status.topics if not topic.sealed}
     promoted = {topic.topic_id for topic in status.promoted}
     see = f"see `aquifer link status {shell_arguments(link.name)}`"
@@ -78,7 +95,7 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
             yield FindingCode.LINK_BLOCKED.found(
                 name, f"link {link.name} cannot copy {name}: {topic.problem}", ""
             )
-        elif topic.lag and topic.complete_ms and behind_ms > _BEHIND_MS + link.delay_ms:
+        elif topic.lag and topic.complete_ms and behind_ms > _BEHIND_MS + delay_ms:
             cause = f"{name} lacks {topic.lag:,} offsets of its source, and has been behind for {as_duration(behind_ms)}"
             yield FindingCode.LINK_BEHIND.found(name, cause, see)
         if topic.expired_offsets and now_ms - topic.expired_ms < _EXPIRED_MS:

@@ -1,13 +1,12 @@
 """Serves `LinkService`."""
 
-import re
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from typing import Final, Protocol
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceServicer
 from aquifer_core.bounds.services import LINK_DEFINITION, LINK_TOPICS
-from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES, SKIPPABLE
+from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES, SKIPPABLE, LinkPatterns, part_of
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.quotas import QuotaKey
 from aquifer_core.cluster_metadata.topology import topic_name_problem
@@ -19,10 +18,10 @@ from aquifer_core.text.escaping import shortened
 from aquifer_rpc.convert import segment_update_from_pb, tip_from_pb, uuid_from_pb
 from aquifer_rpc.convert.access import acl_from_pb, quota_key_from_pb
 from aquifer_rpc.convert.health import finding_to_pb
-from aquifer_rpc.telemetry.findings import FindingsGauge
 
 from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
 from aquifer_metadata.servicer.links.findings import link_findings, promotion_state
+from aquifer_metadata.servicer.links.gauges import LinkGauges
 
 _MAX_EPOCH: Final = 1 << 30
 _MAX_DELAY_MS: Final = 24 * 3_600_000
@@ -71,9 +70,13 @@ class LinkStore(Protocol):
         """Moves group offsets forward."""
 
     async def copy_access(
-        self, run: pb.LinkRun, acls: Collection[Acl] | None, quotas: Mapping[QuotaKey, float] | None
+        self,
+        run: pb.LinkRun,
+        acls: Collection[Acl] | None,
+        quotas: Mapping[QuotaKey, float] | None,
+        is_covered: Callable[[Acl], bool],
     ) -> pb.CopyAccessResponse:
-        """Follows the source's ACLs and quotas. None leaves them as they are."""
+        """Follows the source's ACLs and quotas. None leaves them as they are, and only covered ACLs are removed."""
 
     async def seal(
         self, run: pb.LinkRun, promotion_id: str, topics: Sequence[pb.FinalTopic]
@@ -89,15 +92,13 @@ class LinkServicer(LinkServiceServicer):
 
     def __init__(self, store: LinkStore) -> None:
         self._store = store
-        self._findings: FindingsGauge | None = None
+        self._gauges: LinkGauges | None = None
 
     async def record_findings(self) -> None:
-        """Updates the gauge of findings, from the first link on. It works while no manager runs."""
-        if (statuses := await self._store.statuses("")) or self._findings:
-            self._findings = self._findings or FindingsGauge()
-            self._findings.record(
-                finding for status in statuses for finding in link_findings(*status)
-            )
+        """Updates the gauges of findings and lag, from the first link on. It works while no manager runs."""
+        if (statuses := await self._store.statuses("")) or self._gauges:
+            self._gauges = self._gauges or LinkGauges()
+            self._gauges.record(statuses)
 
     async def PutLink(self, request: pb.PutLinkRequest, context: object) -> pb.PutLinkResponse:
         LINK_DEFINITION.check(request.ByteSize())
@@ -188,6 +189,7 @@ class LinkServicer(LinkServiceServicer):
             _checked(request.run),
             acls if request.has_acls else None,
             quotas if request.has_quotas else None,
+            lambda entry: part_of(entry, request.acl_parts) == request.acl_part,
         )
 
     async def SealLinkedTopics(
@@ -217,12 +219,10 @@ def _check_name(name: str) -> None:
 def _check_link(link: pb.Link) -> None:
     _check_name(link.name)
     checked_cluster_id(link.source_cluster_id)
-    try:
-        re.compile(link.topics)
-    except (re.error, RecursionError, OverflowError) as error:
-        raise InvalidRequestError(f"--topics is not a regular expression: {error}") from None
+    LinkPatterns(link.topics, link.excluded_topics, link.groups)
     hosts = [address.host for address in link.bootstrap]
-    texts = [link.topics, link.key_id, *hosts, *link.properties.values()]
+    texts = [link.topics, link.excluded_topics, link.groups, link.key_id]
+    texts += [*hosts, *link.properties.values()]
     for is_valid, rule in (
         (link.topics, "--topics must not be empty"),
         (all("\0" not in text for text in texts), "no value may contain NUL"),

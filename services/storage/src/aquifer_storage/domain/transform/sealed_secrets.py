@@ -26,7 +26,7 @@ async def seal(ring: KeyRing | None, secret: bytes, purpose: str) -> tuple[bytes
         raise key_unavailable(
             "",
             "a login is stored only encrypted, and the storage service has no key ring;"
-            " set AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE (docs/secure/encryption.md)",
+            " set AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE, which also encrypts new objects (docs/secure/encryption.md)",
         )
     data_key = secrets.token_bytes(DATA_KEY_BYTES)
     key = await ring.wrap(data_key)

@@ -1,6 +1,6 @@
 """Stores the ACLs and quotas that a link copies."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata._links import topic_of
@@ -26,8 +26,9 @@ async def copy_access(
     stored: pb.StoredLink,
     acls: Collection[Acl] | None,
     quotas: Mapping[QuotaKey, float] | None,
+    is_covered: Callable[[Acl], bool] = lambda _: True,
 ) -> pb.CopyAccessResponse:
-    """Follows the source's ACLs and quotas, and returns what has changed. None leaves them as they are."""
+    """Follows the source's ACLs and quotas, and returns what has changed. None leaves them as they are, and only covered ACLs are removed."""
     of_source = [stored, *await _siblings(connection, stored)]
     linked = await rows.list_topics(connection)
     copying = {
@@ -40,7 +41,7 @@ async def copy_access(
         promoted={row.name for one in of_source for row in one.promoted} - copies,
         foreign=set(await connection.scalars(select(topic.c.name))) - copies,
     )
-    return await _apply(connection, stored, scope, acls, quotas)
+    return await _apply(connection, stored, scope, acls, quotas, is_covered=is_covered)
 
 
 async def release_access(
@@ -88,8 +89,12 @@ async def _apply(
     scope: AccessScope,
     acls: Collection[Acl] | None,
     quotas: Mapping[QuotaKey, float] | None,
+    *,
+    is_covered: Callable[[Acl], bool] = lambda _: True,
 ) -> pb.CopyAccessResponse:
-    added, removed = ((), ()) if acls is None else await _copy_acls(connection, stored, scope, acls)
+    added, removed = (
+        ((), ()) if acls is None else await _copy_acls(connection, stored, scope, acls, is_covered)
+    )
     changed = {} if quotas is None else await _copy_quotas(connection, stored, scope, quotas)
     return pb.CopyAccessResponse(
         added_acls=map(acl_to_pb, added),
@@ -100,11 +105,15 @@ async def _apply(
 
 
 async def _copy_acls(
-    connection: AsyncConnection, stored: pb.StoredLink, scope: AccessScope, wanted: Collection[Acl]
+    connection: AsyncConnection,
+    stored: pb.StoredLink,
+    scope: AccessScope,
+    wanted: Collection[Acl],
+    is_covered: Callable[[Acl], bool],
 ) -> tuple[Collection[Acl], Collection[Acl]]:
     own = set(map(acl_from_pb, stored.acls))
     present = set(map(Acl._make, await connection.execute(select(acl))))
-    added, removed = scope.acl_changes(wanted, present, own)
+    added, removed = scope.acl_changes(wanted, present, set(filter(is_covered, own)))
     if added or removed:
         await apply_rows(connection, acl, list(removed), [entry._asdict() for entry in added])
         await advance_access(connection)

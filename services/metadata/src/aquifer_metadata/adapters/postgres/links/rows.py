@@ -1,6 +1,6 @@
 """Reads and writes the rows of links."""
 
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import TopicInfo
@@ -8,8 +8,8 @@ from aquifer_core.config._linked import LINKED, Linked, link_of
 from aquifer_core.errors import ConcurrentUpdateError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 from google.protobuf import json_format
-from sqlalchemy import Boolean, func, literal_column, select, text
-from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy import Boolean, ColumnElement, func, literal_column, select, text
+from sqlalchemy.dialects.postgresql import JSONB, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
@@ -42,7 +42,18 @@ class OwnTopic(NamedTuple):
 
 async def load_link(connection: AsyncConnection, name: str) -> pb.StoredLink:
     """Reads a link. Raises `RemoteResourceNotFoundError` if there is none."""
-    query = select(link.c.document).where(link.c.name == name)
+    return await _load(connection, name, link.c.document)
+
+
+async def load_without_access(connection: AsyncConnection, name: str) -> pb.StoredLink:
+    """Reads a link like `load_link`, but not its ACLs and quotas, which can be many. Never save the result."""
+    return await _load(connection, name, literal_column("document - 'acls' - 'quotas'", JSONB))
+
+
+async def _load(
+    connection: AsyncConnection, name: str, column: ColumnElement[Any]
+) -> pb.StoredLink:
+    query = select(column).where(link.c.name == name).select_from(link)
     if "\0" in name or (document := await connection.scalar(query)) is None:
         raise RemoteResourceNotFoundError(
             f"link {shortened(name)!r} does not exist; see `aquifer link status`"
@@ -72,10 +83,14 @@ async def load_promotion(connection: AsyncConnection, name: str) -> pb.Promotion
     return None if data is None else pb.Promotion.FromString(data)
 
 
-async def list_topics(connection: AsyncConnection) -> dict[str, list[pb.LinkedTopic]]:
-    """Lists the linked topics by the name of their link, each sorted by name."""
+async def list_topics(
+    connection: AsyncConnection, link_name: str = ""
+) -> dict[str, list[pb.LinkedTopic]]:
+    """Lists the topics of one link or of all, by the name of their link, each sorted by name."""
     state = topic.c.configs[LINKED].astext
     query = select(topic.c.name, topic.c.topic_id, state, _PARTITIONS).where(IS_LINKED)
+    if link_name and "\0" not in link_name:
+        query = query.where(func.split_part(state, ",", 1) == link_name)
     found: dict[str, list[pb.LinkedTopic]] = {}
     for name, topic_id, value, partitions in await connection.execute(query.order_by(topic.c.name)):
         if linked := link_of({LINKED: value}):

@@ -37,6 +37,8 @@ from aquifer_metadata.adapters.postgres.tables import link, link_run
 
 T = TypeVar("T")
 
+_NAMED_ACLS: Final = 1_000
+"""All of a link's ACLs might not fit a response."""
 _NOW_MS: Final = literal_column(DATABASE_NOW_MS, link_run.c.claimed_ms.type)
 _CLAIM: Final = text(f"""
 INSERT INTO link_run AS r (name, owner, claimed_ms, reported_ms)
@@ -113,10 +115,12 @@ class SqlLinkStore:
 
     async def statuses(self, name: str) -> list[tuple[pb.ListLinksResponse, int]]:
         async def work(connection: AsyncConnection) -> list[tuple[pb.ListLinksResponse, int]]:
-            topics = await rows.list_topics(connection)
+            topics = await rows.list_topics(connection, name)
             names = [name] if name else await connection.scalars(select(link.c.name))
             found = []
-            for stored in [await rows.load_link(connection, key) for key in sorted(names)]:
+            for stored in [
+                await rows.load_without_access(connection, key) for key in sorted(names)
+            ]:
                 query = select(link_run).filter_by(name=stored.link.name)
                 run = (await connection.execute(query)).one_or_none()
                 status = pb.ListLinksResponse(
@@ -140,12 +144,14 @@ class SqlLinkStore:
         async def work(changes: ClusterTransaction) -> pb.DeleteLinkResponse:
             connection = changes.connection
             stored = await rows.load_link(connection, name)
-            topics = (await rows.list_topics(connection)).get(name, [])
+            topics = (await rows.list_topics(connection, name)).get(name, [])
             await _lock_run(connection, name)
             await check_may_delete(connection, name, topics, force=force)
             topic_ids = [KafkaUuid.parse(topic.topic_id) for topic in topics]
             await self._topics.delete_within(changes, (), topic_ids)
             removed = await access.release_access(connection, stored, [one.name for one in topics])
+            if removed is not None:
+                del removed.removed_acls[_NAMED_ACLS:]
             for table in (link, link_run):
                 await connection.execute(delete(table).filter_by(name=name))
             await changes.finish(force=True)
@@ -155,8 +161,8 @@ class SqlLinkStore:
 
     async def promote(self, name: str, promotion: pb.Promotion, *, withdraw: bool) -> None:
         async def work(connection: AsyncConnection) -> None:
-            stored = await rows.load_link(connection, name)
-            topics = (await rows.list_topics(connection)).get(name, [])
+            stored = await rows.load_without_access(connection, name)
+            topics = (await rows.list_topics(connection, name)).get(name, [])
             known = {topic.name for topic in topics} | {topic.name for topic in stored.promoted}
             if not withdraw and (unknown := set(promotion.topics) - known):
                 raise InvalidRequestError(
@@ -202,11 +208,13 @@ class SqlLinkStore:
                 promotion=await rows.load_promotion(connection, run.name),
             )
             if response.version != version:
-                stored = await rows.load_link(connection, run.name)
+                stored = await rows.load_without_access(connection, run.name)
                 response.link.CopyFrom(stored.link)
                 response.sealed_properties = stored.sealed_properties
                 response.promoted.extend(stored.promoted)
-                response.topics.extend((await rows.list_topics(connection)).get(run.name, ()))
+                response.topics.extend(
+                    (await rows.list_topics(connection, run.name)).get(run.name, ())
+                )
             if not version:
                 query = select(link_run.c.report).filter_by(name=run.name)
                 response.report.ParseFromString(await connection.scalar(query) or b"")
@@ -227,7 +235,7 @@ class SqlLinkStore:
             await changes.finish()
             return problems
 
-        return await self._change_as(run, work)
+        return await self._change_as(run, work, rows.load_without_access)
 
     async def extend(
         self, run: pb.LinkRun, where: TopicIdPartition, change: int | RemoteLogSegmentMetadataUpdate
@@ -252,10 +260,14 @@ class SqlLinkStore:
         return await self._database.write(work)
 
     async def copy_access(
-        self, run: pb.LinkRun, acls: Collection[Acl] | None, quotas: Mapping[QuotaKey, float] | None
+        self,
+        run: pb.LinkRun,
+        acls: Collection[Acl] | None,
+        quotas: Mapping[QuotaKey, float] | None,
+        is_covered: Callable[[Acl], bool],
     ) -> pb.CopyAccessResponse:
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> pb.CopyAccessResponse:
-            changed = await access.copy_access(changes.connection, stored, acls, quotas)
+            changed = await access.copy_access(changes.connection, stored, acls, quotas, is_covered)
             if changed.added_acls or changed.removed_acls or changed.quotas:
                 await rows.save_link(changes.connection, stored)
                 await changes.finish(force=True)
@@ -297,11 +309,14 @@ class SqlLinkStore:
         return result
 
     async def _change_as(
-        self, run: pb.LinkRun, work: Callable[[ClusterTransaction, pb.StoredLink], Awaitable[T]]
+        self,
+        run: pb.LinkRun,
+        work: Callable[[ClusterTransaction, pb.StoredLink], Awaitable[T]],
+        load: Callable[[AsyncConnection, str], Awaitable[pb.StoredLink]] = rows.load_link,
     ) -> T:
         async def owned(changes: ClusterTransaction) -> T:
             await rows.check_owner(changes.connection, run)
-            return await work(changes, await rows.load_link(changes.connection, run.name))
+            return await work(changes, await load(changes.connection, run.name))
 
         return await self._change(owned)
 

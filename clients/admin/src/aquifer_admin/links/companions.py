@@ -1,0 +1,169 @@
+"""Compares what a link copies beside the records: topic configs and group offsets."""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from decimal import Decimal, InvalidOperation
+from functools import partial
+from typing import Any, Final
+
+from aquifer_client._kafka.brokers import Address
+from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS
+from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
+from aquifer_core.text.escaping import shortened
+
+from aquifer_admin.kafka.cluster import (
+    TOPIC_RESOURCE,
+    KafkaCluster,
+    PartitionKey,
+    Results,
+    group_subject,
+)
+from aquifer_admin.kafka.failures import refusal
+from aquifer_admin.kafka.groups import Group, list_group_ids, read_groups
+
+_SET_ON_TOPIC: Final = 1
+_AT_ONCE: Final = 100
+_POLL_S: Final = 0.5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Mismatch:
+    """What differs in a topic's configs or in a group's offsets.
+
+    Attributes:
+        subject: The topic or the group.
+        is_expected: The group is in use here, so its offsets are not meant to follow.
+    """
+
+    subject: str
+    difference: str
+    is_expected: bool = False
+
+
+async def compare_configs(
+    source: KafkaCluster, target: KafkaCluster, names: Sequence[str]
+) -> list[Mismatch]:
+    """Compares the effective values of the configs that either side sets on a topic, and that both have."""
+    found = []
+    for start in range(0, len(names), _AT_ONCE):
+        some = names[start : start + _AT_ONCE]
+        theirs, ours = await _configs(source, some), await _configs(target, some)
+        for name in some:
+            if code := theirs[name].error_code or ours[name].error_code:
+                texts = [refusal("they cannot be read", code).message]
+            else:
+                texts = _config_differences(theirs[name].configs, ours[name].configs)
+            found += [Mismatch(subject=name, difference=text) for text in texts]
+    return found
+
+
+class GroupComparison:
+    """Compares the groups' offsets in some topics. Call `read_source` early, so that the link has time to copy what it has read.
+
+    Attributes:
+        count: The number of the source's groups with an offset in the topics.
+    """
+
+    def __init__(self, topics: Collection[str], has_group: Callable[[str], bool]) -> None:
+        self.count = 0
+        self._topics = frozenset(topics)
+        self._has_group = has_group
+        self._wanted: dict[str, dict[PartitionKey, int]] = {}
+        self._unread: list[Mismatch] = []
+
+    async def read_source(self, source: KafkaCluster) -> None:
+        """Reads the offsets that the copy must reach."""
+        ids = list(filter(self._has_group, await list_group_ids(source)))
+        for start in range(0, len(ids), _AT_ONCE):
+            some = ids[start : start + _AT_ONCE]
+            found = await source.at_coordinators(some, partial(self._offsets, source))
+            for group_id, offsets in found.items():
+                if isinstance(offsets, dict) and offsets:
+                    self._wanted[group_id] = offsets
+                elif not isinstance(offsets, dict | RemoteResourceNotFoundError):
+                    text = f"it cannot be read at the source: {offsets.message}"
+                    self._unread.append(Mismatch(subject=group_id, difference=text))
+        self.count = len(self._wanted)
+
+    async def compare(self, source: KafkaCluster, target: KafkaCluster) -> list[Mismatch]:
+        """Names the groups that differ. One that is behind here has until the timeout to follow."""
+        loop, pending = asyncio.get_running_loop(), list(self._wanted)
+        deadline_s = loop.time() + target.timeout_s
+        found: dict[str, Mismatch | None] = {}
+        while pending:
+            ours, theirs = await read_groups(target, pending), await read_groups(source, pending)
+            for group_id in pending:
+                found[group_id] = self._mismatch(group_id, theirs[group_id], ours[group_id])
+            pending = [key for key in pending if (row := found[key]) and not row.is_expected]
+            if not pending or loop.time() >= deadline_s:
+                break
+            await asyncio.sleep(_POLL_S)
+        return [*self._unread, *filter(None, found.values())]
+
+    async def _offsets(
+        self, source: KafkaCluster, coordinator: Address, ids: list[str]
+    ) -> Results[str, dict[PartitionKey, int]]:
+        groups = [{"group_id": group_id, "topics": None} for group_id in ids]
+        return {
+            group.group_id: refusal(group_subject(group.group_id), group.error_code)
+            if group.error_code
+            else {
+                (topic.name, row.partition_index): row.committed_offset
+                for topic in group.topics
+                if topic.name in self._topics
+                for row in topic.partitions
+                if row.committed_offset >= 0
+            }
+            for group in (await source.ask(coordinator, "offset_fetch", groups=groups)).groups
+        }
+
+    def _mismatch(
+        self, group_id: str, theirs: Group | AquiferError, ours: Group | AquiferError
+    ) -> Mismatch | None:
+        """The copy may have any offset between the source's first and latest ones, because consumers there go on."""
+        if not isinstance(ours, Group | RemoteResourceNotFoundError):
+            return Mismatch(subject=group_id, difference=f"it cannot be read here: {ours.message}")
+        copied: Mapping[PartitionKey, int] = ours.offsets if isinstance(ours, Group) else {}
+        latest = theirs.offsets if isinstance(theirs, Group) else {}
+        further = None
+        for key, first in sorted(self._wanted[group_id].items()):
+            offset, last = copied.get(key, -1), latest.get(key, first)
+            here = f"offset {offset}" if key in copied else "no offset"
+            text = f"{key[0]}-{key[1]} has {here} here, and {last} at the source"
+            if offset < min(first, last):
+                is_active = isinstance(ours, Group) and ours.is_active
+                text += "; the group has members here" if is_active else ""
+                return Mismatch(subject=group_id, difference=text, is_expected=is_active)
+            if offset > max(first, last):
+                further = further or Mismatch(subject=group_id, difference=text, is_expected=True)
+        return further
+
+
+async def _configs(cluster: KafkaCluster, names: Sequence[str]) -> dict[str, Any]:
+    resources = [
+        {"resource_type": TOPIC_RESOURCE, "resource_name": name, "configuration_keys": None}
+        for name in names
+    ]
+    response = await cluster.ask_any("describe_configs", resources=resources)
+    return {result.resource_name: result for result in response.results}
+
+
+def _meaning(value: str) -> Decimal | set[str]:
+    """A config's value apart from its spelling. Java writes 0.0001 as 1.0E-4, and lists have no order."""
+    try:
+        return Decimal(value)
+    except InvalidOperation:
+        return {item.strip().lower() for item in value.split(",")}
+
+
+def _config_differences(theirs: Sequence[Any], ours: Sequence[Any]) -> list[str]:
+    original, copied = (
+        {row.name: row.value for row in side if row.value is not None} for side in (theirs, ours)
+    )
+    own = {row.name for row in (*theirs, *ours) if row.config_source == _SET_ON_TOPIC}
+    return [
+        f"{key} is {shortened(copied[key])} here, and {shortened(original[key])} at the source"
+        for key in sorted(own & original.keys() & copied.keys())
+        if _meaning(original[key]) != _meaning(copied[key]) and not key.startswith(STORAGE_CONFIGS)
+    ]

@@ -1,0 +1,112 @@
+"""Finds out what the source hides from a link's user. Kafka's listings omit that silently, but a request by name is refused."""
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any, Final
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata.access import CLUSTER_NAME, ResourceType
+from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.text._patterns import alternatives
+
+from aquifer_manager.adapters.links.parts import LinkContext
+from aquifer_manager.adapters.links.source import Source
+
+_SAMPLE: Final = "aquifer-link-probe"
+"""Completes the start of a pattern to a name that no ACL has."""
+_MAX_NAMES: Final = 1_000
+_ANY: Final = 1
+
+
+class HiddenTopics:
+    """The topics that a link's pattern names or may match, and that the link cannot get.
+
+    Attributes:
+        internal: Named topics that belong to the brokers.
+        hides_some: The link's user may not describe every topic that could match.
+    """
+
+    def __init__(self, context: LinkContext) -> None:
+        self.internal: list[str] = []
+        self.hides_some = False
+        self._context = context
+        self._absent: list[str] = []
+        self._denied: list[str] = []
+
+    async def look(self, source: Source) -> None:
+        """Asks for the pattern's names. The source logs each refusal, so call it rarely."""
+        context = self._context
+        asked = _samples(context.link.topics)
+        topics = [
+            {"name": name, "topic_id": None}
+            for name in asked
+            if not context.patterns.excludes(name)
+        ]
+        response = await source.ask(
+            None,
+            "metadata",
+            topics=topics,
+            allow_auto_topic_creation=False,
+            include_topic_authorized_operations=False,
+        )
+        codes = {topic.name: topic.error_code.name for topic in response.topics}
+        denied = [name for name, code in codes.items() if code == "topic_authorization_failed"]
+        absent = (name for name, code in codes.items() if code == "unknown_topic_or_partition")
+        self._absent = [name for name in absent if asked.get(name)]
+        self._denied = [name for name in denied if asked.get(name)]
+        self.hides_some = len(denied) > len(self._denied)
+        self.internal = [
+            topic.name
+            for topic in response.topics
+            if topic.is_internal or topic.name == DEFAULT_NAME
+        ]
+
+    def absent(self, seen: Collection[str]) -> list[str]:
+        """The named topics that the source lacks, and that the link has not seen since."""
+        return [name for name in self._absent if name not in seen and name not in self.internal]
+
+    def refused(self, seen: Collection[str]) -> list[pb.TopicProgress]:
+        """The report's rows for the named topics that the link's user may not describe."""
+        problem = "the link's user may not describe it; grant Read and DescribeConfigs on it, or correct --topics"
+        return [
+            pb.TopicProgress(name=name, problem=problem)
+            for name in self._denied
+            if name not in seen
+        ]
+
+
+async def hides_groups(source: Source, pattern: str) -> bool:
+    """Whether ListGroups may omit groups that match a pattern. It omits none for a user who may describe the cluster."""
+    with suppress(InvalidRequestError):  # The source has no such request, and so no ACLs.
+        response = await source.ask(
+            None,
+            "describe_acls",
+            resource_type_filter=ResourceType.CLUSTER.value,
+            resource_name_filter=CLUSTER_NAME,
+            pattern_type_filter=_ANY,
+            principal_filter=f"User:{_SAMPLE}",
+            host_filter=None,
+            operation=_ANY,
+            permission_type=_ANY,
+        )
+        if response.error_code.name == "cluster_authorization_failed":
+            groups = [{"group_id": name, "topics": ()} for name in _samples(pattern or ".*")]
+            response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)
+            return any(map(is_denied, response.groups))
+    return False
+
+
+def is_denied(group: Any) -> bool:
+    """Whether a group of an OffsetFetch response is one that the user may not describe."""
+    return bool(group.error_code.name == "group_authorization_failed")
+
+
+def _samples(pattern: str) -> dict[str, bool]:
+    """Returns a name for each alternative of a pattern, and whether the pattern has that name itself."""
+    parts = list(alternatives(pattern))[:_MAX_NAMES]
+    return {
+        part.start if part.is_name else part.start + _SAMPLE: part.is_name
+        for part in parts
+        if part.start or not part.is_name
+    }

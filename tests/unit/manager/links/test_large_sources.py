@@ -1,0 +1,154 @@
+"""What a link asks of a source with many groups and ACLs, and how it keeps its quota."""
+
+import asyncio
+from types import SimpleNamespace as Row
+
+import pytest
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata._links import LinkPatterns
+from aquifer_core.errors import ErrorReason
+from aquifer_manager.adapters.links import clients
+from aquifer_manager.adapters.links.reader import SourceReader
+from aquifer_manager.domain.links.pacing import automatic_delay_ms
+from aquifer_manager.domain.quota import ByteQuota
+from fixtures.broker.logs import ManualClock
+from kio.schema.errors import ErrorCode
+
+OK = ErrorCode.none
+
+
+class LargeSource:
+    """Each group has one offset, in the topic that `topics` gives it."""
+
+    def __init__(self):
+        self.brokers = {1: ("broker", 9092)}
+        self.topics, self.principals, self.fetched, self.acl_listings = {}, [], [], 0
+
+    async def ask(self, _address, request, groups=(), principal_filter=None, **_):
+        if request == "list_groups":
+            listed = [Row(group_id=name, protocol_type="consumer") for name in self.topics]
+            return Row(error_code=OK, groups=listed)
+        if request == "offset_fetch":
+            self.fetched += [group["group_id"] for group in groups]
+            return Row(groups=[self._group(group["group_id"]) for group in groups])
+        self.acl_listings += request == "describe_acls" and principal_filter is None
+        acls = [
+            Row(principal=name, host="*", operation=3, permission_type=3)
+            for name in self.principals
+        ]
+        resources = [Row(resource_type=3, resource_name="g", pattern_type=3, acls=acls)]
+        return Row(error_code=OK, resources=resources, entries=(), results=())
+
+    async def confirm(self, _address):
+        pass
+
+    def _group(self, name):
+        offset = Row(
+            error_code=OK,
+            partition_index=0,
+            committed_offset=5,
+            committed_leader_epoch=0,
+            metadata="",
+        )
+        topic = Row(name=self.topics[name], partitions=[offset])
+        return Row(group_id=name, error_code=OK, topics=[topic])
+
+
+@pytest.fixture
+def context(monkeypatch):
+    """`sent` has the requests to the metadata service."""
+
+    async def call(_method, request, **_):
+        made.sent.append(request)
+        is_access = isinstance(request, pb.CopyAccessRequest)
+        return pb.CopyAccessResponse() if is_access else pb.CopyGroupOffsetsResponse()
+
+    monkeypatch.setattr(clients, "call_unary", call)
+    made = Row(
+        sent=[],
+        run=pb.LinkRun(name="old"),
+        link=pb.Link(),
+        patterns=LinkPatterns("t"),
+        clock=ManualClock(),
+        service=Row(CopyAccess=None, CopyGroupOffsets=None),
+        broker_bytes=0,
+    )
+    return made
+
+
+async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promotion(context):
+    source, groups = LargeSource(), clients.GroupOffsets(context)
+    source.topics = {f"g{number}": "other" for number in range(4_500)} | {"ours": "t"}
+
+    async def copied(*, is_last=False):
+        source.fetched, context.sent = [], []
+        await groups.read(source, context.patterns.has_topic, is_last=is_last)
+        await groups.store({"t": "id"}, {}, (), everything=False)
+        return [row.group_id for request in context.sent for row in request.offsets]
+
+    assert await copied() == ["ours"]
+    source.topics["g7"], later = "t", []
+    for _ in range(5):
+        later += await copied()
+        assert "ours" in source.fetched
+        assert len(source.fetched) < 1_500
+    assert later == ["g7"]
+
+    source.topics["g8"] = "t"
+    assert await copied(is_last=True) == ["g8"]
+    assert len(source.fetched) == len(source.topics)
+
+
+async def test_acls_fit_their_messages_and_one_change_sends_one_of_them(context):
+    source, access = LargeSource(), clients.Access(context)
+    source.principals = [f"User:{number:01000}" for number in range(5_000)]
+    await access.copy(source, bool, anyway=False)
+    assert sum(len(request.acls) for request in context.sent) == 5_000
+    assert max(request.ByteSize() for request in context.sent) < 2 << 20
+
+    context.sent = []
+    source.principals.pop()
+    await context.clock.sleep(5)
+    await access.copy(source, bool, anyway=False)
+    assert source.acl_listings == 1
+    await context.clock.sleep(30)
+    await access.copy(source, bool, anyway=False)
+    assert len(context.sent) == 1
+
+
+@pytest.mark.parametrize("rate", [100_000, 10_000_000])
+async def test_many_readers_together_keep_the_quota_from_their_first_read(context, rate):
+    clock, wakeups, read_bytes = context.clock, [], 0
+    began_s = clock.monotonic_s()
+
+    async def sleep(seconds):
+        wakeups.append((clock.now + int(seconds * 1000) + 1, woken := asyncio.Event()))
+        await woken.wait()
+
+    async def fetch(_partition, _offset, max_bytes):
+        nonlocal read_bytes
+        read_bytes += max_bytes
+        assert read_bytes <= rate * (clock.monotonic_s() - began_s + 1.1)
+        return bytes(max_bytes)
+
+    async def read():
+        reader = SourceReader(context, Row(fetch=fetch), None, is_tiered=False)
+        for _ in range(10):
+            await reader.read(0, 0)
+
+    clock.sleep, context.link.max_bytes_per_second = sleep, rate
+    context.quota = ByteQuota(rate, reason=ErrorReason.COPY_QUOTA, clock=clock)
+    readers = asyncio.gather(*(read() for _ in range(16)))
+    while not readers.done():
+        await asyncio.sleep(0)
+        if wakeups:
+            wakeups.sort(key=lambda wakeup: wakeup[0])
+            clock.now, woken = wakeups.pop(0)
+            woken.set()
+    await readers
+    assert read_bytes >= rate * (clock.monotonic_s() - began_s)
+
+
+def test_the_delay_keeps_small_segments_at_five_a_second():
+    delays = [automatic_delay_ms(count) for count in (0, 100, 1_000, 100_000)]
+    assert delays == [30_000, 30_000, 200_000, 600_000]
