@@ -16,7 +16,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from aquifer_client import ClusterMetadataClient
+from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_rpc.channel import connect
 from aquifer_standalone.ports import LOOPBACK, hold_port
@@ -29,6 +29,7 @@ from fixtures.clients.kafka_traffic import assert_same, consume
 from fixtures.clients.steady_traffic import SteadyTraffic
 from fixtures.deployment.main_job import aquifer_command, succeed
 from fixtures.deployment.members import ROOT
+from fixtures.metadata.cluster_calls import snapshot
 from fixtures.polling import eventually
 from fixtures.stack.suite import RunningSuite, assert_nothing_unforeseen, quick_settings
 from fixtures.stack.tiered_topic import TieredTopic
@@ -223,9 +224,9 @@ async def test_nothing_is_lost_duplicated_or_changed(cluster):
 async def serve_second_shard_beside(cluster, older):
     """An older coordinator that comes back gets no shard, even while no other runs."""
     stack = cluster.stack
-    async with ClusterMetadataClient.connect(stack.address("metadata")) as metadata:
-        topics = (await metadata.snapshot()).topics
-    [name] = [topic.name for topic in topics if topic.partitions[0].shard]
+    async with connect(stack.address("metadata")) as channel:
+        topics = (await snapshot(ClusterMetadataServiceStub(channel))).snapshot.topics
+    name = next(topic.name for topic in topics if topic.partitions[0].shard)
     with SteadyTraffic(cluster.bootstrap, name, **PACE) as traffic:
         await eventually(partial(traffic.has_gone_on, (0, 0)), DEADLINE_S, 0.5)
         async with AsyncExitStack() as stopped:
