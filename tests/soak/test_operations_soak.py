@@ -84,6 +84,7 @@ async def test_links_and_promotions_outlive_kills_and_rebuilds(tmp_path, capsys)
     rounds = [
         [Step(moves.link, "link", SEED), Step(disasters.lose_database, "database", SEED)],
         [Step(moves.promote, "link", SEED), Step(disasters.roll_database_back, "database", SEED)],
+        [Step(moves.roll_promotion_back, "database", SEED)],
         *random_steps("stateless", SEED, 12, kinds),
     ]
     with capsys.disabled():

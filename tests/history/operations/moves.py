@@ -9,6 +9,7 @@ from fixtures.clients.kafka_clients import create_topic
 from fixtures.stack.suite import quick_settings
 from history.clients import CLIENT
 from history.cluster import RECOVERY_S
+from history.operations.disasters import roll_database_back
 from history.operations.ledger import value_of
 from history.operations.site import KEEP_ALL
 
@@ -90,3 +91,10 @@ async def promote(site, *_):
     site.partitions[old.topic] = 1
     await site.succeeds("link", "delete", old.topic, done_if="does not exist")
     old.topic, old.offsets = f"linked{len(site.partitions)}", {}
+
+
+async def roll_promotion_back(site, target, rng):
+    """The standby takes a topic for a copy, although it was promoted and has acknowledged records since."""
+    await start_old_cluster(site)
+    await link(site)
+    await roll_database_back(site, target, rng, promote)

@@ -55,6 +55,7 @@ _OPERATIONS = (
     (actions.cut_standby_from_storage, 1, "coordinators"),
     (disasters.lose_database, 4, "database"),
     (disasters.roll_database_back, 3, "database"),
+    (moves.roll_promotion_back, 1, "database"),
     (disasters.rehearse, 2, "database"),
     *(
         (_fault(each), 2, "broker")
