@@ -1,5 +1,6 @@
 """Renders a distributed trace as a tree."""
 
+from aquifer_rpc.telemetry import semconv
 from rich.markup import escape
 from rich.tree import Tree
 
@@ -7,6 +8,7 @@ from aquifer_standalone.trace_collector import Span, Trace, TraceCollector
 
 _SHOWN_ATTRIBUTES = ("aquifer.topic", "aquifer.partition", "aquifer.fetch_offset", "aquifer.bytes")
 _STORE_SPANS = ("s3.", "gcs.", "azure.")
+_PLUGIN_FETCH = semconv.PLUGIN_SPAN.name.format(operation="fetch")
 _MAX_STATEMENT = 60
 _DEADLINE_S = 60.0
 
@@ -30,10 +32,9 @@ async def plugin_fetch_trace(collector: TraceCollector) -> Trace:
 
 
 def _is_plugin_fetch(trace: Trace) -> bool:
-    roots = trace.roots()
-    if len(roots) != 1 or "kafka" not in roots[0].service or "etch" not in roots[0].name:
-        return False
-    return any(span.name.startswith(_STORE_SPANS) for span in trace.spans.values())
+    names = {span.name for span in trace.spans.values()}
+    reaches_store = any(name.startswith(_STORE_SPANS) for name in names)
+    return reaches_store and _PLUGIN_FETCH in names and len(trace.roots()) == 1
 
 
 def _is_whole_cold_fetch(trace: Trace) -> bool:
