@@ -155,7 +155,7 @@ async def _link(stack, topic):
     await move.create(f"--topics={topic}")
     await _until_offsets(stack.bootstrap, topic, _RECORDS)
     figures = _rates(start, _cpu_s(stack))
-    await move.run("delete", "--yes")
+    await move.run("delete", "--yes", "--force")
     return figures
 
 
