@@ -8,6 +8,7 @@ from aquifer_core.remote_log.replacement import FAN_IN
 from aquifer_standalone.kafka.cluster import KafkaSettings
 from aquifer_standalone.supervisor import Supervisor
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
+from fixtures.apache_kafka.differential import Probe
 from fixtures.apache_kafka.secured import SecuredKafka
 from fixtures.clients.kafka_security import (
     SCRAM_MODULE,
@@ -135,6 +136,7 @@ async def test_with_a_secured_apache_kafka(linked_pair, kafka_installation, tmp_
     await pair.source.stop(1)
     async with Supervisor(kafka.specs(), data_dir=tmp_path / "kafka"):
         pair.source, admin = kafka, User(kafka.sasl.number)
+        await Probe(pair.theirs().port, "billing").group()
         await admin.alter_users(upsertion("alice"))
         await fill(pair)
         create = f"aquifer link create old --source 127.0.0.1:{kafka.ssl.number} {login}"

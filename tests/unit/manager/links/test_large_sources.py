@@ -29,6 +29,7 @@ class LargeSource:
             listed = [Row(group_id=name, protocol_type="consumer") for name in self.topics]
             return Row(error_code=OK, groups=listed)
         if request == "offset_fetch":
+            groups = [group for group in groups if group["group_id"] in self.topics]
             self.fetched += [group["group_id"] for group in groups]
             return Row(groups=[self._group(group["group_id"]) for group in groups])
         self.acl_listings += request == "describe_acls" and principal_filter is None

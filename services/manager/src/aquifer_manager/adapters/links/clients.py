@@ -339,7 +339,8 @@ async def _acls(
 async def _passwords(source: Source) -> list[str]:
     """Returns a note about the SCRAM passwords, which Kafka never reveals."""
     try:
-        users = await source.ask(None, "describe_user_scram_credentials", users=None)
+        # An empty list also stands for all users. With null, Kafka fails to build its refusal.
+        users = await source.ask(None, "describe_user_scram_credentials", users=())
     except InvalidRequestError:
         return []
     if users.error_code:

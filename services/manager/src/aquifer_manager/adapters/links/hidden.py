@@ -78,6 +78,11 @@ class HiddenTopics:
 
 async def hides_groups(source: Source, pattern: str) -> bool:
     """Whether ListGroups may omit groups that match a pattern. It omits none for a user who may describe the cluster."""
+    groups = [{"group_id": name, "topics": ()} for name in _samples(pattern or ".*")]
+    response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)
+    if not any(map(is_denied, response.groups)):
+        return False
+    # Second, because Kafka logs this refusal as an error.
     with suppress(InvalidRequestError):  # The source has no such request, and so no ACLs.
         response = await source.ask(
             None,
@@ -90,10 +95,7 @@ async def hides_groups(source: Source, pattern: str) -> bool:
             operation=_ANY,
             permission_type=_ANY,
         )
-        if response.error_code.name == "cluster_authorization_failed":
-            groups = [{"group_id": name, "topics": ()} for name in _samples(pattern or ".*")]
-            response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)
-            return any(map(is_denied, response.groups))
+        return bool(response.error_code.name == "cluster_authorization_failed")
     return False
 
 
