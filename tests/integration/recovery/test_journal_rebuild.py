@@ -13,6 +13,7 @@ from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.errors import PreconditionError, UnavailableError
 from aquifer_core.journal.entries import Bounds, Kind, Marker, Notice, encode_floor, split_entries
+from aquifer_core.journal.generations import start_of
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import Checkpoint, Chunk, Lease, StoredLog
@@ -415,6 +416,26 @@ async def test_each_shard_keeps_its_logs_and_its_own_floor(cluster, lost):
         await cluster.journal.require_round(2, third.head.sequence)
         if loses_database:
             await cluster.lose_database()
+
+
+async def test_a_database_from_before_a_shard_and_its_partition_gets_both_back(cluster, lost):
+    entries, _ = await three_rounds(lost)
+    await cluster.json(APPLY)
+    shards, added = await cluster.journal.describe(), replace(T, partition=1)
+    second = lost.with_shard(1)
+    second.head, second.wal_epoch = start_of(1), shards.wal_epoch
+    await second.mirrored(None, encode_floor(shards.wal_floor))
+    mirrored, unmirrored = await second.upload(added, client_batch(), client_batch())
+    await second.mirrored(added, placed(mirrored, 0))
+    with pytest.raises(UnavailableError, match="out of date"):
+        await cluster.journal.require_round(1, second.head.sequence)
+
+    assert (await cluster.json(APPLY))["journal"]["damage"] == []
+
+    assert await cluster.entries() == entries
+    assert await cluster.entries(added) == [placed(mirrored, 0), placed(unmirrored, 1, NEW_EPOCH)]
+    assert [each.shard for each in (await cluster.topics())["t"].partitions] == [0, 1]
+    await cluster.journal.require_round(1, second.head.sequence)
 
 
 async def test_a_notice_in_one_shard_ends_only_its_own_transaction_in_another(cluster, lost):
