@@ -100,7 +100,6 @@ async def test_a_waiting_promotion_takes_all_its_topics_and_keeps_its_link(linke
 
 async def test_a_producer_id_of_the_source_starts_anew_on_every_kind_of_broker(linked_pair):
     pair, target = linked_pair, linked_pair.target
-    await target.start_stateless()
     await pair.create()
 
     async def write(side, *outcomes):
@@ -119,6 +118,8 @@ async def test_a_producer_id_of_the_source_starts_anew_on_every_kind_of_broker(l
             yield await side.values(range(end), 1)
 
     theirs = await write(pair.theirs(), (b"0", True), (b"aborted", False))
+    await write(pair.ours())  # It takes its id while the cluster has one broker.
+    await target.start_stateless()
     await pair.link()
     assert [values async for values in read_from_each_broker(4)] == [[b"0"]] * 2
     await target.json(PROMOTE)
