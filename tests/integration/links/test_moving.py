@@ -115,7 +115,7 @@ async def test_changes_follow_and_deleting_the_link_leaves_all_as_it_was(linked_
 
     await target.json("aquifer trash restore t")
     await target.until_errors("link_blocked")
-    await pair.write(b"1")
+    assert not (await (await pair.theirs().leader()).produce(None, "t", client_batch())).error_code
     await pair.link()
     await pair.until_copied(2)
 
