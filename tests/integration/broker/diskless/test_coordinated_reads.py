@@ -24,7 +24,6 @@ from aquifer_core.errors import NotLeaderError, UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.journal.entries import Marker
 from aquifer_core.journal.following import Update
-from aquifer_metadata.adapters.postgres.journal import shard_choice
 from fixtures.broker.coordinated_cluster import running_coordinated_cluster
 from fixtures.broker.group_requests import set_configs, set_start_offset, share_request
 from fixtures.broker.logs import client_batch
@@ -58,8 +57,6 @@ async def cluster(tmp_path_factory, postgres_dsn, metadata_template):
         new_database(postgres_dsn, metadata_template) as dsn,
         pytest.MonkeyPatch.context() as patch,
     ):
-        # Coordinators that were replaced within seconds would count as running, and bring further shards.
-        patch.setattr(shard_choice, "wanted_shards", lambda *_: 1)
         async with running_coordinated_cluster(
             root, dsn, patch, brokers=(), short_wal_epochs=True
         ) as running:

@@ -44,6 +44,17 @@ async def created(stub, name):
     return await shards_of(stub, name)
 
 
+async def test_a_coordinator_that_was_replaced_brings_no_shard(metadata_channel, metadata_dsn):
+    stub, journal = ClusterMetadataServiceStub(metadata_channel), GrpcJournalStore(metadata_channel)
+    await register(stub, 1, features=FEATURES)
+    await add_coordinators(journal, metadata_dsn, "old", "standby", "new")
+
+    await journal.claim("old", "old", shards=ShardClaim(frozenset(), {}, is_last=True))
+
+    assert (await journal.describe()).candidates.keys() == {"standby", "new"}
+    assert await created(stub, "t") == [0] * 4
+
+
 async def test_a_partition_gets_its_shard_once_and_no_older_process_meets_a_second(
     metadata_channel, metadata_database, metadata_dsn
 ):

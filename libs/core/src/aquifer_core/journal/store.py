@@ -58,10 +58,12 @@ class ShardClaim(NamedTuple):
     Attributes:
         wanted: The shards that the process takes as soon as they have no owner.
         reports: Those of the shards that it owns.
+        is_last: The process is about to release its shards and stop, so it no longer counts as running.
     """
 
     wanted: frozenset[int]
     reports: Mapping[int, ShardReport]
+    is_last: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -112,7 +112,7 @@ def shards_from_pb(message: pb.JournalShards) -> Shards:
 
 def shard_claim_to_pb(claim: ShardClaim) -> pb.ShardClaim:
     reports = {shard: pb.ShardReport(**report._asdict()) for shard, report in claim.reports.items()}
-    return pb.ShardClaim(wanted=claim.wanted, reports=reports)
+    return pb.ShardClaim(wanted=claim.wanted, reports=reports, is_last=claim.is_last)
 
 
 def shard_claim_from_pb(message: pb.ShardClaim) -> ShardClaim:
@@ -120,7 +120,7 @@ def shard_claim_from_pb(message: pb.ShardClaim) -> ShardClaim:
         shard: ShardReport(report.problem, report.load, report.batches_per_s)
         for shard, report in message.reports.items()
     }
-    return ShardClaim(frozenset(message.wanted), reports)
+    return ShardClaim(frozenset(message.wanted), reports, message.is_last)
 
 
 def log_to_pb(log: StoredLog) -> pb.CoordinatedLog:

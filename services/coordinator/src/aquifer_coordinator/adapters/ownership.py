@@ -121,8 +121,10 @@ class Ownership:
     async def hand_over(self) -> None:
         """Gives every shard to its standby, and claims none from now on. Idempotent."""
         await _all(term.prepare_handover() for term in self._terms.values())
-        self._is_leaving = True
+        has_left, self._is_leaving = self._is_leaving, True
         await self._running.aclose()
+        if not has_left:
+            await self._withdraw()
         terms, self._terms = self._terms, {}
         await _all(term.hand_over() for term in terms.values())
 
@@ -215,6 +217,14 @@ class Ownership:
                 self._followed[number] = followed
                 if not info.owner and number not in claim.shards.wanted:
                     self._claims.wake()
+
+    async def _withdraw(self) -> None:
+        """Makes this process's last claim. Counted beside its replacement, it would give a small cluster more shards for good."""
+        if self._now_s() - self._claimed_s < 2 * _CLAIM_S:
+            claim = self._make_claim()
+            last = claim.shards._replace(wanted=frozenset(), is_last=True)
+            with suppress(AquiferError):
+                await self._store.claim(*claim._replace(shards=last))
 
     def _make_claim(self) -> Claim:
         self.meter.sample({shard.lease.shard: shard.batches for shard in self.served})

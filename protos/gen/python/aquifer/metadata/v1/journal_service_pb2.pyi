@@ -262,6 +262,9 @@ class ShardClaim(_message.Message):
 
     WANTED_FIELD_NUMBER: _builtins.int
     REPORTS_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
+    is_last: _builtins.bool
+    """The caller is about to release its shards and stop, so it no longer counts as running."""
     @_builtins.property
     def wanted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The shards that the caller takes as soon as they have no owner."""
@@ -275,10 +278,11 @@ class ShardClaim(_message.Message):
         *,
         wanted: _abc.Iterable[_builtins.int] | None = ...,
         reports: _abc.Mapping[_builtins.int, Global___ShardReport] | None = ...,
+        is_last: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reports", b"reports", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_last", b"is_last", "reports", b"reports", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -81,7 +81,7 @@ forgotten AS (
     FOR UPDATE SKIP LOCKED)),
 seen AS (
   INSERT INTO coordinator (address, seen_at, impediment, wanted)
-  VALUES (%(address)s, now(), %(impediment)s, CAST(%(wanted)s AS int[]))
+  VALUES (%(address)s, now() - make_interval(secs => %(backdated_s)s), %(impediment)s, CAST(%(wanted)s AS int[]))
   ON CONFLICT (address) DO UPDATE SET seen_at = excluded.seen_at, impediment = excluded.impediment, wanted = excluded.wanted)
 UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = coalesce({_REPORT} ->> 'problem', %(problem)s),
   load = coalesce(CAST({_REPORT} ->> 'load' AS float8), 0),
@@ -234,6 +234,7 @@ class SqlJournalStore:
             "address": address,
             "problem": "" if shards else problem,
             "impediment": impediment,
+            "backdated_s": LEASE_S if shards and shards.is_last else 0.0,
             "wanted": sorted(shards.wanted) if shards else None,
             "reports": json.dumps({shard: report._asdict() for shard, report in reports.items()}),
         }
