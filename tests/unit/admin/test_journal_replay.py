@@ -15,7 +15,7 @@ from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.formats.batches.record_batch import TimestampType, validate_crc
 from aquifer_core.formats.log_dir.producer_snapshot import ProducerSnapshotEntry, StoredProducer
-from aquifer_core.journal.entries import Kind, Marker, Outcome, batch_of
+from aquifer_core.journal.entries import Kind, Marker, Notice, Outcome, batch_of
 from aquifer_core.journal.logs import NO_LOG
 from aquifer_core.journal.placeholder import coordinates_of, make_placeholder
 from aquifer_core.producers.state import ProducerState
@@ -51,7 +51,8 @@ def replay(spool, entries=(), batches=(), *, start=0, files=(FILE,), **evidence)
     for each in batches:
         spool.add_batch(NO_LOG, each, 5000)
     log = LogReplay(Evidence(**evidence), TieredPart(start), ProducerState(), files)
-    found = [*log.mirrored(spool.entries(NO_LOG)), *log.unmirrored(spool.undecided(NO_LOG), 0)]
+    found = list(log.mirrored(spool.entries(NO_LOG)))
+    found += log.unmirrored(spool.undecided(NO_LOG), 0, notices=spool.notices(NO_LOG))
     return log, found
 
 
@@ -269,3 +270,14 @@ def test_a_producer_of_old_records_outlasts_the_first_checkpoint():
     producers = ProducerState.from_snapshot(1, log.producers.to_snapshot())
 
     assert [producers.remove_expired(now_ms + age_ms, 1000) for age_ms in (999, 1000)] == [0, 1]
+
+
+@pytest.mark.parametrize("commit", [True, False])
+def test_a_notice_ends_no_transaction_whose_own_marker_a_gap_may_hide(spool, commit):
+    """Offset 1 had the marker of the first transaction, and offset 2 a batch of the next, which has the other outcome."""
+    notices = [Notice(1, 7, 0, 0, 0, commit), Notice(3, 7, 0, 0, 0, not commit)]
+    entries = [placed(in_transaction(0), 0), *(notice.encode() for notice in notices)]
+
+    log, _ = replay(spool, entries, end_offset=4)
+
+    assert (log.gaps, log.open_transactions) == ([range(1, 4)], 1)

@@ -214,10 +214,10 @@ class LogReplay:
                 # The checks of a marker, which refuse that of a former coordinator.
                 and notice.batch_epoch <= producer.epoch <= notice.producer_epoch
                 and notice.coordinator_epoch >= producer.coordinator_epoch
-                and not (notice.commit and producer.producer_id in self._maybe_aborted)
+                # A gap may hide its marker, and the notice may be of the next transaction.
+                and producer.producer_id not in self._maybe_aborted
                 and not (notice.commit and any(first < offset for offset in aborts))
             ):
-                self._maybe_aborted.discard(producer.producer_id)
                 identity = notice.producer_id, notice.producer_epoch, notice.coordinator_epoch
                 marker = Marker(
                     self.end_offset, self._leader_epoch, now_ms, *identity, notice.commit
