@@ -162,6 +162,37 @@ def test_a_shard_that_could_fill_the_buffer_in_a_second_leaves_room_for_the_othe
     run_virtually(scenario())
 
 
+def test_a_batch_stays_in_doubt_when_its_resend_is_deferred():
+    """The request that got no response may still arrive, and commit the batch."""
+
+    async def scenario():
+        async with running_broker() as broker:
+            owner = broker.owners[TROUBLED]
+            owner.is_down = True
+            produced = asyncio.create_task(broker.produce(TROUBLED))
+            await asyncio.sleep(1)
+            vars(owner).update(is_down=False, code=Code.EARLY)
+            await asyncio.sleep(0.5)
+            # The outage is noticed with another batch, while the first waits for its next resend.
+            owner.commit = partial(_fail_without, owner.commit, set(owner.committed))
+            others = []
+            while not broker.links.of(TROUBLED).committer.is_failing:
+                others.append(asyncio.create_task(broker.produce(TROUBLED)))
+                await asyncio.sleep(0.3)
+                assert not produced.done()
+
+            assert (await produced)[0] is ErrorCode.request_timed_out
+            await asyncio.gather(*others)
+
+    run_virtually(scenario())
+
+
+async def _fail_without(commit, known, commits, ids):
+    if known.isdisjoint(encoded_coordinates(each.placeholder) for each in commits):
+        raise UnavailableError("the batch coordinator is unavailable")
+    return await commit(commits, ids)
+
+
 def test_a_healthy_shard_may_use_the_whole_buffer():
     async def scenario():
         async with running_broker() as broker:

@@ -69,7 +69,7 @@ class _Pending:
     Attributes:
         added: The addition of the partition to the batch's transaction, which must succeed first.
         is_strict: A sequence gap is an error even if the coordinator does not know the producer.
-        is_in_doubt: The batch was in a request that got no response.
+        is_in_doubt: The batch was in a request that got no response, and that may still arrive.
         timer: Fails the batch if the coordinator stays unavailable.
     """
 
@@ -297,7 +297,6 @@ class CoordinatorCommitter:
                 )
             elif code == Code.EARLY:
                 pending.stop_timer()
-                pending.is_in_doubt = False
                 pending.due_s = self._loop.time() + _RESEND_S
                 pending.last_try_s = min(pending.last_try_s, self._loop.time() + _GAP_WAIT_S)
             else:
