@@ -42,14 +42,15 @@ async def test_without_brokers_publishing_fails_and_leaves_nothing_open() -> Non
             await topic.publish("segment", None)
 
 
-async def test_the_topic_has_three_replicas_on_three_brokers(tmp_path):
+@pytest.mark.parametrize("ids", [[1, 2], [1, 2, 3]], ids=["two", "three"])
+async def test_the_topic_has_a_replica_on_each_of_a_few_brokers(tmp_path, ids):
     async with ReplicatedBrokers(tmp_path) as brokers:
-        await brokers.start(1, 2, 3)
-        servers = bootstrap(brokers.nodes[3])
+        await brokers.start(*ids)
+        servers = bootstrap(brokers.nodes[ids[-1]])
         async with KafkaFailureTopic(servers, TOPIC) as topic:
             await topic.publish("segment", b"{}")
         admin = AIOKafkaAdminClient(bootstrap_servers=servers)
         brokers.push_async_callback(admin.close)
         await admin.start()
         (described,) = await admin.describe_topics([TOPIC])
-        assert sorted(described["partitions"][0]["replicas"]) == [1, 2, 3]
+        assert sorted(described["partitions"][0]["replicas"]) == ids

@@ -67,8 +67,8 @@ class KafkaFailureTopic:
             await admin.start()
             if self._topic in await admin.list_topics():
                 return
-            # Three replicas, like Kafka's internal topics; the brokers' default (-1) in a cluster that rejects three.
-            for replicas in (3, -1):
+            # Three replicas, like Kafka's internal topics; in a smaller cluster two, or else the brokers' default (-1).
+            for replicas in (3, 2, -1):
                 topic: Any = NewTopic(
                     name=self._topic,
                     num_partitions=1,
