@@ -7,20 +7,25 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadat
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_core.cluster_metadata.identity import USER_AGENT
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal._shards import SHARDS_FEATURE, SHARDS_USER_AGENT
 from aquifer_core.journal.logs import COORDINATED_FEATURE
 from aquifer_core.journal.store import ShardClaim
+from aquifer_core.state import RemotePartitionDeleteState
 from aquifer_metadata.adapters.postgres.cluster.older_processes import (
     older_process,
     record_older_processes,
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4
+from aquifer_metadata.adapters.postgres.journal.release import release_logs
 from aquifer_metadata.domain.older_processes import OlderProcesses
 from aquifer_rpc.client.calls import call_unary
 from fixtures.conversion import COORDINATED
 from fixtures.metadata.cluster_calls import create, fence, register, snapshot
 
 FEATURES = [COORDINATED_FEATURE, SHARDS_FEATURE]
+STARTED = RemotePartitionDeleteState.DELETE_PARTITION_STARTED
+TOPIC_ID = str(KafkaUuid.random())
 
 
 def execute(dsn, statement):
@@ -98,6 +103,30 @@ async def test_a_partition_gets_its_shard_once_and_no_older_process_meets_a_seco
     with pytest.raises(InvalidConfigurationError, match="several shards; upgrade it"):
         await journal.claim("older", "older:1")
     assert not any(each.owner for each in (await journal.describe()).shards)
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+async def test_a_deleted_topic_returns_to_its_shards_or_not_at_all(
+    metadata_channel, metadata_database, metadata_dsn, is_released
+):
+    """A rebuild takes a log's floor from the shard that the manifest names, however old that is."""
+    stub, journal = ClusterMetadataServiceStub(metadata_channel), GrpcJournalStore(metadata_channel)
+    await register(stub, 1, features=FEATURES)
+    made = await create(stub, "t", num_partitions=4, configs=COORDINATED, topic_id=TOPIC_ID)
+    assert (made.error_reason, await shards_of(stub, "t")) == ("", [0] * 4)
+    await call_unary(stub.DeleteTopics, pb.DeleteTopicsRequest(names=["t"]))
+    await add_coordinators(journal, metadata_dsn, "a", "b", "c")
+    if is_released:
+        execute(metadata_dsn, f"UPDATE remote_log_partition SET delete_state = {STARTED:d}")
+    await release_logs(metadata_database)
+
+    again = await create(stub, "t", num_partitions=4, configs=COORDINATED, topic_id=TOPIC_ID)
+
+    if is_released:
+        assert again.error_reason == "INVALID_PARTITION_TRANSITION"
+    else:
+        assert await shards_of(stub, "t") == [0] * 4
+        assert set(await created(stub, "other")) == {1, 2}
 
 
 @pytest.mark.parametrize(
