@@ -139,7 +139,8 @@ class LinkRunner:
         if new or topics.sealed:
             await context.parts.write_manifest()
         for copy in new:
-            copy.is_recorded = True
+            # The report goes out at once, because deleting the link needs it as soon as the topic has a segment.
+            copy.is_recorded = topics.has_news = True
         if topics.sealed:
             request = pb.OpenLinkedTopicsRequest(run=context.run, topic_ids=topics.sealed)
             await call_unary(context.service.OpenLinkedTopics, request)
