@@ -97,7 +97,14 @@ async def test_merged_segments_read_the_same(tmp_path, metadata_dsn, monkeypatch
         [cost] = (await cluster.json("aquifer cost t"))["topics"]
         assert cost["pending"]["unmerged_segments"] == len(copies)
 
+        async def waits_for_the_brokers():
+            why = await cluster.why()
+            return why["reason"] == "REWRITE_BLOCKED" and "brokers disagree" in why["text"]
+
+        await cluster.start_stateless(1, BROKER | {"log.retention.hours": "24"})
         await cluster.json(RESUME)
+        await eventually(waits_for_the_brokers)
+        await cluster.stop(1)
         [merged] = await cluster.until_settled(lambda listed: len(listed) == 1)
         assert (merged["start_offset"], merged["end_offset"]) == (0, last)
         assert not merged["compacted"]

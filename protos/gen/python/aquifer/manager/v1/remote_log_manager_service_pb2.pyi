@@ -113,7 +113,7 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     WHY_REASON_BELOW_LOG_START: _WhyReason.ValueType  # 5
     """The segment is below the log start offset. The broker's next retention check deletes it."""
     WHY_REASON_PAUSED: _WhyReason.ValueType  # 6
-    """An operator paused the partition or topic. Run `aquifer partitions resume`."""
+    """An operator paused the partition or topic. Run `aquifer partitions resume`. If only expiration is paused, `aquifer status` has the cause."""
     WHY_REASON_COPYING: _WhyReason.ValueType  # 7
     """The segment is being uploaded."""
     WHY_REASON_WAITING_FOR_COPY_SLOT: _WhyReason.ValueType  # 8
@@ -217,7 +217,7 @@ WHY_REASON_NOT_STABLE: WhyReason.ValueType  # 4
 WHY_REASON_BELOW_LOG_START: WhyReason.ValueType  # 5
 """The segment is below the log start offset. The broker's next retention check deletes it."""
 WHY_REASON_PAUSED: WhyReason.ValueType  # 6
-"""An operator paused the partition or topic. Run `aquifer partitions resume`."""
+"""An operator paused the partition or topic. Run `aquifer partitions resume`. If only expiration is paused, `aquifer status` has the cause."""
 WHY_REASON_COPYING: WhyReason.ValueType  # 7
 """The segment is being uploaded."""
 WHY_REASON_WAITING_FOR_COPY_SLOT: WhyReason.ValueType  # 8

@@ -15,6 +15,7 @@ from aquifer_manager.domain.explain.evidence import (
 )
 from aquifer_manager.domain.explain.listing import is_in_lineage
 from aquifer_manager.domain.explain.reasons import Explanation, WhyQuestion, WhyReason
+from aquifer_manager.domain.partitions.topic_config import EXPIRATION_PAUSED_TEXT
 from aquifer_manager.domain.scheduling.tasks import TaskState, TaskType
 
 _State = RemoteLogSegmentState
@@ -127,8 +128,7 @@ def _held_up(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanati
     if evidence.pauses:
         return _explanation(segment, WhyReason.PAUSED, paused_text(evidence.pauses))
     if evidence.config is not None and evidence.config.expiration_paused:
-        text = "expiration is paused after a recovery; see `aquifer metadata confirm`"
-        return _explanation(segment, WhyReason.PAUSED, text)
+        return _explanation(segment, WhyReason.PAUSED, EXPIRATION_PAUSED_TEXT)
     task = _expiration(evidence)
     if task is not None and task.last_error_reason:
         reason = reason_of_error(task.last_error_reason, WhyReason.EXPIRATION_FAILING)

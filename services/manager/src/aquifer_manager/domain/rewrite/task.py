@@ -20,7 +20,11 @@ from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.leader_log import LeaderLogs
 from aquifer_manager.domain.partitions.segment_pages import listed_segments
 from aquifer_manager.domain.partitions.state import PartitionWork, RewriteWait
-from aquifer_manager.domain.partitions.topic_config import RetentionOverrides, effective_retention
+from aquifer_manager.domain.partitions.topic_config import (
+    EXPIRATION_PAUSED_TEXT,
+    RetentionOverrides,
+    effective_retention,
+)
 from aquifer_manager.domain.rewrite.backlog import Backlog, plan_rewrites, trim_interval_ms
 from aquifer_manager.domain.rewrite.limits import Limits
 from aquifer_manager.domain.rewrite.run import RewriteParts, RewriteRun, first_dirty_offset
@@ -90,7 +94,9 @@ class RewriteTask:
         backlog = await asyncio.to_thread(
             plan_rewrites, listed, log, limits, now_ms, may_merge=self.may_merge
         )
-        return backlog, await self._obstacle(backlog)
+        obstacle = await self._obstacle(backlog)
+        is_paused = backlog.due and config.expiration_paused
+        return backlog, obstacle or (EXPIRATION_PAUSED_TEXT if is_paused else "")
 
     def _may_be_due(self, assignment: Assignment) -> bool:
         work = assignment.work
