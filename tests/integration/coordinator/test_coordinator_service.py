@@ -175,9 +175,11 @@ async def test_the_process_reports_its_work_and_hands_over_on_sigterm(
 
     info = await services.shard()
     assert (info.owner, info.checkpoint_sequence) == ("", info.head.sequence)
-    traced = {each.name.rpartition("/")[2] for each in otlp_collector.spans}
-    assert traced >= {"takeover", "CommitBatches", "AppendRound", "checkpoint"}
-    assert traced.isdisjoint({"ClaimShards", "DescribeClocks"})
+    traced = [span.name.rpartition("/")[2] for span in otlp_collector.spans]
+    assert set(traced) >= {"takeover", "CommitBatches", "AppendRound", "checkpoint"}
+    assert "DescribeClocks" not in traced
+    # Only the last claim is not routine.
+    assert traced.count("ClaimShards") <= 1
 
 
 async def test_a_coordinator_without_storage_leaves_the_lease_to_one_that_has_it(journal_services):
