@@ -13,9 +13,11 @@ import re
 import tempfile
 import time
 from collections import Counter
-from contextlib import asynccontextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
+from io import BytesIO
 from pathlib import Path
 
 import aiohttp
@@ -27,6 +29,7 @@ from aquifer_standalone.kafka.plugin import plugin_jar
 from aquifer_standalone.ports import LOOPBACK, hold_port
 from aquifer_standalone.programs import run_program
 from aquifer_standalone.stack import STATELESS, Stack, StackSettings
+from bench import raw_store
 from bench.far.relay import FAR, Relay
 from bench.kafka.sides import cpu_s_of
 from confluent_kafka import Producer
@@ -115,6 +118,7 @@ async def measure():
                 served = await _remote_bytes(installation, jmx.number) - served
                 yield {"tiered_mm2_bytes_from_brokers": served / 2}
                 yield {"promote_100p_s": await _promotion_s(stack)}
+                yield await asyncio.to_thread(_bare_copies, stack, relay)
 
 
 def _compared(ours, theirs):
@@ -215,6 +219,29 @@ async def _promotion_s(stack):
     return elapsed_s
 
 
+def _bare_copies(stack, relay):
+    """Returns the speed of the store alone: threads upload objects, and then download each and upload it again."""
+    client = raw_store.client(replace(stack.s3.target, endpoint=relay.address))
+    data, count = random.randbytes(raw_store.PART_BYTES), (MIB << 20) // raw_store.PART_BYTES
+
+    def upload(number, body=data):
+        client.put_object(
+            raw_store.BUCKET, str(number), BytesIO(body), len(body), part_size=len(body)
+        )
+
+    def copy(number):
+        with client.get_object(raw_store.BUCKET, str(number)) as response:
+            upload(count + number, response.read())
+
+    figures = {}
+    for topic, work in (("local", upload), ("tiered", copy)):
+        started_s = time.monotonic()
+        with ThreadPoolExecutor(PARTITIONS) as threads:
+            list(threads.map(work, range(count)))
+        figures[f"{topic}_bare_mb_s"] = count * len(data) / 1e6 / (time.monotonic() - started_s)
+    return figures
+
+
 async def _until_offsets(bootstrap, topic, count, timestamp=LATEST):
     """Waits until the sum of the partitions' offsets is at least `count`."""
     partitions = [
@@ -267,9 +294,10 @@ def _cpu_s(stack):
     pids = {process.name: process.pid for process in stack.supervisor.status()}
     found = Counter({name: cpu_s_of(pid) for name, pid in pids.items() if name != "s3"})
     for child in psutil.Process().children():
-        for name, word in (("connect", CONNECT), ("command", "aquifer_admin")):
-            if word in child.cmdline():
-                found[name] = cpu_s_of(child.pid)
+        with suppress(psutil.NoSuchProcess):
+            for name, word in (("connect", CONNECT), ("command", "aquifer_admin")):
+                if word in child.cmdline():
+                    found[name] = cpu_s_of(child.pid)
     return found
 
 
