@@ -1,4 +1,4 @@
-"""Batch coordinators through gRPC and PostgreSQL, without Kafka brokers. Rates are per second of CPU time, so a busy machine hardly changes them.
+"""Batch coordinators through gRPC and PostgreSQL, without Kafka brokers. Rates are per second of CPU time.
 
 Simulated brokers commit files of idempotent batches, and follow the partitions that they serve in their zone. Nothing is tiered.
 Each shard has a process of its own, and the figures of the owner are those of the busiest.
@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -43,12 +44,17 @@ from fixtures.coordinator.services import start_logs
 from fixtures.polling import eventually
 
 _WAL_EPOCH_MS = 30_000
+_HOUR_MS = 3_600_000
 _IDLE_S = 10
 _BATCHES_PER_GIB = (1 << 30) // (16 << 10)
 
 
 class Load(NamedTuple):
-    """Each broker has one producer, which writes to all partitions in turn. Without `files_per_s` it commits without pause."""
+    """Each broker has one producer, which writes to all partitions in turn. Without `files_per_s` it commits without pause.
+
+    With `epochs`, the files are divided among that many WAL epochs, and each ends with a checkpoint. Otherwise epochs
+    follow the clock, so the number of checkpoints depends on when a run starts and how long it takes.
+    """
 
     brokers: int
     batches_per_file: int
@@ -57,15 +63,25 @@ class Load(NamedTuple):
     partitions: int = 1_000
     zones: int = 1
     shards: int = 1
+    epochs: int = 0
+
+    @property
+    def files(self) -> int:
+        """The number of each broker's files."""
+        return self.batches // self.brokers // self.batches_per_file
 
 
 LOADS = {
     "large_files": Load(3, 1_000, 390_000),
     "100_brokers": Load(100, 50, 400_000, 4),
     "small_files": Load(3, 100, 36_000, 4),
-    # A file of 8 MiB has 512 batches of 16 KiB.
+    # A file of 8 MiB has 512 batches of 16 KiB. One shard takes a checkpoint for each 16 MiB of journal, so three
+    # epochs give every load its checkpoints. In one epoch, several shards take fewer, as they do in a busy cluster.
     **{
-        f"shards_{count}": Load(30, 512, 307_200, partitions=100_000, zones=3, shards=count)
+        f"shards_{count}{suffix}": Load(
+            30, 512, 307_200, partitions=100_000, zones=3, shards=count, epochs=epochs
+        )
+        for suffix, epochs in (("", 3), ("_one_epoch", 1))
         for count in (1, 4, 8)
     },
 }
@@ -78,20 +94,23 @@ class _Broker:
         self, number: int, clients: ShardClients, load: Load, keys: Sequence[LogKey]
     ) -> None:
         self._number, self._clients, self._load, self._keys = number, clients, load, keys
-        self._sent = 0
+        self._sent = self.received = self.responses = 0
+        self.encoding_s = 0.0
         batch = producer_batch(producer=number, sequence=0)
         self._template = bytes(make_placeholder(batch, WalFileId(0, 0, 0, 0), 0).data)
 
-    async def produce(self, wal_epoch: list[int]) -> None:
+    async def produce(self, wal_epoch: list[int], files: range) -> None:
         load = self._load
         started_s = time.monotonic() + self._number / load.brokers / load.files_per_s
-        for sequence in range(load.batches // load.brokers // load.batches_per_file):
-            await asyncio.sleep(started_s + sequence / load.files_per_s - time.monotonic())
+        for turn, sequence in enumerate(files):
+            await asyncio.sleep(started_s + turn / load.files_per_s - time.monotonic())
             file = WalFileId(wal_epoch[0], self._number, 1, sequence)
             commits: list[list[Commit]] = [[] for _ in range(load.shards)]
+            before_s = time.thread_time()
             for number in range(load.batches_per_file):
                 partition, commit = self._commit(file, number)
                 commits[partition % load.shards].append(commit)
+            self.encoding_s += time.thread_time() - before_s
             await asyncio.gather(*itertools.starmap(self._send, enumerate(commits)))
 
     async def follow(self, shard: int, is_following: asyncio.Event) -> None:
@@ -114,9 +133,12 @@ class _Broker:
                         max_wait_s=10 if is_following.is_set() and not news else 0,
                     )
                     opens = False
+                    self.responses += 1
                     for key, version, _, _, entries in updates:
                         if key not in news:
-                            offsets[key] += len(entries) // (1 + PLACEHOLDER_BYTES)
+                            count = len(entries) // (1 + PLACEHOLDER_BYTES)
+                            offsets[key] += count
+                            self.received += count
                             news[key] = Position(key, offsets[key], version)
             await asyncio.sleep(0.1)
 
@@ -138,16 +160,16 @@ class _Broker:
 
 
 async def measure() -> AsyncIterator[dict[str, float]]:
-    """Each load on a database of its own. `AQUIFER_BENCH_LOADS` selects some."""
-    with tempfile.TemporaryDirectory() as folder:
-        postgres = EmbeddedPostgres(Path(folder), hold_port())
-        async with Supervisor([spec := postgres.spec()], data_dir=Path(folder)) as supervisor:
-            server = psutil.Process(supervisor.child(spec.name).pid)
-            for name in os.environ.get("AQUIFER_BENCH_LOADS", ",".join(LOADS)).split(","):
+    """Each load on a PostgreSQL server of its own. `AQUIFER_BENCH_LOADS` selects some."""
+    for name in os.environ.get("AQUIFER_BENCH_LOADS", ",".join(LOADS)).split(","):
+        with tempfile.TemporaryDirectory() as folder:
+            postgres = EmbeddedPostgres(Path(folder), hold_port())
+            async with Supervisor([spec := postgres.spec()], data_dir=Path(folder)) as supervisor:
+                server = psutil.Process(supervisor.child(spec.name).pid)
                 dsn, load = await empty_database(postgres.dsn, "bench_coordinator"), LOADS[name]
                 start_logs(dsn, load.partitions, load.shards)
                 figures = await _run(load, dsn, Path(folder) / name, server)
-                yield {f"{name}_{key}": value for key, value in figures.items()}
+        yield {f"{name}_{key}": value for key, value in figures.items()}
 
 
 async def _run(load: Load, dsn: str, folder: Path, postgres: psutil.Process) -> dict[str, float]:
@@ -175,17 +197,18 @@ async def _run(load: Load, dsn: str, folder: Path, postgres: psutil.Process) -> 
         await asyncio.sleep(_IDLE_S)
         idle_s = _by_role(_cpu_s(processes, before_s))
         brokers = [_Broker(each, clients, load, keys) for each in range(load.brokers)]
-        async with _following(brokers, load.shards, dsn, wal_epoch):
+        async with _following(brokers, load, dsn, wal_epoch):
+            if load.epochs:
+                # The owners learn of it with their next claims, and restart their timers of checkpoints.
+                await _next_epoch(dsn, wal_epoch)
+                await asyncio.sleep(2)
             terms = [each.term for each in (await store.describe()).shards]
+            responses = sum(broker.responses for broker in brokers)
             before_s, started_s, sizes = _cpu_s(processes), time.monotonic(), _sizes(dsn)
-            await asyncio.gather(*(each.produce(wal_epoch) for each in brokers))
-            wall_s, shards = time.monotonic() - started_s, (await store.describe()).shards
-            if load.zones > 1:
-                # Otherwise a quicker run would leave more of its checkpoints unpaid. A new epoch starts them.
-                async with await psycopg.AsyncConnection.connect(dsn) as connection:
-                    await connection.execute("UPDATE cluster SET wal_epoch = wal_epoch + 1")
-                await eventually(lambda: _is_checkpointed(store, shards), 120, interval_s=0.5)
+            wall_s = await _produce(load, brokers, store, dsn, wal_epoch)
             used_s, elapsed_s = _by_role(_cpu_s(processes, before_s)), time.monotonic() - started_s
+            responses = sum(broker.responses for broker in brokers) - responses
+            shards = (await store.describe()).shards
         # A small machine stretches the run, and with it the share of the work that is done once a second.
         busy_s = used_s["owner"] - idle_s["owner"] / _IDLE_S * elapsed_s
         figures = {
@@ -193,6 +216,11 @@ async def _run(load: Load, dsn: str, folder: Path, postgres: psutil.Process) -> 
             "batches_per_core_s_above_idle": load.batches / busy_s,
             "batches_per_s": load.batches / wall_s,
             "rounds_per_s": sum(each.head.sequence for each in shards) / wall_s,
+            "responses_per_batch": responses / load.batches,
+            # The same work in every load, so it shows how fast the machine was.
+            "reference_us_per_batch": sum(each.encoding_s for each in brokers) / load.batches * 1e6,
+            # A checkpoint stores a chunk for each changed partition.
+            "chunks_per_batch": _count_chunks(dsn) / load.batches,
             # Unless this is 0, the machine was so busy that leases ended, and the owners' figures include takeovers.
             "shards_moved": sum(each.term not in terms for each in shards),
             "owner_memory_mb": processes["owner_0"].memory_info().rss / 1e6,
@@ -209,6 +237,27 @@ async def _run(load: Load, dsn: str, folder: Path, postgres: psutil.Process) -> 
         for name, size in _sizes(dsn).items():
             figures[f"{name}_bytes_per_batch"] = (size - sizes[name]) / load.batches
         return figures
+
+
+async def _produce(
+    load: Load, brokers: Sequence[_Broker], store: GrpcJournalStore, dsn: str, wal_epoch: list[int]
+) -> float:
+    """Commits the load, and returns the seconds that this took without the waits at the ends of epochs."""
+
+    async def is_delivered(batches: int) -> bool:
+        return sum(broker.received for broker in brokers) == batches * load.zones
+
+    parts, wall_s = load.epochs or 1, 0.0
+    for start, end in itertools.pairwise(load.files * part // parts for part in range(parts + 1)):
+        started_s = time.monotonic()
+        await asyncio.gather(*(broker.produce(wal_epoch, range(start, end)) for broker in brokers))
+        wall_s += time.monotonic() - started_s
+        if load.epochs:
+            await eventually(partial(is_delivered, end * load.brokers * load.batches_per_file))
+            shards = (await store.describe()).shards
+            await _next_epoch(dsn, wal_epoch)
+            await eventually(partial(_is_checkpointed, store, shards), 120, interval_s=0.2)
+    return wall_s
 
 
 async def _owners(store: GrpcJournalStore) -> list[str]:
@@ -231,9 +280,9 @@ def _by_role(used_s: dict[str, float]) -> dict[str, float]:
 
 @asynccontextmanager
 async def _following(
-    brokers: Sequence[_Broker], shards: int, dsn: str, wal_epoch: list[int]
+    brokers: Sequence[_Broker], load: Load, dsn: str, wal_epoch: list[int]
 ) -> AsyncIterator[None]:
-    """Opens every session, and keeps the WAL epoch current."""
+    """Opens every session, and keeps the WAL epoch current unless the load has its own epochs."""
 
     async def keep_ticking() -> None:
         while True:
@@ -241,8 +290,8 @@ async def _following(
             await _tick(dsn, wal_epoch)
 
     async with asyncio.TaskGroup() as tasks:
-        background = [tasks.create_task(keep_ticking())]
-        for broker, shard in itertools.product(brokers, range(shards)):
+        background = [] if load.epochs else [tasks.create_task(keep_ticking())]
+        for broker, shard in itertools.product(brokers, range(load.shards)):
             background.append(tasks.create_task(broker.follow(shard, opened := asyncio.Event())))
             await opened.wait()
         yield
@@ -251,13 +300,20 @@ async def _following(
 
 
 async def _tick(dsn: str, wal_epoch: list[int]) -> None:
-    """The metadata service advances the epoch only in a cluster with a diskless topic."""
+    """Brings the WAL epoch and floor up to the clock."""
     now_ms = time.time_ns() // 1_000_000
     if (current := now_ms - now_ms % _WAL_EPOCH_MS) != wal_epoch[0]:
         async with await psycopg.AsyncConnection.connect(dsn) as connection:
             values = [current, current - 3 * _WAL_EPOCH_MS]
             await connection.execute("UPDATE cluster SET wal_epoch = %s, wal_floor = %s", values)
         wal_epoch[0] = current
+
+
+async def _next_epoch(dsn: str, wal_epoch: list[int]) -> None:
+    """Starts a WAL epoch, and with it a checkpoint of every shard. It is ahead of the clock, so the metadata service starts none."""
+    wal_epoch[0] += _HOUR_MS
+    async with await psycopg.AsyncConnection.connect(dsn) as connection:
+        await connection.execute("UPDATE cluster SET wal_epoch = %s", wal_epoch)
 
 
 async def _longest_pause_s(client: CoordinatorClient, key: LogKey, owner: psutil.Process) -> float:
@@ -311,6 +367,11 @@ def _cpu_s(
             with suppress(psutil.NoSuchProcess):
                 used_s[role] += sum(each.cpu_times()[:4])
     return used_s
+
+
+def _count_chunks(dsn: str) -> int:
+    with closing(psycopg.connect(dsn)) as connection:
+        return connection.execute("SELECT count(*) FROM coordinated_chunk").fetchone()[0]
 
 
 def _sizes(dsn: str) -> dict[str, int]:
