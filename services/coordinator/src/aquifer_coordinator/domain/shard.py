@@ -380,7 +380,7 @@ async def check_takeover(info: ShardInfo, tail: JournalTail, ports: ShardPorts) 
     for name in await ports.mirror.objects():
         last_sequences[name.shard] = max(last_sequences.get(name.shard, 0), name.last_sequence)
     mirrored = last_sequences.pop(info.shard, 0)
-    # Nobody takes over a shard that the database has lost.
+    # No coordinator takes over a shard that the database has lost.
     for shard, sequence in last_sequences.items():
         await ports.store.require_round(shard, sequence)
     if mirrored > info.head.sequence:

@@ -101,7 +101,7 @@ class FollowedLogs:
 
     @property
     def _is_down(self) -> bool:
-        """Whether nobody should wait for the owner. Uploads, retention and loads would do so in slots that all shards share."""
+        """Whether callers should fail at once. Otherwise uploads, retention and loads would wait for the owner in slots that all shards share."""
         return self.is_failing and self._now_s() >= self._followed_s + _DOWN_AFTER_S
 
     async def catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:

@@ -20,7 +20,7 @@ def automatic_delay_ms(busy_partitions: int) -> int:
 
 
 def read_bytes(bytes_per_second: int, max_bytes: int) -> int:
-    """The size of one read at a rate, of which 0 is none. Concurrent reads together stay near a second's worth."""
+    """The size of one read at a rate, where 0 means no limit. Concurrent reads together stay near a second's worth."""
     wanted = max(_MIN_READ_BYTES, bytes_per_second // _READS_PER_SECOND)
     return min(max_bytes, wanted) if bytes_per_second else max_bytes
 
