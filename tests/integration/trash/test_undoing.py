@@ -11,90 +11,9 @@ from aquifer_admin.recovery import from_trash
 from aquifer_broker.log import trash_keeper
 from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_manager.domain.scrub import task as scrub_task
-from confluent_kafka import TopicPartition
-from confluent_kafka.admin import AdminClient
-from fixtures.broker.node import bootstrap
-from fixtures.clients.kafka_clients import in_thread
 from fixtures.polling import eventually
 from fixtures.stack.console import running_console
-from fixtures.stack.read_replica import EARLIEST, LATEST, Served
-from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
-
-KINDS = {
-    "classic": "",
-    "compacted": "--config cleanup.policy=compact",
-    "tiered": "--tiered",
-    "diskless": "--diskless",
-    "coordinated": "--diskless-mode coordinator",
-}
-TIERED = ("tiered", "diskless", "coordinated")
-REBUILD = "aquifer metadata rebuild --apply"
-
-
-class Cluster(ClusterWithCoordinator):
-    def side(self, topic):
-        return Served(bootstrap(next(iter(self.nodes.values()))), topic)
-
-    async def create(self, topic, options=None):
-        options = KINDS[topic] if options is None else options
-        await self.json(f"aquifer topics create {topic} {options} --config file.delete.delay.ms=0")
-
-    async def write(self, topic, count=10):
-        end = await self.side(topic).offset(LATEST)
-        for number in range(end, end + count, 5):
-            values = [b"%d" % each for each in range(number, number + 5)]
-            await self.produce(topic, values, key=b"%d" % number)
-
-    async def tier(self, topic):
-        """Writes ten records into a segment of their own."""
-        await self.write(topic)
-        [leader] = [
-            each
-            for node in self.nodes.values()
-            if (each := node.services.partitions.get(topic, 0)) and each.is_leader
-        ]
-        await self.nodes[leader.info.leader].services.partitions.catch_up([(topic, [0])])
-        end = await leader.log.roll_active()
-        await eventually(lambda: leader.log.highest_offset_in_remote_storage >= end - 1)
-
-    async def assert_serves(self, topic, offsets):
-        side = self.side(topic)
-        await side.until_offset(EARLIEST, offsets.start)
-        await side.until_offset(LATEST, offsets.stop)
-        # The first batch may begin below the log start.
-        assert (await side.values(offsets))[-len(offsets) :] == [b"%d" % each for each in offsets]
-
-    async def delete(self, topic):
-        await self.json(f"aquifer topics delete {topic} --yes")
-        for node in self.nodes.values():
-            await eventually(lambda node=node: not node.services.logs.find(topic, 0))
-
-    async def delete_records(self, topic, offset):
-        def work():
-            admin = AdminClient(self._client())
-            for each in admin.delete_records([TopicPartition(topic, 0, offset)]).values():
-                each.result(30)
-
-        await in_thread(work)
-
-    async def until_trashed(self, topic, offsets):
-        async def listed():
-            rows = (await self.json(f"aquifer trash list {topic}"))["segments"]
-            assert sum(each["offsets"] for each in rows) == offsets, rows
-            return [rows]
-
-        return (await eventually(listed, interval_s=0.2))[0]
-
-    async def committed(self, topic):
-        async with self.session() as session:
-            found = await session.metadata.fetch_offsets(group_id="billing")
-        return [each.offset for each in found.offsets if each.topic == topic]
-
-    def stored(self, topic):
-        return [each for each in self.store.glob(f"**/{topic}-*/*/*") if each.is_file()]
-
-    def on_disks(self, topic):
-        return list(self.root.glob(f"broker-*/{topic}-*"))
+from fixtures.stack.trash_cluster import KINDS, REBUILD, TIERED, Cluster
 
 
 @pytest.fixture

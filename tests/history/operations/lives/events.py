@@ -159,13 +159,6 @@ async def _crash(site, unmirrored_s):
     site.note("the database is lost")
     for topic in site.topics.values():
         topic.note(f"at the loss: {topic.state}")
-        if topic.was_deleted and topic.may_be_journaled:
-            # The untiered records of a deleted coordinated topic do not outlive the database.
-            segments = segments_in(await asyncio.to_thread(site.bucket.objects, f"{topic.name}-"))
-            safe = set().union(*(each.tokens for each in segments))
-            topic.is_harmed = True
-            for table in topic.tables:
-                table.doubt(lambda each, safe=safe: each.token not in safe)
         for table in topic.tables:
             topic.may_lack_reasons |= bool(table.where(lambda each: each.is_deleted))
             # The outcome of a transaction may be lost.

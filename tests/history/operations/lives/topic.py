@@ -57,7 +57,6 @@ class Topic:
     is_harmed: Some copy of its records was destroyed, so a finding about a loss is no false alarm.
     was_deleted: It was deleted since the last check.
     restorable: Tokens of deleted segments, which the trash must have.
-    may_be_journaled: It was coordinated, or about to be, when it was last deleted.
     may_lack_reasons: A rebuild may have lost the reason for a deletion, which then looks like a loss.
     is_overdue: Its conversion was pending at the last check.
     has_stale_segments: The bucket may have segments that are not part of its log.
@@ -72,7 +71,7 @@ class Topic:
         self.is_harmed = self.is_cold = self.has_stale_segments = False
         self.needs_scrub = self.was_deleted = self.is_overdue = False
         self.restorable = set()
-        self.may_be_journaled = self.may_lack_reasons = False
+        self.may_lack_reasons = False
         self.transaction = None
         self.writing = asyncio.Lock()
         self._expect(configs)

@@ -14,7 +14,7 @@ _ATTEMPTS = 5
 
 async def delete_and_restore(topic, rng):
     """A step. If a disaster cuts it short, the operator restores the topic after the rebuild."""
-    topic.was_deleted, topic.may_be_journaled = True, topic.is_coordinated or topic.is_converting
+    topic.was_deleted = True
     topic.lose_spare_copies()
     await eventually(lambda: topic.site.cluster.metadata.delete_topics([topic.name]), RECOVERY_S, 1)
     await asyncio.sleep(rng.uniform(0, 5))

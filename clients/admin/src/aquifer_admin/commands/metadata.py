@@ -93,6 +93,7 @@ _CLUSTER = (
     Column(key="brokers", header="BROKERS"),
     Column(key="topics", header="TOPICS"),
     Column(key="dropped_topics", header="DELETED SINCE THE BACKUP"),
+    Column(key="trashed_topics", header="IN THE TRASH"),
     Column(key="group_offsets", header="GROUP OFFSETS"),
     Column(key="read_only", header="READ-ONLY STORE"),
 )
@@ -277,7 +278,8 @@ def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
         return "Check that BROKERS lists every broker that has a disk (override with --broker), then repeat with --apply."
     services = "managers, the coordinators" if restore.options.restores_journal else "managers"
     brokers = "all of these brokers" if restore.result.brokers else "the brokers"
-    return f"Start the {services} and {brokers}. Groups resume at the restored offsets, so even exactly-once applications repeat later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`."
+    trash = " A topic that was restored from the trash after the manifest is there again, with all its records; repeat `aquifer trash restore TOPIC`."
+    return f"Start the {services} and {brokers}. Groups resume at the restored offsets, so even exactly-once applications repeat later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`.{trash if restore.result.trashed_topics else ''}"
 
 
 def _cluster_row(restore: ClusterRestore) -> Document:
@@ -290,6 +292,7 @@ def _cluster_row(restore: ClusterRestore) -> Document:
         "brokers": list(result.brokers),
         "topics": list(result.topics),
         "dropped_topics": list(result.dropped_topics),
+        "trashed_topics": sorted(result.trashed_topics.values()),
         "group_offsets": result.group_offsets,
         "read_only": restore.read_only,
     }

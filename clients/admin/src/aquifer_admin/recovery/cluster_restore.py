@@ -113,6 +113,8 @@ class ClusterRestore:
             result.retention_ms.update(page.retention_ms)
             result.known_logs.extend(page.known_logs)
             result.excluded_topic_ids.extend(page.excluded_topic_ids)
+            result.trashed_topics.update(page.trashed_topics)
+            result.trashed_logs.extend(page.trashed_logs)
         self.result = result
 
     async def _send(
@@ -197,7 +199,7 @@ async def plan_own_restore(
         await _read_hand_overs(storage, restore)
     restore.options.restores_shards = True
     restore.options.restores_journal = (
-        bool(restore.result.known_logs or restore.damage)
+        bool(restore.result.known_logs or restore.result.trashed_logs or restore.damage)
         or restore.result.cluster_id in listing.journal_cluster_ids
         or await _has_coordinated_files(storage, restore.result.cluster_id)
     )
@@ -206,7 +208,7 @@ async def plan_own_restore(
         listing,
         holdings.owners,
         cluster_id=restore.result.cluster_id,
-        restored_ids=set(restore.result.topic_ids),
+        restored_ids={*restore.result.topic_ids, *restore.result.trashed_topics},
     )
     others = {key for key, owner in restore.ownership.items() if owner is not Ownership.OWN}
     copiers = {

@@ -175,7 +175,7 @@ async def _accepted_gaps(
     accepted = {
         key: [gap.offsets for gap in gaps if gap.accepted] for key, gaps in recorded.items()
     }
-    for log in restore.result.known_logs if restore else ():
+    for log in (*restore.result.known_logs, *restore.result.trashed_logs) if restore else ():
         accepted[log.topic_id, log.partition] = [
             gap_from_pb(gap).offsets for gap in log.accepted_gaps
         ]
@@ -365,9 +365,10 @@ class _Run:
 
     @property
     def _recovered(self) -> PlannedSegments:
-        """The planned segments, without those of topics that stay deleted."""
+        """The planned segments, without those of topics that stay deleted and have no rebuilt logs."""
         result = self._restore.result if self._restore else None
         deleted = set(result.excluded_topic_ids) - set(result.topic_ids) if result else set()
+        deleted -= {log.topic_id for log in self._journal.partitions} if self._journal else set()
         return self._segments.where(lambda key: key[1] not in deleted)
 
     @property

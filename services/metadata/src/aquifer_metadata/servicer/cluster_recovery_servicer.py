@@ -196,9 +196,11 @@ def _page(result: RestoreResult, start: int) -> pb.RestoreClusterResponse:
         retention_ms=dict(islice(result.retention_ms.items(), start, end)),
         known_logs=result.known_logs[start:end],
         excluded_topic_ids=result.excluded_topic_ids[start:end],
+        trashed_topics=dict(islice(result.trashed_topics.items(), start, end)),
+        trashed_logs=result.trashed_logs[start:end],
     )
     lists = (result.topics, result.dropped_topics, result.known_logs, result.excluded_topic_ids)
-    has_more = max(map(len, lists)) > end
+    has_more = max(map(len, (*lists, result.trashed_topics, result.trashed_logs))) > end
     return pb.RestoreClusterResponse(**asdict(page), next_topic=end if has_more else 0)
 
 

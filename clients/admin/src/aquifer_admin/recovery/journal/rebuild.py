@@ -127,13 +127,18 @@ class _Rebuild:
             Segment.SerializeToString, Segment.FromString
         )
         self._lacking: defaultdict[LogKey, list[PlannedSegment]] = defaultdict(list)
-        self._known: dict[LogKey, int] = {}
+        self._known = {
+            _key_of(log.topic_id, log.partition): log.shard for log in restore.result.known_logs
+        }
         ids = list(map(KafkaUuid.parse, restore.result.topic_ids))
-        self._names = dict(zip(ids, restore.result.topics, strict=True))
-        for log in restore.result.known_logs:
+        trashed = {
+            KafkaUuid.parse(topic_id): name
+            for topic_id, name in restore.result.trashed_topics.items()
+        }
+        self._names = dict(zip(ids, restore.result.topics, strict=True)) | trashed
+        for log in (*restore.result.known_logs, *restore.result.trashed_logs):
             stamped = log.timestamp_type == "LogAppendTime" if log.timestamp_type else None
-            self._known[key := log_key(KafkaUuid.parse(log.topic_id), log.partition)] = log.shard
-            self._logs[key] = Evidence(
+            self._logs[_key_of(log.topic_id, log.partition)] = Evidence(
                 manifest_epoch=log.leader_epoch,
                 leader_epoch=log.leader_epoch,
                 start_offset=log.log_start_offset,
@@ -152,9 +157,10 @@ class _Rebuild:
                 accepted=[gap_from_pb(gap).offsets for gap in log.accepted_gaps],
                 is_compacted=log.is_compacted,
             )
-        self._handed_over: set[LogKey] = set()
+        self._with_start = set(self._logs)
         # A topic that is not coordinated in the manifest and appears in the journal has been converted since.
-        self._restored = frozenset(ids)
+        # One in the trash keeps its logs too, and leaves its name to others.
+        self._restored = frozenset([*ids, *trashed])
         self._ignored = (
             set(map(KafkaUuid.parse, restore.result.excluded_topic_ids)) - self._restored
         )
@@ -287,7 +293,7 @@ class _Rebuild:
         for where, log in latest_logs(self._restore.hand_overs).items():
             if where.topic_id in converted:
                 self._names.setdefault(where.topic_id, where.topic)
-                self._handed_over.add(key := log_key(where.topic_id, where.partition))
+                self._with_start.add(key := log_key(where.topic_id, where.partition))
                 self._raise_bounds(key, Bounds(log.leader_epoch, log.start_offset, log.end_offset))
 
     def _take_segments(self, segments: Iterable[Segment]) -> None:
@@ -377,7 +383,7 @@ class _Rebuild:
             for gap in self._gaps(key):
                 await self._fill(self._database, key, gap)
         tiered = self._tiered(key)
-        if key not in self._known and key not in self._handed_over and tiered.last is not None:
+        if key not in self._with_start and tiered.last is not None:
             # The log's start is not recorded, so its first segment defines it.
             stored = chain(
                 self._segments.get(key, ()), (planned.metadata for planned in self._lacking[key])
@@ -455,6 +461,10 @@ class _Rebuild:
 
     def _note_damage(self, key: LogKey, damage: str) -> None:
         self._result.damage.append(f"{self._name(key)}-{split_key(key)[1]}: {damage}")
+
+
+def _key_of(topic_id: str, partition: int) -> LogKey:
+    return log_key(KafkaUuid.parse(topic_id), partition)
 
 
 def _topic_of(key: LogKey) -> KafkaUuid:

@@ -238,7 +238,7 @@ class RestoreClusterRequest(_message.Message):
     hand_over: _builtins.bytes
     """One of the cluster's stored hand-overs."""
     restores_shards: _builtins.bool
-    """The caller can restore a journal of several shards. Otherwise a cluster that has them is refused."""
+    """The caller can restore a journal of several shards, and the logs of topics in the trash. Otherwise a cluster that has them is refused."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Brokers to wait for. Empty: all that are known."""
@@ -305,6 +305,26 @@ class RestoreClusterResponse(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class TrashedTopicsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     BROKERS_FIELD_NUMBER: _builtins.int
@@ -317,6 +337,8 @@ class RestoreClusterResponse(_message.Message):
     NEXT_TOPIC_FIELD_NUMBER: _builtins.int
     KNOWN_LOGS_FIELD_NUMBER: _builtins.int
     EXCLUDED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    TRASHED_TOPICS_FIELD_NUMBER: _builtins.int
+    TRASHED_LOGS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id; empty if it will be taken from the brokers' log directories."""
     source: _builtins.str
@@ -355,6 +377,14 @@ class RestoreClusterResponse(_message.Message):
     def excluded_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of topics that stay deleted. Paged like the topics."""
 
+    @_builtins.property
+    def trashed_topics(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Names of the topics in the trash, by id. They are among the excluded ones, and keep their records. Paged like the topics."""
+
+    @_builtins.property
+    def trashed_logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___KnownLog]:
+        """Partitions of the coordinated topics in the trash. Their shards and end offsets are not known. Paged like the topics."""
+
     def __init__(
         self,
         *,
@@ -370,10 +400,12 @@ class RestoreClusterResponse(_message.Message):
         next_topic: _builtins.int = ...,
         known_logs: _abc.Iterable[Global___KnownLog] | None = ...,
         excluded_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
+        trashed_topics: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        trashed_logs: _abc.Iterable[Global___KnownLog] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "cluster_id", b"cluster_id", "dropped_topics", b"dropped_topics", "excluded_topic_ids", b"excluded_topic_ids", "group_offsets", b"group_offsets", "known_logs", b"known_logs", "next_topic", b"next_topic", "retention_ms", b"retention_ms", "source", b"source", "topic_ids", b"topic_ids", "topics", b"topics", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "cluster_id", b"cluster_id", "dropped_topics", b"dropped_topics", "excluded_topic_ids", b"excluded_topic_ids", "group_offsets", b"group_offsets", "known_logs", b"known_logs", "next_topic", b"next_topic", "retention_ms", b"retention_ms", "source", b"source", "topic_ids", b"topic_ids", "topics", b"topics", "trashed_logs", b"trashed_logs", "trashed_topics", b"trashed_topics", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,7 +1,7 @@
 """The operations behind `ClusterRecoveryService`."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
 from aquifer_core.cluster_metadata._hand_over import HandOver
@@ -76,6 +76,8 @@ class RestoreResult:
     version: int = 0
     known_logs: Sequence[KnownLog] = ()
     excluded_topic_ids: Sequence[str] = ()
+    trashed_topics: dict[str, str] = field(default_factory=dict)
+    trashed_logs: Sequence[KnownLog] = ()
 
 
 class RestoredLog(NamedTuple):

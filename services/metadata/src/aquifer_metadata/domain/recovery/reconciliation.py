@@ -172,6 +172,33 @@ def select_topics(
         forgotten_ms: Topics that were deleted until then may be missing from `excluded`. A topic that existed then and is not
             restored is one of them.
     """
+    by_id = gather_evidence(restored, reports, remote, journal)
+    in_use = {candidate.topic_id for candidate in by_id.values() if candidate.local}
+    by_name: dict[str, list[TopicEvidence]] = defaultdict(list)
+    for candidate in by_id.values():
+        candidate.local |= candidate.strays
+        foreign = not (candidate.local or candidate.journal) and (
+            candidate.topic_id in unproven
+            or any(part.has_leader for part in candidate.remote.values())
+        )
+        is_deleted = candidate.topic_id in excluded or (
+            forgotten_ms > 0 and candidate.was_idle_since(forgotten_ms + _USUAL_SKEW_MS)
+        )
+        if candidate.restored or not (foreign or is_deleted):
+            by_name[collision_name(candidate.name)].append(candidate)
+    return [
+        max(by_name[name], key=lambda candidate: _precedence(candidate, in_use))
+        for name in sorted(by_name)
+    ]
+
+
+def gather_evidence(
+    restored: Sequence[TopicInfo],
+    reports: Sequence[LogReport],
+    remote: Iterable[RemotePartition],
+    journal: Iterable[JournalLog],
+) -> dict[KafkaUuid, TopicEvidence]:
+    """Groups the sources of `select_topics` by topic id. The strays that could be adopted are not among the local logs yet."""
     by_id = {
         topic.topic_id: TopicEvidence(topic_id=topic.topic_id, name=topic.name, restored=topic)
         for topic in restored
@@ -191,26 +218,9 @@ def select_topics(
         evidence(partition.topic_id, partition.topic).remote[partition.partition] = partition
     for rebuilt in journal:
         evidence(rebuilt.topic_id, rebuilt.topic).journal[rebuilt.partition] = rebuilt
-    in_use = {candidate.topic_id for candidate in by_id.values() if candidate.local}
     for broker_id, log in _strays(reports):
         _consider_stray(evidence(KafkaUuid.parse(log.topic_id), log.topic), broker_id, log)
-
-    by_name: dict[str, list[TopicEvidence]] = defaultdict(list)
-    for candidate in by_id.values():
-        candidate.local |= candidate.strays
-        foreign = not (candidate.local or candidate.journal) and (
-            candidate.topic_id in unproven
-            or any(part.has_leader for part in candidate.remote.values())
-        )
-        is_deleted = candidate.topic_id in excluded or (
-            forgotten_ms > 0 and candidate.was_idle_since(forgotten_ms + _USUAL_SKEW_MS)
-        )
-        if candidate.restored or not (foreign or is_deleted):
-            by_name[collision_name(candidate.name)].append(candidate)
-    return [
-        max(by_name[name], key=lambda candidate: _precedence(candidate, in_use))
-        for name in sorted(by_name)
-    ]
+    return by_id
 
 
 def _strays(reports: Sequence[LogReport]) -> list[tuple[int, LocalLog]]:
@@ -270,7 +280,7 @@ def recovered_topics(topics: Sequence[TopicEvidence], brokers: Sequence[int]) ->
                 topic_id=topic.topic_id,
                 name=topic.name,
                 partitions=tuple(partitions),
-                configs=_configs(topic),
+                configs=recovered_configs(topic),
             )
         )
     return recovered
@@ -307,7 +317,8 @@ def _partition(
     return partition if topic.is_coordinated else leadership.recovering(partition)
 
 
-def _configs(topic: TopicEvidence) -> dict[str, str]:
+def recovered_configs(topic: TopicEvidence) -> dict[str, str]:
+    """Returns the settings with which a topic serves all the records that were found. Its expiration is paused."""
     configs = dict(topic.restored.configs) if topic.restored else {}
     if topic.has_needless_copies:
         configs.pop(_TIERED, None)

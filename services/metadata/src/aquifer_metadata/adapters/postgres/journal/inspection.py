@@ -56,7 +56,8 @@ WHERE CAST(:topic_id AS uuid) IS NULL OR topic_id = :topic_id GROUP BY topic_id,
 _STATES: Final = text(f"""
 SELECT topic_id, partition, coalesce(t.name, r.topic, '') AS topic, tp.leader, r.delete_state, {TOPIC_PAUSED} AS paused,
   k.epoch > (SELECT wal_floor FROM cluster) AS recent, greatest({NOW_MS} - k.epoch, 0) AS oldest_age_ms,
-  l.shard IS NOT NULL AS has_log, s.lease_expires_at > clock_timestamp() AS has_owner
+  l.shard IS NOT NULL AS has_log, s.lease_expires_at > clock_timestamp() AS has_owner,
+  EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = k.topic_id) AS is_in_trash
 FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS bigint[])) k (topic_id, partition, epoch)
 LEFT JOIN coordinated_log l USING (topic_id, partition)
 LEFT JOIN topic_partition tp USING (topic_id, partition)

@@ -59,6 +59,7 @@ _IS_UNDOABLE: Final = text(f"""
 SELECT EXISTS (
   SELECT FROM coordinated_log JOIN remote_log_partition USING (topic_id, partition)
   WHERE topic_id = :topic_id AND delete_state = {_MARKED})
+  OR EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id)
 """)
 _RELEASE_TOPIC: Final = text("""
 WITH logs AS (DELETE FROM coordinated_log WHERE topic_id = :topic_id RETURNING partition),

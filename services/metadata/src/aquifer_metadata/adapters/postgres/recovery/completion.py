@@ -1,6 +1,7 @@
 """Second transaction of a recovery: assigns partitions once every broker has reported its logs, and the journal is restored."""
 
-from collections.abc import Sequence
+import uuid
+from collections.abc import Collection, Sequence
 from dataclasses import asdict
 from typing import Final
 
@@ -19,6 +20,7 @@ from aquifer_metadata.adapters.postgres.recovery.given_up import give_up
 from aquifer_metadata.adapters.postgres.recovery.journal import keep_only_logs_of
 from aquifer_metadata.adapters.postgres.recovery.restore import replace_topics
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState
+from aquifer_metadata.adapters.postgres.recovery.trash import revise_trash
 from aquifer_metadata.adapters.postgres.tables import cluster, recovery_report
 from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.recovery.reconciliation import (
@@ -134,7 +136,8 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
     if replaced:
         changes.deleted_topic_ids.update(to_uuid(topic.topic_id) for topic in replaced)
         await connection.execute(_DELETE_OFFSETS, {"names": [topic.name for topic in replaced]})
-    await _align_logs(connection, evidence, topics)
+    trashed = await revise_trash(connection, reports, remote, journal)
+    await _align_logs(connection, evidence, topics, trashed)
     superseded = {to_uuid(journaled.topic_id) for journaled in journal} - changes.topic_ids
     state.excluded_topic_ids = sorted({*state.excluded_topic_ids, *superseded})
     await _align_offsets(connection, evidence, topics)
@@ -167,16 +170,19 @@ async def _keep_adopted_strays(
 
 
 async def _align_logs(
-    connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
+    connection: AsyncConnection,
+    evidence: Sequence[TopicEvidence],
+    topics: Sequence[TopicInfo],
+    trashed: Collection[uuid.UUID],
 ) -> None:
-    """Gives every coordinated partition a log, even if the bucket has nothing of it, and deletes all other logs."""
+    """Gives every coordinated partition a log, even if the bucket has nothing of it, and deletes all other logs outside the trash."""
     partitions = [
         (to_uuid(topic.topic_id), partition.partition)
         for candidate, topic in zip(evidence, topics, strict=True)
         if candidate.is_coordinated and not is_being_copied(topic.configs)
         for partition in topic.partitions
     ]
-    await keep_only_logs_of(connection, {topic_id for topic_id, _ in partitions})
+    await keep_only_logs_of(connection, {*trashed, *(topic_id for topic_id, _ in partitions)})
     await start_logs(connection, partitions)
 
 

@@ -14,15 +14,17 @@ from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
 def apply_hand_overs(
     manifest: ClusterManifest, hand_overs: Sequence[HandOver]
 ) -> dict[TopicIdPartition, SealedLog]:
-    """Gives each topic the configs of a hand-over that is newer than the manifest, so that its conversion resumes.
+    """Gives each topic, also in the trash, the configs of a hand-over that is newer than the manifest, so that its conversion resumes.
 
     Returns:
         The sealed logs whose bounds the manifest may lack. It may lack their topics or partitions too.
     """
     topics = {topic.topic_id: topic for topic in manifest.topics}
+    trash = {kept.topic_id: kept for kept in manifest.trash}
     needed = []
     for hand_over in sorted(hand_overs, key=attrgetter("version")):
-        topic = topics.get(to_uuid(hand_over.topic_id))
+        topic_id = to_uuid(hand_over.topic_id)
+        topic = topics.get(topic_id) or trash.get(topic_id)
         is_newer = hand_over.version > manifest.version
         if topic is not None and is_newer:
             topic.configs = dict(hand_over.configs)

@@ -25,6 +25,7 @@ from aquifer_metadata.adapters.postgres.journal.new_logs import start_shards
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import StoredDecision
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
+from aquifer_metadata.adapters.postgres.recovery.trash import rewind_kept_groups
 from aquifer_metadata.domain.recovery.ports import JournalPart, KnownLog
 
 _SHARD: Final = tables.journal_shard.c
@@ -52,8 +53,10 @@ def known_logs(
     stored: ClusterManifest | None,
     gaps: Mapping[uuid.UUID, Sequence[Gap]],
     decisions: Iterable[StoredDecision],
+    *,
+    in_trash: bool = False,
 ) -> list[KnownLog]:
-    """Returns the coordinated partitions to restore.
+    """Returns the coordinated partitions to restore: those of the existing topics, or those in the trash.
 
     Their offsets come from the stored manifest, as the database may hold an earlier attempt.
     """
@@ -70,7 +73,7 @@ def known_logs(
         for gap in filter(attrgetter("accepted"), of_topic):
             accepted[key, gap.partition].append(gap._asdict())
     logs = []
-    for topic in newest.topics:
+    for topic in [kept.as_topic() for kept in newest.trash] if in_trash else newest.topics:
         has_logs = is_coordinated(topic.configs) and not is_being_copied(topic.configs)
         for partition in topic.partitions if has_logs else ():
             old = written.get((topic.topic_id, partition.partition))
@@ -135,7 +138,7 @@ async def store_part(connection: AsyncConnection, part: JournalPart) -> bool:
 
 
 async def keep_only_logs_of(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
-    """Drops the logs of the topics that were not recovered."""
+    """Drops the logs of the topics that are neither recovered nor in the trash."""
     for table in (tables.coordinated_chunk, tables.coordinated_log):
         await connection.execute(delete(table).where(~has_id_of(table.c.topic_id, topic_ids)))
 
@@ -155,6 +158,7 @@ async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
     if partitions:
         await connection.execute(_NAME_PARTITION, partitions)
         await connection.execute(_REWIND, partitions)
+        await rewind_kept_groups(connection, partitions)
     if continued:
         await connection.execute(_CONTINUE_PRODUCERS, continued)
 

@@ -124,6 +124,21 @@ class _DeletedTopic(BaseModel):
     kept_until_ms: int
     restored_from: uuid.UUID | None = None
 
+    def as_topic(self) -> _Topic:
+        partitions = [
+            _Partition(
+                partition=number,
+                replicas=kept.get("replicas", ()),
+                leader_epoch=kept.get("leader_epoch", 0),
+                partition_epoch=kept.get("partition_epoch", 0),
+                log_start_offset=kept.get("log_start_offset"),
+            )
+            for number, kept in enumerate(self.partitions)
+        ]
+        return _Topic(
+            topic_id=self.topic_id, name=self.name, configs=self.configs, partitions=partitions
+        )
+
 
 class _TaskPause(BaseModel):
     topic: str
@@ -189,6 +204,12 @@ class ClusterManifest(_Header):
     gaps: list[_Gap] = []
     bounds: list[_Bounds] = []
     decisions: list[StoredDecision] = []
+
+    @property
+    def trash(self) -> list[_DeletedTopic]:
+        """The deleted topics that do not exist again. Releases up to 0.4.0 leave the row of a topic that they restore."""
+        existing = {topic.topic_id for topic in self.topics}
+        return [kept for kept in self.deleted_topics if kept.topic_id not in existing]
 
 
 COPIED_TABLES: Final[Mapping[str, Table]] = {

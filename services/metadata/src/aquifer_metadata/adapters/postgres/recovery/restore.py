@@ -45,6 +45,7 @@ from aquifer_metadata.adapters.postgres.recovery.state import (
     running_brokers,
     save_state,
 )
+from aquifer_metadata.adapters.postgres.recovery.trash import hold_trash
 from aquifer_metadata.domain import stateless
 from aquifer_metadata.domain.recovery.ports import RestoreOptions, RestoreResult
 from aquifer_metadata.domain.topic_names import collision_name
@@ -114,6 +115,8 @@ async def restore(
         },
         known_logs=known_logs(newest, stored, gaps, decisions),
         excluded_topic_ids=[str(from_uuid(topic_id)) for topic_id in excluded],
+        trashed_topics={str(from_uuid(kept.topic_id)): kept.name for kept in newest.trash},
+        trashed_logs=known_logs(newest, stored, gaps, decisions, in_trash=True),
     )
     if options.dry_run or (unknown and not (result.brokers or options.restores_journal)):
         return result
@@ -122,6 +125,7 @@ async def restore(
         await _copy_tables(connection, newest, COPIED_TABLES)
     elif stored is not None and await has_unmarked_offsets(connection):
         await _copy_tables(connection, stored, ["group_offsets"])
+    await hold_trash(connection, newest)
     await resume_deletions(connection, newest)
     await _restore_topics(connection, newest, sealed)
     await connection.execute(delete(tables.partition_bounds))
@@ -162,7 +166,8 @@ async def restore(
     )
     for table in (tables.broker, tables.cluster_change, tables.recovery_report):
         await connection.execute(delete(table))
-    await replace_transactions(connection, decisions, {log.topic_id for log in result.known_logs})
+    journaled = {log.topic_id for log in (*result.known_logs, *result.trashed_logs)}
+    await replace_transactions(connection, decisions, journaled)
     await connection.execute(delete(tables.pending_group_offset))
     for table in (tables.wal_pin, tables.wal_file):  # rebuilt by the next scan of the store
         await connection.execute(delete(table))
@@ -247,6 +252,11 @@ async def _check_may_restore(
     ):
         raise PreconditionError(
             "the cluster's journal has several shards; upgrade the aquifer command",
+            reason=ErrorReason.NOT_READY,
+        )
+    if result.trashed_logs and not (options.restores_journal and options.restores_shards):
+        raise PreconditionError(
+            "the trash has coordinated topics, whose logs must be rebuilt too; upgrade the aquifer command",
             reason=ErrorReason.NOT_READY,
         )
     if running := await running_brokers(connection):

@@ -53,7 +53,8 @@ WHERE (epoch, name) > (:epoch, :name) AND (NOT :deletable OR (
 ORDER BY epoch, name LIMIT {_PAGE_SIZE}
 """)
 _PINS: Final = text(f"""
-SELECT p.*, tp.leader, r.delete_state, {TOPIC_PAUSED} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent
+SELECT p.*, tp.leader, r.delete_state, {TOPIC_PAUSED} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent,
+  EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id) AS is_in_trash
 FROM (
   SELECT topic_id, partition, min(topic) AS topic, count(*) AS files, min(epoch) AS epoch,
     greatest({NOW_MS} - min(created_ms), 0) AS oldest_age_ms
@@ -195,9 +196,10 @@ class SqlWalCatalog:
 
 
 def pin_reason(row: Row[Any]) -> PinReason:
-    """Returns why a partition pins files, from its `leader`, `delete_state`, `paused`, and whether its oldest pin is `recent`."""
+    """Returns why a partition pins files, from its `leader`, `delete_state`, `is_in_trash`, `paused`, and whether its oldest pin is `recent`."""
     if row.leader is None:
-        return PinReason.UNKNOWN_TOPIC if row.delete_state is None else PinReason.TOPIC_DELETING
+        is_deleted = row.delete_state is not None or row.is_in_trash
+        return PinReason.TOPIC_DELETING if is_deleted else PinReason.UNKNOWN_TOPIC
     if row.paused:
         return PinReason.EXPIRATION_PAUSED
     if row.leader == NO_LEADER:

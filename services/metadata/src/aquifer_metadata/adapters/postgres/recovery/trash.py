@@ -1,0 +1,106 @@
+"""Carries the deleted topics in the trash through a recovery.
+
+Any of them may have been restored since the manifest was written. It then returns to the trash, so the trash must keep all its records.
+"""
+
+import json
+import uuid
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
+from aquifer_core.state import RemotePartitionDeleteState
+from sqlalchemy import bindparam, exists, select, text, update
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of
+from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
+from aquifer_metadata.adapters.postgres.tables import deleted_topic, topic
+from aquifer_metadata.domain.recovery.ports import LogReport
+from aquifer_metadata.domain.recovery.reconciliation import (
+    JournalLog,
+    RemotePartition,
+    gather_evidence,
+)
+from aquifer_metadata.domain.recovery.trash import TrashedTopic, revised
+from aquifer_metadata.domain.trash import DEFAULT_GRACE_MS
+
+_KEPT: Final = deleted_topic.c
+_REVISE: Final = update(deleted_topic).where(_KEPT.topic_id == bindparam("id"))
+_EXTEND: Final = text(f"""
+UPDATE deleted_topic SET kept_until_ms = greatest(kept_until_ms, {DATABASE_NOW_MS} + least(kept_until_ms - deleted_ms, {DEFAULT_GRACE_MS}))
+""")
+_UNMARK: Final = text(f"""
+UPDATE remote_log_partition SET delete_state = NULL, delete_event_timestamp_ms = NULL, delete_broker_id = NULL
+WHERE topic_id = ANY (CAST(:topic_ids AS uuid[])) AND delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_MARKED:d}
+""")
+_MOVED_FROM: Final = "(CAST(:offsets AS jsonb) ->> (kept ->> 'partition'))::bigint"
+_REWIND: Final = text(f"""
+UPDATE deleted_topic SET
+  group_offsets = (
+    SELECT coalesce(jsonb_agg(CASE WHEN (kept ->> 'offset')::bigint > {_MOVED_FROM}
+      THEN kept || jsonb_build_object('offset', {_MOVED_FROM}, 'leader_epoch', -1) ELSE kept END), '[]')
+    FROM jsonb_array_elements(group_offsets) kept),
+  share_states = (
+    SELECT coalesce(jsonb_agg(CASE WHEN {_MOVED_FROM} IS NULL THEN kept ELSE
+      kept || jsonb_build_object('start_offset', least((kept ->> 'start_offset')::bigint, {_MOVED_FROM}), 'ranges', '[]'::jsonb) END), '[]')
+    FROM jsonb_array_elements(share_states) kept)
+WHERE topic_id = :topic_id
+""")
+
+
+async def hold_trash(connection: AsyncConnection, manifest: ClusterManifest) -> None:
+    """Pauses the expiration of the topics in the trash, because their retention may have been changed since.
+
+    The marks that a backup has on their partitions are removed, or it would refuse the segments that were copied since.
+    """
+    if not (trash := manifest.trash):
+        return
+    paused = {EXPIRATION_PAUSED: "true"}
+    await connection.execute(
+        _REVISE, [{"id": kept.topic_id, "configs": kept.configs | paused} for kept in trash]
+    )
+    tiered = [kept.topic_id for kept in trash if is_true(kept.configs, REMOTE_STORAGE_ENABLE)]
+    await connection.execute(_UNMARK, {"topic_ids": tiered})
+
+
+async def rewind_kept_groups(
+    connection: AsyncConnection, partitions: Sequence[Mapping[str, Any]]
+) -> None:
+    """Lowers the saved positions of groups to the `offset` from which the records of a `topic_id` and `partition` may have moved."""
+    offsets: defaultdict[uuid.UUID, dict[int, int]] = defaultdict(dict)
+    for partition in partitions:
+        offsets[partition["topic_id"]][partition["partition"]] = partition["offset"]
+    trashed = select(_KEPT.topic_id).where(has_id_of(_KEPT.topic_id, offsets))
+    for topic_id in (await connection.scalars(trashed)).all():
+        values = {"topic_id": topic_id, "offsets": json.dumps(offsets[topic_id])}
+        await connection.execute(_REWIND, values)
+
+
+async def revise_trash(
+    connection: AsyncConnection,
+    reports: Sequence[LogReport],
+    remote: Sequence[RemotePartition],
+    journal: Sequence[JournalLog],
+) -> list[uuid.UUID]:
+    """Updates the topics in the trash from what the recovery has found, and returns their ids.
+
+    Each stays for another day, or its grace period if that is shorter, so that the operator can restore it again.
+    """
+    await connection.execute(_EXTEND)
+    query = select(_KEPT.topic_id, _KEPT.configs, _KEPT.partitions, _KEPT.deleted_ms)
+    is_live = exists().where(topic.c.topic_id == _KEPT.topic_id)
+    rows = (await connection.execute(query.where(~is_live))).all()
+    evidence = gather_evidence((), reports, remote, journal) if rows else {}
+    for row in rows:
+        kept = TrashedTopic(
+            configs=row.configs, partitions=row.partitions, deleted_ms=row.deleted_ms
+        )
+        found = evidence.get(from_uuid(row.topic_id))
+        if found and (newer := revised(kept, found)) != kept:
+            values = {"id": row.topic_id, "configs": newer.configs, "partitions": newer.partitions}
+            await connection.execute(_REVISE, values)
+    return [row.topic_id for row in rows]

@@ -1,0 +1,52 @@
+"""Updates a topic in the trash from the traces of a later life. It may have been restored and used since the manifest was written."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
+from aquifer_core.cluster_metadata.topology import TopicInfo
+
+from aquifer_metadata.domain.recovery.reconciliation import TopicEvidence, recovered_configs
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrashedTopic:
+    """What the trash has saved of a topic. A partition is an empty mapping if it has never been on a broker."""
+
+    configs: Mapping[str, str]
+    partitions: Sequence[Mapping[str, Any]]
+    deleted_ms: int
+
+
+def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
+    """Returns a topic with the kind, partitions and replicas that its restore needs to serve every record that was found."""
+    found = replace(found, local=found.local | found.strays)
+    last = max([len(kept.partitions) - 1, *found.local, *found.remote, *found.journal])
+    saved = [*kept.partitions, *[dict[str, Any]()] * (last + 1 - len(kept.partitions))]
+    partitions = [_partition(entry, found, number) for number, entry in enumerate(saved)]
+    is_copied_later = any(remote.copied_ms > kept.deleted_ms for remote in found.remote.values())
+    if partitions == list(kept.partitions) and not (found.journal or is_copied_later):
+        # Its segments may be left over from disabling tiering, and show nothing about its kind.
+        return kept
+    as_saved = TopicInfo(
+        topic_id=found.topic_id, name=found.name, configs=dict(kept.configs), partitions=()
+    )
+    configs = recovered_configs(replace(found, restored=as_saved))
+    return replace(kept, configs=configs, partitions=partitions)
+
+
+def _partition(saved: Mapping[str, Any], found: TopicEvidence, number: int) -> Mapping[str, Any]:
+    """Adds the brokers that have a log of a partition, if it has had a later leader. Its ISR is then unknown."""
+    holders = found.local.get(number, {})
+    sources = [found.remote.get(number), found.journal.get(number), *holders.values()]
+    leader_epoch = max((source.leader_epoch for source in sources if source), default=-1)
+    if leader_epoch <= saved.get("leader_epoch", -1) and (saved or not holders):
+        return saved
+    return {
+        **saved,
+        "replicas": list(dict.fromkeys([*saved.get("replicas", ()), *holders])),
+        "isr": [],
+        "leader_epoch": leader_epoch + EPOCH_GAP,
+        "partition_epoch": max(leader_epoch, saved.get("partition_epoch", 0)) + EPOCH_GAP,
+    }

@@ -1,0 +1,167 @@
+"""The last cluster manifest has a topic in the trash, and the database is lost or rolled back."""
+
+from contextlib import asynccontextmanager
+
+import psycopg
+import pytest
+from aquifer_broker.log import trash_keeper
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.cluster_metadata.topology import NewTopic
+from aquifer_core.config.topic import is_coordinated
+from aquifer_core.errors import InvalidRequestError
+from aquifer_manager.adapters.manifest_writer import ManifestWriter
+from aquifer_metadata.domain.conversion import phases
+from confluent_kafka import Producer
+from fixtures.clients.kafka_clients import in_thread
+from fixtures.polling import eventually
+from fixtures.stack.read_replica import LATEST
+from fixtures.stack.trash_cluster import KINDS, REBUILD, TIERED, Cluster
+
+
+@pytest.fixture
+async def cluster(tmp_path, metadata_dsn, monkeypatch):
+    monkeypatch.setattr(trash_keeper, "_INTERVAL_S", 0.2)
+    monkeypatch.setattr(phases, "limit_ms", lambda _: 600_000)
+    async with Cluster(tmp_path, metadata_dsn, linked=True, undelete_grace_s=None) as made:
+        await made.start(1)
+        yield made
+
+
+async def restore(cluster, *topics):
+    """Unlike the command, this does not wait for a manifest."""
+    listed = (await cluster.json("aquifer trash list"))["topics"]
+    async with cluster.session() as session:
+        for kept in listed:
+            if kept["topic"] in topics:
+                await session.metadata.create_topic(NewTopic(name=kept["topic"]), kept["topic_id"])
+
+
+async def trash(cluster, *topics):
+    for topic in topics:
+        await cluster.delete(topic)
+    await cluster.wait_for_manifest(lambda found: len(found["deleted_topics"]) == len(topics))
+
+
+@asynccontextmanager
+async def then_rebuilt(cluster, backup=None):
+    """No manifest is written in the body. Then the database is lost or rolled back, and rebuilt twice."""
+
+    async def do_nothing(*_, **__):
+        return
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ManifestWriter, "_write", do_nothing)
+        yield
+        await cluster.stop_all()
+    await (cluster.restore_backup(backup) if backup else cluster.lose_database())
+    await cluster.json(REBUILD)
+    await cluster.json(REBUILD)
+    await cluster.start(1)
+
+
+@pytest.mark.parametrize("database", ["lost", "rolled back"])
+async def test_topics_that_were_restored_since_keep_all_their_records(cluster, database):
+    for topic in KINDS:
+        await cluster.create(topic)
+        await (cluster.tier if topic in TIERED else cluster.write)(topic)
+        await cluster.write(topic)
+        await cluster.side(topic).commit("billing", 17)
+    await cluster.delete_records("coordinated", 3)
+    await trash(cluster, *KINDS)
+
+    async with then_rebuilt(cluster, database == "rolled back" and await cluster.back_up()):
+        await restore(cluster, *KINDS)
+        for topic in KINDS:
+            await cluster.side(topic).until_offset(LATEST, 20)
+            await (cluster.tier if topic in TIERED else cluster.write)(topic)
+            await cluster.write(topic)
+
+    assert not await cluster.topics()
+    await restore(cluster, *KINDS)
+    for topic, info in (await cluster.topics()).items():
+        assert info.configs[EXPIRATION_PAUSED] == "true"
+        await cluster.side(topic).until_offset(LATEST, 40)
+        await cluster.write(topic)
+        await cluster.assert_serves(topic, range(3 if topic == "coordinated" else 0, 50))
+        assert await cluster.committed(topic) == [17]
+    await cluster.until_errors()
+
+
+async def test_a_restored_topic_keeps_its_new_kind_and_partitions(cluster):
+    topics = ("converted", "tiered-later", "grown")
+    for topic in topics:
+        await cluster.create(topic, "")
+        await cluster.write(topic)
+    await trash(cluster, *topics)
+
+    def write_to_new_partition():
+        producer = Producer(cluster._client())
+        producer.produce("grown", b"new", partition=1)
+        assert producer.flush(30) == 0
+
+    async with then_rebuilt(cluster):
+        await restore(cluster, *topics)
+        await cluster.json(
+            "aquifer topics alter converted --set diskless.enable=true --set diskless.mode=coordinator"
+        )
+        await cluster.json("aquifer topics alter tiered-later --set remote.storage.enable=true")
+        await cluster.json("aquifer topics alter tiered-later --set local.retention.ms=1")
+        await cluster.json("aquifer topics alter grown --partitions 2")
+        node = cluster.nodes[1]
+        await eventually(lambda: is_coordinated(node.view.topic("converted").configs))
+        await cluster.write("converted")
+        await cluster.tier("tiered-later")
+        await eventually(
+            lambda: node.services.logs.find("tiered-later", 0).local_log_start_offset == 20
+        )
+        await in_thread(write_to_new_partition)
+
+    await restore(cluster, *topics)
+    assert is_coordinated((await cluster.topics())["converted"].configs)
+    for topic in ("converted", "tiered-later"):
+        await cluster.assert_serves(topic, range(20))
+    await cluster.assert_serves("grown", range(10))
+    await eventually(lambda: cluster.nodes[1].services.logs.find("grown", 1).log_end_offset == 1)
+
+
+async def test_a_deleted_coordinated_topic_stays_beside_its_successor_until_it_is_erased(
+    cluster, metadata_dsn
+):
+    async def execute(statement):
+        async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
+            return await (await connection.execute(statement)).fetchall()
+
+    for topic in ("coordinated", "erased"):
+        await cluster.create(topic, KINDS["coordinated"])
+        await cluster.write(topic)
+    await cluster.side("coordinated").commit("billing", 25)
+    await trash(cluster, "coordinated", "erased")
+    await cluster.create("coordinated")
+    await cluster.write("coordinated", 5)
+    await cluster.stop_all()
+    await execute(
+        "UPDATE deleted_topic SET deleted_ms = deleted_ms - 86000000, kept_until_ms = kept_until_ms - 86000000 RETURNING 1"
+    )
+    await execute("UPDATE broker SET lease_expires_at = now() RETURNING 1")
+    [(now_ms,)] = await execute("SELECT (extract(epoch FROM now()) * 1000)::bigint")
+
+    rebuilt = await cluster.json(REBUILD)
+    await cluster.start(1)
+
+    assert rebuilt["cluster"]["trashed_topics"] == ["coordinated", "erased"]
+    listed = {kept["topic"]: kept for kept in (await cluster.json("aquifer trash list"))["topics"]}
+    assert listed["erased"]["kept_until_ms"] >= now_ms + 86_400_000
+    async with cluster.session() as session:
+        with pytest.raises(InvalidRequestError, match="can still be undone"):
+            await session.metadata.release_wal_topic(topic_id=listed["erased"]["topic_id"])
+    await cluster.assert_serves("coordinated", range(5))
+    await cluster.json("aquifer trash restore coordinated --replace --yes")
+    await cluster.assert_serves("coordinated", range(10))
+    assert await cluster.committed("coordinated") == [10]
+
+    await cluster.json("aquifer trash empty --yes")
+
+    async def has_one_log():
+        return await execute("SELECT count(*) FROM coordinated_log") == [(1,)]
+
+    await eventually(has_one_log)
