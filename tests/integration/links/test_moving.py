@@ -120,6 +120,36 @@ async def test_changes_follow_and_deleting_the_link_leaves_all_as_it_was(linked_
     await pair.until_copied(2)
 
 
+async def test_a_reset_at_the_source_moves_a_group_back_unless_it_has_read_here(linked_pair):
+    pair, groups = linked_pair, ("reset", "moved")
+    offsets = WireProducer(pair.ours().port, "")
+
+    async def until_committed(*expected):
+        async def have_followed():
+            return tuple([await offsets.offset(group, "t") for group in groups]) == expected
+
+        await eventually(have_followed)
+
+    await pair.create()
+    await pair.write(b"0", b"1", b"2")
+    for group in groups:
+        await pair.theirs().commit(group, 2)
+    await pair.link()
+    await pair.until_copied(3)
+    await until_committed(2, 2)
+    await pair.ours().commit("moved", 3)
+
+    for group in groups:
+        await pair.theirs().commit(group, 1)
+    await pair.target.json(PROMOTE)
+    await until_committed(1, 3)
+
+    await pair.theirs().commit("reset", 0)
+    await pair.theirs().commit("later", 1)
+    groups += ("later",)
+    await until_committed(1, 3, 1)
+
+
 @pytest.mark.wide
 async def test_deleted_records_go_and_an_empty_log_ends_where_its_source_does(linked_pair):
     pair = linked_pair

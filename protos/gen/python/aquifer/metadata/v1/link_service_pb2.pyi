@@ -1147,11 +1147,11 @@ class CopyGroupOffsetsResponse(_message.Message):
 
     @_builtins.property
     def advanced_groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """These have a higher offset in a topic that is not promoted."""
+        """These have committed a higher offset here, in a topic that is not promoted."""
 
     @_builtins.property
     def waiting_groups(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """By topic id, one of the groups with members whose offset in that topic is lower here, or missing."""
+        """By topic id, one of the groups with members whose offset in that topic would otherwise have been stored."""
 
     def __init__(
         self,

@@ -191,7 +191,7 @@ class LinkServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CopyGroupOffsets(self, request, context):
-        """Moves the offsets of groups without members forward. Idempotent.
+        """Stores the offsets of groups without members. One that was committed here, or whose topic is promoted, only moves forward. Idempotent.
 
         Errors:
         * `INVALID_ARGUMENT`: an id is malformed.

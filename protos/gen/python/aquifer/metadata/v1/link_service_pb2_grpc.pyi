@@ -87,7 +87,7 @@ class LinkServiceStub:
     * `ABORTED` (CONCURRENT_UPDATE): the topic is no longer being copied, or the segment does not continue the log or was rolled back.
     """
     CopyGroupOffsets: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.CopyGroupOffsetsRequest, _link_service_pb2.CopyGroupOffsetsResponse]
-    """Moves the offsets of groups without members forward. Idempotent.
+    """Stores the offsets of groups without members. One that was committed here, or whose topic is promoted, only moves forward. Idempotent.
 
     Errors:
     * `INVALID_ARGUMENT`: an id is malformed.
@@ -170,7 +170,7 @@ class LinkServiceAsyncStub(LinkServiceStub):
     * `ABORTED` (CONCURRENT_UPDATE): the topic is no longer being copied, or the segment does not continue the log or was rolled back.
     """
     CopyGroupOffsets: _aio.UnaryUnaryMultiCallable[_link_service_pb2.CopyGroupOffsetsRequest, _link_service_pb2.CopyGroupOffsetsResponse]  # type: ignore[assignment]
-    """Moves the offsets of groups without members forward. Idempotent.
+    """Stores the offsets of groups without members. One that was committed here, or whose topic is promoted, only moves forward. Idempotent.
 
     Errors:
     * `INVALID_ARGUMENT`: an id is malformed.
@@ -304,7 +304,7 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _link_service_pb2.CopyGroupOffsetsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_link_service_pb2.CopyGroupOffsetsResponse, _abc.Awaitable[_link_service_pb2.CopyGroupOffsetsResponse]]:
-        """Moves the offsets of groups without members forward. Idempotent.
+        """Stores the offsets of groups without members. One that was committed here, or whose topic is promoted, only moves forward. Idempotent.
 
         Errors:
         * `INVALID_ARGUMENT`: an id is malformed.

@@ -15,6 +15,7 @@ from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata._links import GROUPS, LinkPatterns, login_purpose
 from aquifer_core.errors import (
     AquiferError,
+    ConcurrentUpdateError,
     InvalidRequestError,
     PreconditionError,
     UnavailableError,
@@ -85,7 +86,12 @@ class LinkRunner:
 
     async def _round(self) -> None:
         topics = self._topics
-        await self._sync()
+        try:
+            await self._sync()
+        except ConcurrentUpdateError:
+            # The next claim stops this runner.
+            logger.info("link_not_held", link=self._context.run.name)
+            return
         own_problem = await _failure(self._record())
         promotion = self._promotion if self._promotion and self._promotion.chosen else None
         is_due = self._context.clock.monotonic_s() >= self._look_due_s

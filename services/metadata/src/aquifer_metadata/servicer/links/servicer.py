@@ -67,7 +67,7 @@ class LinkStore(Protocol):
     async def copy_offsets(
         self, run: pb.LinkRun, offsets: Sequence[pb.CopiedOffset]
     ) -> pb.CopyGroupOffsetsResponse:
-        """Moves group offsets forward."""
+        """Stores the source's group offsets."""
 
     async def copy_access(
         self,

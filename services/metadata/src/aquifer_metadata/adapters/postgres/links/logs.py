@@ -23,6 +23,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
 from aquifer_metadata.adapters.postgres.journal.shard_choice import ShardChooser
+from aquifer_metadata.adapters.postgres.links.clients import adopt_offsets
 from aquifer_metadata.adapters.postgres.links.rows import OwnTopic, own_topic
 from aquifer_metadata.adapters.postgres.read_replica.source import load_ranges
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
@@ -134,6 +135,7 @@ async def seal_topics(
                 f"the segments of {info.name} do not have the offsets that were copied; see `aquifer status`"
             )
         await connection.execute(_REWIND_GROUPS, {"topic_id": key, "topic": info.name})
+        await adopt_offsets(connection, key)
         await update_partitions(
             connection,
             [
