@@ -1,8 +1,10 @@
 """`aquifer metadata rebuild` on buckets that a cluster of stateless brokers could have left."""
 
+import uuid
 from dataclasses import replace
 
 import builders
+import psycopg
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
@@ -173,6 +175,32 @@ async def test_a_repeat_keeps_the_successor_of_a_deleted_topic(cluster, lost):
     for _ in range(2):
         await cluster.json(APPLY, exit_code=1)
         assert (await cluster.topics())["again"].topic_id == str(successor.topic_id)
+
+
+async def test_a_topic_that_a_restore_has_only_reserved_gets_no_log(cluster, lost):
+    lost.move_to_trash(partitions=[{}], restored_from=str(uuid.uuid4()))
+    await lost.tiered(T, 10, 5)
+
+    await cluster.json(APPLY)
+
+    assert not await cluster.journal.logs(0, [key_of(T)])
+
+
+@pytest.mark.parametrize("is_in_trash", [False, True])
+async def test_copying_resumes_at_a_segment_that_never_arrived(
+    cluster, lost, metadata_dsn, is_in_trash
+):
+    if is_in_trash:
+        lost.move_to_trash()
+    await three_rounds(lost)
+    for offset in (0, 2):
+        await lost.tiered(T, offset, 1)
+
+    await cluster.json(APPLY)
+
+    async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
+        found = await connection.execute("SELECT highest_offset FROM remote_log_epoch")
+        assert await found.fetchall() == [(0,)]
 
 
 async def test_a_cluster_is_found_by_its_mirror_alone(cluster, lost):

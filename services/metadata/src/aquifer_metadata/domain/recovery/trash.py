@@ -21,7 +21,6 @@ class TrashedTopic:
 
 def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
     """Returns a topic with the kind, partitions and replicas that its restore needs to serve every record that was found."""
-    found = replace(found, local=found.local | found.strays)
     last = max([len(kept.partitions) - 1, *found.local, *found.remote, *found.journal])
     saved = [*kept.partitions, *[dict[str, Any]()] * (last + 1 - len(kept.partitions))]
     partitions = [_partition(entry, found, number) for number, entry in enumerate(saved)]

@@ -1,7 +1,6 @@
 """Second transaction of a recovery: assigns partitions once every broker has reported its logs, and the journal is restored."""
 
-import uuid
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final
 
@@ -20,7 +19,7 @@ from aquifer_metadata.adapters.postgres.recovery.given_up import give_up
 from aquifer_metadata.adapters.postgres.recovery.journal import keep_only_logs_of
 from aquifer_metadata.adapters.postgres.recovery.restore import replace_topics
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState
-from aquifer_metadata.adapters.postgres.recovery.trash import revise_trash
+from aquifer_metadata.adapters.postgres.recovery.trash import revise_trash, trashed_topic_ids
 from aquifer_metadata.adapters.postgres.tables import cluster, recovery_report
 from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.recovery.reconciliation import (
@@ -137,10 +136,11 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
         changes.deleted_topic_ids.update(to_uuid(topic.topic_id) for topic in replaced)
         await connection.execute(_DELETE_OFFSETS, {"names": [topic.name for topic in replaced]})
     trashed = await revise_trash(connection, reports, remote, journal)
-    await _align_logs(connection, evidence, topics, trashed)
+    await _align_logs(connection, evidence, topics)
     superseded = {to_uuid(journaled.topic_id) for journaled in journal} - changes.topic_ids
     state.excluded_topic_ids = sorted({*state.excluded_topic_ids, *superseded})
     await _align_offsets(connection, evidence, topics)
+    await _resume_copies(connection, [*evidence, *trashed])
     for candidate in evidence:
         if candidate.has_needless_copies:
             copied_ms = max(part.copied_ms for part in candidate.remote.values())
@@ -170,10 +170,7 @@ async def _keep_adopted_strays(
 
 
 async def _align_logs(
-    connection: AsyncConnection,
-    evidence: Sequence[TopicEvidence],
-    topics: Sequence[TopicInfo],
-    trashed: Collection[uuid.UUID],
+    connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> None:
     """Gives every coordinated partition a log, even if the bucket has nothing of it, and deletes all other logs outside the trash."""
     partitions = [
@@ -182,6 +179,7 @@ async def _align_logs(
         if candidate.is_coordinated and not is_being_copied(topic.configs)
         for partition in topic.partitions
     ]
+    trashed = await trashed_topic_ids(connection)
     await keep_only_logs_of(connection, {*trashed, *(topic_id for topic_id, _ in partitions)})
     await start_logs(connection, partitions)
 
@@ -189,20 +187,29 @@ async def _align_logs(
 async def _align_offsets(
     connection: AsyncConnection, evidence: Sequence[TopicEvidence], topics: Sequence[TopicInfo]
 ) -> None:
-    lost, tiered = [], []
-    for candidate, topic in zip(evidence, topics, strict=True):
-        for number in range(len(topic.partitions)):
-            key = {"topic_id": to_uuid(topic.topic_id), "topic": topic.name, "partition": number}
-            if candidate.is_coordinated:
-                if number in candidate.journal and number in candidate.remote:
-                    tiered.append(key | {"local_start": candidate.journal[number].released_offset})
-            elif number not in candidate.local:
-                lost.append(key)
-            elif number in candidate.remote:
-                local_start = max(log.start_offset for log in candidate.local[number].values())
-                tiered.append(key | {"local_start": local_start})
+    lost = [
+        {"topic_id": to_uuid(topic.topic_id), "topic": topic.name, "partition": number}
+        for candidate, topic in zip(evidence, topics, strict=True)
+        for number in range(len(topic.partitions))
+        if not candidate.is_coordinated and number not in candidate.local
+    ]
     if lost:
         await connection.execute(_REWIND_OFFSETS, lost)
+
+
+async def _resume_copies(connection: AsyncConnection, evidence: Sequence[TopicEvidence]) -> None:
+    """Makes leaders copy the records that the segments lack and a disk or the journal still has."""
+    tiered = []
+    for candidate in evidence:
+        for number in candidate.remote:
+            if number in candidate.journal:
+                local_start = candidate.journal[number].released_offset
+            elif number in candidate.local and not candidate.is_coordinated:
+                local_start = max(log.start_offset for log in candidate.local[number].values())
+            else:
+                continue
+            key = {"topic_id": to_uuid(candidate.topic_id), "partition": number}
+            tiered.append(key | {"local_start": local_start})
     if tiered:
         await connection.execute(_RESUME_COPY_AT_GAP, tiered)
         await connection.execute(_RESUME_COPY_AT_LOSS, tiered)

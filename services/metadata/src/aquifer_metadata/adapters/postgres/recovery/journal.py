@@ -73,7 +73,9 @@ def known_logs(
         for gap in filter(attrgetter("accepted"), of_topic):
             accepted[key, gap.partition].append(gap._asdict())
     logs = []
-    for topic in [kept.as_topic() for kept in newest.trash] if in_trash else newest.topics:
+    # A topic that is only reserved gets its logs when it is created, since it may still receive segments.
+    trashed = (kept.as_topic() for kept in newest.trash if kept.restored_from is None)
+    for topic in trashed if in_trash else newest.topics:
         has_logs = is_coordinated(topic.configs) and not is_being_copied(topic.configs)
         for partition in topic.partitions if has_logs else ():
             old = written.get((topic.topic_id, partition.partition))

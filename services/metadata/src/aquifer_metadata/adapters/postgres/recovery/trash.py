@@ -15,7 +15,10 @@ from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import bindparam, exists, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import (
+    DATABASE_NOW_MS,
+    restore_starts,
+)
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
 from aquifer_metadata.adapters.postgres.tables import deleted_topic, topic
@@ -23,12 +26,14 @@ from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.recovery.reconciliation import (
     JournalLog,
     RemotePartition,
+    TopicEvidence,
     gather_evidence,
 )
 from aquifer_metadata.domain.recovery.trash import TrashedTopic, revised
 from aquifer_metadata.domain.trash import DEFAULT_GRACE_MS
 
 _KEPT: Final = deleted_topic.c
+_IS_LIVE: Final = exists().where(topic.c.topic_id == _KEPT.topic_id)
 _REVISE: Final = update(deleted_topic).where(_KEPT.topic_id == bindparam("id"))
 _EXTEND: Final = text(f"""
 UPDATE deleted_topic SET kept_until_ms = greatest(kept_until_ms, {DATABASE_NOW_MS} + least(kept_until_ms - deleted_ms, {DEFAULT_GRACE_MS}))
@@ -80,27 +85,38 @@ async def rewind_kept_groups(
         await connection.execute(_REWIND, values)
 
 
+async def trashed_topic_ids(connection: AsyncConnection) -> Sequence[uuid.UUID]:
+    """Returns the ids of the topics in the trash."""
+    return (await connection.scalars(select(_KEPT.topic_id).where(~_IS_LIVE))).all()
+
+
 async def revise_trash(
     connection: AsyncConnection,
     reports: Sequence[LogReport],
     remote: Sequence[RemotePartition],
     journal: Sequence[JournalLog],
-) -> list[uuid.UUID]:
-    """Updates the topics in the trash from what the recovery has found, and returns their ids.
+) -> list[TopicEvidence]:
+    """Updates the topics in the trash from what the recovery has found, and returns the evidence of those that have any.
 
     Each stays for another day, or its grace period if that is shorter, so that the operator can restore it again.
     """
     await connection.execute(_EXTEND)
     query = select(_KEPT.topic_id, _KEPT.configs, _KEPT.partitions, _KEPT.deleted_ms)
-    is_live = exists().where(topic.c.topic_id == _KEPT.topic_id)
-    rows = (await connection.execute(query.where(~is_live))).all()
+    rows = (await connection.execute(query.where(~_IS_LIVE))).all()
     evidence = gather_evidence((), reports, remote, journal) if rows else {}
+    trashed = []
     for row in rows:
+        if (found := evidence.get(from_uuid(row.topic_id))) is None:
+            continue
+        found.local |= found.strays
+        trashed.append(found)
+        if found.remote:
+            # Otherwise deleted records that a disk still has would look like a gap before the first segment.
+            await restore_starts(connection, row.topic_id)
         kept = TrashedTopic(
             configs=row.configs, partitions=row.partitions, deleted_ms=row.deleted_ms
         )
-        found = evidence.get(from_uuid(row.topic_id))
-        if found and (newer := revised(kept, found)) != kept:
+        if (newer := revised(kept, found)) != kept:
             values = {"id": row.topic_id, "configs": newer.configs, "partitions": newer.partitions}
             await connection.execute(_REVISE, values)
-    return [row.topic_id for row in rows]
+    return trashed
