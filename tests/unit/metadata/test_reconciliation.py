@@ -14,9 +14,11 @@ from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.recovery.reconciliation import (
     EPOCH_GAP,
     RemotePartition,
+    gather_evidence,
     recovered_topics,
     select_topics,
 )
+from aquifer_metadata.domain.recovery.trash import TrashedTopic, revised
 
 OLD, NEW = KafkaUuid(b"o" * 16), KafkaUuid(b"n" * 16)
 DAY_MS = 86_400_000
@@ -236,3 +238,23 @@ def test_a_restored_topic_stays_however_long_it_was_idle():
         [known()], [on_disk(1, modified_ms=1)], [remote()], (), forgotten_ms=DAY_MS
     )
     assert [topic.topic_id for topic in topics] == [OLD]
+
+
+@pytest.mark.parametrize("configs", [{}, {"cleanup.policy": "compact"}])
+@pytest.mark.parametrize(
+    ("segments", "is_tiered"),
+    [({"copied_ms": 99}, False), ({"copied_ms": 101}, True), ({"leader_epoch": 4}, True)],
+)
+def test_only_segments_of_a_later_life_make_a_topic_in_the_trash_tiered(
+    configs, segments, is_tiered
+):
+    saved = {"replicas": [1], "isr": [1], "leader_epoch": 3, "partition_epoch": 3}
+    kept = TrashedTopic(configs=configs, partitions=[saved], deleted_ms=100)
+    found = gather_evidence((), [on_disk(2, epoch=4)], [remote(**segments)], ())
+
+    topic = revised(kept, found[OLD])
+
+    assert ("remote.storage.enable" in topic.configs) == is_tiered
+    [partition] = topic.partitions
+    assert (partition["replicas"], partition["isr"]) == ([1, 2], [])
+    assert partition["leader_epoch"] > 4

@@ -278,7 +278,7 @@ def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
         return "Check that BROKERS lists every broker that has a disk (override with --broker), then repeat with --apply."
     services = "managers, the coordinators" if restore.options.restores_journal else "managers"
     brokers = "all of these brokers" if restore.result.brokers else "the brokers"
-    trash = " A topic that was restored from the trash after the manifest is there again, with all its records; repeat `aquifer trash restore TOPIC`."
+    trash = " A topic that was restored from the trash after the manifest is there again; repeat `aquifer trash restore TOPIC`."
     return f"Start the {services} and {brokers}. Groups resume at the restored offsets, so even exactly-once applications repeat later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`.{trash if restore.result.trashed_topics else ''}"
 
 

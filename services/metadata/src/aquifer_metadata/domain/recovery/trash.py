@@ -6,6 +6,7 @@ from typing import Any
 
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 
 from aquifer_metadata.domain.recovery.reconciliation import TopicEvidence, recovered_configs
 
@@ -24,10 +25,14 @@ def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
     last = max([len(kept.partitions) - 1, *found.local, *found.remote, *found.journal])
     saved = [*kept.partitions, *[dict[str, Any]()] * (last + 1 - len(kept.partitions))]
     partitions = [_partition(entry, found, number) for number, entry in enumerate(saved)]
-    is_copied_later = any(remote.copied_ms > kept.deleted_ms for remote in found.remote.values())
-    if partitions == list(kept.partitions) and not (found.journal or is_copied_later):
-        # Its segments may be left over from disabling tiering, and show nothing about its kind.
-        return kept
+    is_copied_later = any(
+        remote.copied_ms > kept.deleted_ms
+        or remote.leader_epoch > saved[number].get("leader_epoch", -1)
+        for number, remote in found.remote.items()
+    )
+    if not (is_copied_later or found.journal or is_true(kept.configs, REMOTE_STORAGE_ENABLE)):
+        # The topic had given up these segments, by disabling tiering or cancelling a conversion.
+        found = replace(found, remote={})
     as_saved = TopicInfo(
         topic_id=found.topic_id, name=found.name, configs=dict(kept.configs), partitions=()
     )
