@@ -192,17 +192,13 @@ async def expire(site, topic, rng):
 
 
 async def delete_and_undelete(site, topic, rng):
-    """Only a coordinated topic gets its untiered records back."""
-    tiered_until = (await site.tiered_until())[topic]
+    """Every record returns. A transaction that ends meanwhile hangs in a topic with replicas."""
     topic_id = (await site.succeeds("topics", "describe", topic)).document["topic"]["topic_id"]
     await site.succeeds("topics", "delete", topic, "--yes", done_if="NOT_FOUND")
     await asyncio.sleep(rng.choice((0, 1, 3)))
     await site.create(topic, f"--topic-id={topic_id}")
     if not topic.startswith("coordinated"):
-        site.ledger.excuse(
-            topic,
-            lambda each: each.offset is None or not 0 <= each.offset < tiered_until[each.partition],
-        )
+        site.missed_markers.add(topic)
     await site.until_in_manifest(topic)
 
 

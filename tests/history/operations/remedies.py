@@ -99,21 +99,26 @@ class Operator:
     async def _end_transaction(self, finding):
         """Commits what another partition shows as committed. The abort of anything else is the price of a lost outcome."""
         site, ledger = self._site, self._site.ledger
-        if ledger.rebuilds == self._rebuilds:
-            site.cluster.report(
-                "an outcome is lost although the database is intact", [finding["cause"]]
-            )
         [where], start = (
             finding["partitions"],
             int(re.search(r"at offset (\d+)", finding["cause"])[1]),
         )
         place = where["topic"], where["partition"]
+        is_rebuilt = ledger.rebuilds > self._rebuilds
+        if not (is_rebuilt or where["topic"] in site.missed_markers):
+            site.cluster.report(
+                "an outcome is lost although the database is intact", [finding["cause"]]
+            )
         stored = await asyncio.to_thread(
             site.applications.read_tail, {place: start}, "read_uncommitted"
         )
         tokens = [token for token in stored if ledger.sent[token].attempt]
+        # Only a rebuild can join several transactions to one that hangs.
         tokens = [
-            token for token in tokens if ledger.sent[token].attempt.rebuilds < ledger.rebuilds
+            token
+            for token in tokens
+            if (attempt := ledger.sent[token].attempt) is ledger.sent[tokens[0]].attempt
+            or (is_rebuilt and attempt.rebuilds < ledger.rebuilds)
         ]
         attempts = [ledger.sent[token].attempt for token in tokens]
         others = [ledger.sent[token] for each in reversed(attempts) for token in each.tokens]
