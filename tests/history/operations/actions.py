@@ -1,6 +1,7 @@
 """What an operator does to a running cluster. Each is `async action(site, target, rng)`; `schedule` says what the target is."""
 
 import asyncio
+import re
 import time
 from collections import Counter
 from contextlib import suppress
@@ -62,10 +63,19 @@ async def remove_broker(site, target, rng):
 async def _remove(site, rng):
     number, _ = site.added.popitem()
     if has_disk := site.has_disk(number):
-        await site.succeeds("brokers", "drain", number, "--apply")
+        await eventually(lambda: _drain(site, number), RECOVERY_S, 1)
     await site.cluster.remove_broker(number, kill=rng.random() < 0.5)
     if has_disk:
         await site.succeeds("brokers", "remove", number, done_if="not registered")
+
+
+async def _drain(site, number):
+    """An internal topic that was created beside the broker may have more replicas than the others can hold."""
+    outcome = await site.cluster.aquifer("brokers", "drain", str(number), "--apply")
+    if remedy := re.search("`aquifer (rebalance --topic __.*?)`", outcome.err):
+        await site.succeeds(*remedy[1].split(), "--apply")
+    assert outcome.code == 0, outcome
+    return True
 
 
 async def change_config(site, topic, rng):
