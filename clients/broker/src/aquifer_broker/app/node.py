@@ -116,7 +116,8 @@ class BrokerNode:
         self.database_replaced = False
         self.database_problem = DATABASE_REPLACED
         self.failed_scratch: Path | None = None
-        self._serving = asyncio.Event()
+        self._is_serving = False
+        self._start_ended = asyncio.Event()
         self._metadata = metadata
         self._plugins: Plugins | None = None
         self._security: Security
@@ -210,7 +211,7 @@ class BrokerNode:
         )
         services = self._made_services = components.services
         await self._listen(starting, services, components.peer_requests, dynamic)
-        starting.callback(self._serving.set)
+        starting.callback(self._start_ended.set)
         # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
         broker = await self._describe(components)
@@ -321,7 +322,7 @@ class BrokerNode:
     def _is_ready(self, logs: LogManager, rejoining: Rejoining) -> bool:
         """Whether the cluster can rely on this broker while another one restarts."""
         return (
-            self._serving.is_set()
+            self._is_serving
             and not self.stopping.is_set()
             and not self._is_excluded()
             and any(online for *_, online in logs.log_dir_states())
@@ -372,11 +373,15 @@ class BrokerNode:
             logger.warning("waiting_for_registration", broker_epoch=lease.broker_epoch)
         if components.metadata_topic is not None:
             await components.metadata_topic.create()
-            self._serving.set()  # tiered logs wait for lookups in a topic that this broker may lead
+            self._serve()  # tiered logs wait for lookups in a topic that this broker may lead
         if components.read_replica is not None:
             await components.read_replica.follow_topics(starting)
         await components.services.partitions.wait_settled(_REGISTRATION_WAIT_S)
-        self._serving.set()
+        self._serve()
+
+    def _serve(self) -> None:
+        self._is_serving = True
+        self._start_ended.set()
 
     async def _listen(
         self,
@@ -394,7 +399,9 @@ class BrokerNode:
         async def dispatch_when_serving(
             frame: memoryview, client: Client
         ) -> Reply | Deferred[Reply] | None:
-            await self._serving.wait()
+            await self._start_ended.wait()
+            if not self._is_serving:
+                raise UnavailableError("this broker has failed to start")
             if self._is_excluded():
                 raise UnavailableError("this broker is cut off from the metadata service")
             if not client.is_authenticated:
