@@ -2,6 +2,7 @@
 
 import gzip
 
+import psycopg
 import pytest
 from aquifer_core.errors import AquiferError
 from confluent_kafka.admin import NewPartitions
@@ -148,6 +149,35 @@ async def test_a_reset_at_the_source_moves_a_group_back_unless_it_has_read_here(
     await pair.theirs().commit("later", 1)
     groups += ("later",)
     await until_committed(1, 3, 1)
+
+
+async def test_the_retention_of_copied_offsets_starts_at_the_promotion(linked_pair, metadata_dsn):
+    """The link has run for longer than offsets are retained, and its groups have not committed at the source."""
+    pair, groups = linked_pair, ("expired", "nearly-expired")
+
+    async def execute(statement):
+        async with await psycopg.AsyncConnection.connect(metadata_dsn) as connection:
+            return await (await connection.execute(statement)).fetchall()
+
+    await pair.create()
+    await pair.write(b"0", b"1")
+    for group in groups:
+        await pair.theirs().commit(group, 1)
+    await pair.link()
+
+    async def are_copied():
+        return await execute("SELECT count(*) FROM group_offset") == [(2,)]
+
+    await eventually(are_copied)
+    [(now_ms,)] = await execute("SELECT (extract(epoch FROM now()) * 1000)::bigint")
+    await execute(f"UPDATE group_offset SET retained_from_ms = {now_ms - 600_000_000} RETURNING 1")
+    await execute("DELETE FROM group_offset WHERE group_id = 'expired' RETURNING 1")
+
+    await pair.target.json(PROMOTE)
+
+    assert await execute(
+        f"""SELECT group_id, "offset" FROM group_offset WHERE commit_timestamp_ms >= {now_ms} ORDER BY 1"""
+    ) == [(group, 1) for group in groups]
 
 
 @pytest.mark.wide

@@ -4,11 +4,13 @@ from contextlib import asynccontextmanager
 
 import psycopg
 import pytest
+from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
+from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_broker.log import trash_keeper
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.config.topic import is_coordinated
-from aquifer_core.errors import InvalidRequestError
+from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
 from aquifer_metadata.domain.conversion import phases
 from confluent_kafka import Producer
@@ -43,7 +45,7 @@ async def trash(cluster, *topics):
 
 
 @asynccontextmanager
-async def then_rebuilt(cluster, backup=None):
+async def then_rebuilt(cluster, backup=None, brokers=(1,)):
     """No manifest is written in the body. Then the database is lost or rolled back, and rebuilt twice."""
 
     async def do_nothing(*_, **__):
@@ -56,7 +58,7 @@ async def then_rebuilt(cluster, backup=None):
     await (cluster.restore_backup(backup) if backup else cluster.lose_database())
     await cluster.json(REBUILD)
     await cluster.json(REBUILD)
-    await cluster.start(1)
+    await cluster.start(*brokers)
 
 
 @pytest.mark.parametrize("database", ["lost", "rolled back"])
@@ -165,3 +167,72 @@ async def test_a_deleted_coordinated_topic_stays_beside_its_successor_until_it_i
         return await execute("SELECT count(*) FROM coordinated_log") == [(1,)]
 
     await eventually(has_one_log)
+
+
+@pytest.mark.wide
+async def test_a_restored_topic_keeps_what_only_a_later_leader_has(cluster):
+    await cluster.start(2)
+    await cluster.create("replicated", "--replication-factor 2 --config min.insync.replicas=1")
+    await cluster.write("replicated")
+    await trash(cluster, "replicated")
+
+    async with then_rebuilt(cluster, brokers=(1, 2)):
+        await restore(cluster, "replicated")
+        await cluster.assert_serves("replicated", range(10))
+        await cluster.stop((await cluster.topics())["replicated"].partitions[0].replicas[0])
+        await cluster.write("replicated")
+
+    await restore(cluster, "replicated")
+    await cluster.assert_serves("replicated", range(20))
+
+
+@pytest.mark.wide
+async def test_topics_that_were_erased_since_do_not_fail_a_rebuild(cluster):
+    for topic in (*TIERED, "other"):
+        await cluster.create(topic, KINDS.get(topic, "--diskless-mode coordinator"))
+        await cluster.tier(topic)
+        await cluster.write(topic)
+    await trash(cluster, *TIERED)
+
+    async with then_rebuilt(cluster):
+        await cluster.json("aquifer trash empty --yes")
+        await eventually(lambda: not any(map(cluster.stored, TIERED)))
+
+    await cluster.assert_serves("other", range(20))
+    await cluster.until_errors()
+    assert list(await cluster.topics()) == ["other"]
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("lost", ["data", "all"])
+async def test_a_restore_reports_a_segment_that_the_rebuild_did_not_find(cluster, lost):
+    await cluster.create("tiered", "--tiered --config local.retention.ms=1")
+    await cluster.tier("tiered")
+    first = cluster.stored("tiered")
+    await cluster.tier("tiered")
+    logs = cluster.nodes[1].services.logs
+    await eventually(lambda: logs.find("tiered", 0).local_log_start_offset == 20)
+    await trash(cluster, "tiered")
+
+    async with then_rebuilt(cluster):
+        for path in first:
+            if lost == "all" or path.suffix == ".log":
+                path.unlink()
+
+    [finding] = (await cluster.json("aquifer trash restore tiered", exit_code=1))["findings"]
+    assert finding["cause"].startswith("offsets 0-9 of tiered-0 are in no segment")
+
+
+async def test_an_older_command_cannot_rebuild_without_the_logs_in_the_trash(cluster):
+    await cluster.create("coordinated")
+    await cluster.wait_for_manifest(lambda found: found["topics"])
+    await trash(cluster, "coordinated")
+    await cluster.stop_all()
+    await cluster.lose_database()
+    older = ClusterRestore(
+        options=RestoreClusterRequest(sequence=1, stored_sequence=1, restores_journal=True),
+        data=cluster.manifests()[-1].read_bytes(),
+    )
+    async with cluster.session() as session:
+        with pytest.raises(PreconditionError, match="the trash has coordinated topics"):
+            await older.run(session.metadata, dry_run=False)
