@@ -1,10 +1,13 @@
 """A link as its operator sees it: missing rights, differences, secrets and the console."""
 
 import gzip
+from unittest.mock import Mock
 
 import pytest
 from aquifer_core.errors import AquiferError
 from aquifer_core.remote_log.replacement import FAN_IN
+from aquifer_manager.domain.partitions.leader_log import LeaderLogs
+from aquifer_manager.domain.rewrite import task as rewrite_task
 from aquifer_standalone.kafka.cluster import KafkaSettings
 from aquifer_standalone.supervisor import Supervisor
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
@@ -220,13 +223,28 @@ async def test_mistakes_get_one_error_and_a_pattern_without_topics_a_warning(lin
 
 
 @pytest.mark.wide
-async def test_the_small_segments_of_a_slow_topic_are_merged(linked_pair):
-    pair = linked_pair
-    await pair.create()
-    await pair.link()
-    for count in range(1, FAN_IN + 2):
+async def test_the_small_segments_of_a_slow_topic_are_merged(linked_pair, monkeypatch):
+    """The manager has looked at the first segments, and then notices all the others at once."""
+    pair, waits = linked_pair, Mock(wraps=rewrite_task.RewriteWait)
+    monkeypatch.setattr(rewrite_task, "RewriteWait", waits)
+
+    async def copy_until(count):
         await pair.write(b"record")
         await pair.until_copied(count)
+
+    async def notice_nothing(_self, _assignment, log, _max_segments):
+        return log
+
+    await pair.create()
+    await pair.link()
+    await copy_until(1)
+    await copy_until(2)
+    await eventually(lambda: waits.called)
+    with monkeypatch.context() as busy:
+        busy.setattr(LeaderLogs, "_catch_up", notice_nothing)
+        for count in range(3, FAN_IN + 1):
+            await copy_until(count)
+    await copy_until(FAN_IN + 1)
 
     async def is_merged():
         described = await pair.target.json("aquifer topics describe t")

@@ -304,7 +304,7 @@ class SegmentCopy:
         )
         self._forget(work, segment)
         work.copied_offset = None
-        work.idle_plan = None
+        work.idle_plan = work.rewrite_wait = None
 
     def _left_over(self, segment: RemoteLogSegmentMetadata, error: Exception) -> None:
         logger.warning(

@@ -12,12 +12,14 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, bound_highest_remote_offset
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+from aquifer_core.remote_log.replacement import FAN_IN
 from aquifer_core.runtime._streams import closing
 from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_manager.domain.partitions.assignment import Assignment
 from aquifer_manager.domain.partitions.new_leaders import NewLeaders
 from aquifer_manager.domain.partitions.registry import Registry
+from aquifer_manager.domain.partitions.segment_pages import listed_segments
 from aquifer_manager.domain.partitions.summaries import SummaryLookup
 from aquifer_manager.domain.ports import BrokerConnections, BrokerLogs, segment_log_fields
 from aquifer_manager.domain.remote_index.indexes import RemoteIndexes
@@ -138,13 +140,27 @@ class LeaderLogs:
         highest = await self._highest_remote_offset(assignment, log)
         if work.copied_offset is None or highest <= work.copied_offset:
             return log
-        work.copied_offset = highest
-        work.copied_segments += 1
+        first, work.copied_offset = work.copied_offset + 1, highest
+        if assignment.config.rewrite is not None:
+            work.new_segments += await self._count_from(assignment, first)
         self._activate(assignment, TaskType.REWRITE)
         self._activate(assignment, TaskType.EXPIRATION)
         return await self.describe(
             assignment, segments_from_offset=highest + 1, max_segments=max_segments
         )
+
+    async def _count_from(self, assignment: Assignment, offset: int) -> int:
+        """Counts the segments from an offset on, up to the number that one merge needs. That is also the result if metadata does not respond."""
+        count = 0
+        listing = listed_segments(self._metadata, assignment.topic_id_partition, offset)
+        try:
+            async with closing(listing):
+                async for _ in listing:
+                    if (count := count + 1) == FAN_IN:
+                        break
+        except AquiferError:
+            return FAN_IN
+        return max(count, 1)
 
     async def _highest_remote_offset(self, assignment: Assignment, log: LogDescription) -> int:
         summary = await self._summaries.summary(assignment.topic_id_partition)

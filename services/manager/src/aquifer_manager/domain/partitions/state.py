@@ -51,12 +51,12 @@ class RewriteWait:
     """The conditions for checking again whether a partition needs a rewrite: its config changes, or one of these is reached.
 
     Attributes:
-        copied_segments: a value of `PartitionWork.copied_segments`.
+        new_segments: a value of `PartitionWork.new_segments`.
         log_start_offset: the log start at the last check. A higher one causes a check from the time `trim_ms` on.
     """
 
     config: TopicConfig
-    copied_segments: int
+    new_segments: int
     until_ms: int
     log_start_offset: int
     trim_ms: int
@@ -82,6 +82,7 @@ class PartitionWork:
         reported_s: monotonic time at which the highest remote offset was last reported to the broker.
         idle_plan: retention has nothing to delete for now.
         empty_summary: a summary without segments from the start of the leader epoch, which serves the first expiration run.
+        new_segments: counts this manager's copies, and those of links and other managers that it has found.
         rewrite_blocked_ms: since when something has prevented a rewrite that is due.
         observed: last known state of the local log with its rolled segments.
         lagging: base offset of the oldest segment that is not remote, and when that was seen first, by the wall clock.
@@ -103,6 +104,7 @@ class PartitionWork:
     reported_s: float = float("-inf")
     idle_plan: IdlePlan | None = None
     empty_summary: PartitionSummary | None = None
+    new_segments: int = 0
     rewrite_wait: RewriteWait | None = None
     rewrite_blocked_ms: int | None = None
     observed: LogDescription | None = None
@@ -172,6 +174,7 @@ class PartitionWork:
         self.in_progress.discard(metadata.segment_id.id)
         self.idle_plan = self.empty_summary = None
         self.copied_segments += 1
+        self.new_segments += 1
         self.copied_bytes += metadata.segment_size_bytes
         if self.copied_offset is not None and self.leader_epoch == leader_epoch:
             self.copied_offset = max(self.copied_offset, metadata.end_offset)

@@ -110,14 +110,14 @@ class RewriteTask:
         return (
             wait is None
             or wait.config != assignment.config
-            or work.copied_segments >= wait.copied_segments
+            or work.new_segments >= wait.new_segments
             or now_ms >= wait.until_ms
             or (work.recorded_log_start > wait.log_start_offset and now_ms >= wait.trim_ms)
         )
 
     async def _run(self, assignment: Assignment) -> TaskOutcome:
         work, now_ms = assignment.work, expiry_time_ms(self._parts.clock)
-        copied_segments, copied_offset = work.copied_segments, work.copied_offset or 0
+        new_segments, copied_offset = work.new_segments, work.copied_offset or 0
         work.rewrite_wait = None
         backlog, obstacle = await self.survey(assignment)
         for output in backlog.abandoned:
@@ -130,7 +130,7 @@ class RewriteTask:
         elif backlog.log.released_offset > copied_offset:
             work.rewrite_wait = RewriteWait(
                 config=assignment.config,
-                copied_segments=copied_segments + backlog.copies_wanted,
+                new_segments=new_segments + backlog.copies_wanted,
                 until_ms=min(backlog.due_ms, now_ms + _MAX_WAIT_MS),
                 log_start_offset=backlog.log.log_start_offset,
                 trim_ms=now_ms + trim_interval_ms(backlog.limits),
