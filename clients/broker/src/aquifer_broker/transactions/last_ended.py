@@ -35,6 +35,18 @@ class Ended(NamedTuple):
     committed: bool | None
 
 
+def ended_before(leader_epoch: int) -> Ended:
+    """Says only that every transaction which began in an earlier leader epoch is over."""
+    return Ended(Position(leader_epoch - 1, 2**63 - 1), None)
+
+
+MISSED: Final = ended_before(2**31)
+"""The topic was deleted, so its log got no marker. It may return from the trash with the transaction still open.
+
+No later transaction begins in the partition before the coordinator has replaced this with a real leader epoch.
+"""
+
+
 class LastEnded:
     """The decoded record."""
 

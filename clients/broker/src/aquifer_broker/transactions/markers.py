@@ -38,7 +38,7 @@ from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
-from aquifer_broker.transactions.last_ended import Ended, LastEnded, Position
+from aquifer_broker.transactions.last_ended import MISSED, Ended, LastEnded, Position
 from aquifer_broker.transactions.lost_markers import Fate, fate_of, open_position
 from aquifer_broker.transactions.marker_messages import (
     MarkerRequest,
@@ -308,7 +308,7 @@ class MarkerSender:
             failed |= {
                 tip: result.code for tip, result in kept.items() if result.code not in _FINAL
             }
-        return failed, ended
+        return failed, ended | dict.fromkeys(set(deleted) - failed.keys(), MISSED)
 
     async def _write(
         self,
