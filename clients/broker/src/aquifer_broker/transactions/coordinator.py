@@ -368,7 +368,9 @@ class TransactionCoordinator:
             # The journal takes the markers of a deleted topic.
             has_missed = kind_of(topic.configs).is_replicated
             bounds[partition] = ended_before(info.leader_epoch if has_missed else -1)
-        return replace(state, last_ended=last_ended.encode_with(bounds)) if bounds else state
+        if not bounds:
+            return state
+        return replace(state, last_ended=last_ended.encode_with(bounds, may_forget=False))
 
     def _is_any_draining(self, partitions: Collection[TopicIdPartition]) -> bool:
         topics = map(self._view.topic_by_id, {partition.topic_id for partition in partitions})

@@ -40,10 +40,11 @@ def ended_before(leader_epoch: int) -> Ended:
     return Ended(Position(leader_epoch - 1, 2**63 - 1), None)
 
 
-MISSED: Final = ended_before(2**31)
+MISSED: Final = Ended(Position(-3, 0), None)
 """The topic was deleted, so its log got no marker. It may return from the trash with the transaction still open.
 
 No later transaction begins in the partition before the coordinator has replaced this with a real leader epoch.
+The position is below all others, so that brokers of release 0.4.0 ignore it.
 """
 
 
@@ -60,14 +61,18 @@ class LastEnded:
         _, leader_epoch, offset, outcome = entry
         return Ended(Position(leader_epoch, offset), _OUTCOMES[outcome])
 
-    def encode_with(self, ended: Mapping[TopicIdPartition, Ended]) -> bytes:
-        """The record after another transaction. Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago."""
+    def encode_with(
+        self, ended: Mapping[TopicIdPartition, Ended], *, may_forget: bool = True
+    ) -> bytes:
+        """The record with newer entries. Beyond `MAX_PARTITIONS`, it may forget the partitions that were used longest ago."""
         newest = {
             (key := _key(partition)): (key, *last.position, _OUTCOMES.index(last.committed))
             for partition, last in ended.items()
         }
         older = [entry for key, entry in self._entries.items() if key not in newest]
-        kept = [*newest.values(), *older][: max(MAX_PARTITIONS, len(newest))]
+        kept = [*newest.values(), *older]
+        if may_forget:
+            del kept[max(MAX_PARTITIONS, len(newest)) :]
         return b"".join(_ENTRY.pack(*entry) for entry in kept)
 
 

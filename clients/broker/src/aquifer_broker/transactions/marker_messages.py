@@ -2,13 +2,17 @@
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
 
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity
+from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.transactions.last_ended import Ended, Position
+
+MARKER_TOPIC_IDS_FEATURE: Final = "marker-topic-ids"
+"""The broker accepts `MarkerRequest.topic_ids`."""
 
 PartitionName = tuple[str, int]
 
@@ -21,6 +25,7 @@ class MarkerRequest:
         producer: The identity in the markers.
         batch_epoch: No batch of the transaction has a lower producer epoch.
         partitions: Each with the transaction that the coordinator completed there before, if known.
+        topic_ids: By name, the topics that are meant. Without an entry, any topic of that name gets the marker.
     """
 
     producer: ProducerIdentity
@@ -28,6 +33,11 @@ class MarkerRequest:
     coordinator_epoch: int
     batch_epoch: int
     partitions: Mapping[PartitionName, Ended | None]
+    topic_ids: Mapping[str, KafkaUuid] = field(default_factory=dict)
+
+    def is_for(self, topic: str, topic_id: KafkaUuid) -> bool:
+        """Whether a topic is the one that is meant, and not an earlier or later one of its name."""
+        return self.topic_ids.get(topic, topic_id) == topic_id
 
 
 class MarkerResult(NamedTuple):
@@ -40,18 +50,21 @@ class MarkerResult(NamedTuple):
 def encode_request(request: MarkerRequest) -> bytes:
     """The payload of a request."""
     head = request.producer, request.commit, request.coordinator_epoch, request.batch_epoch
-    return json.dumps([*head, list(request.partitions.items())]).encode()
+    ids = {topic: str(topic_id) for topic, topic_id in request.topic_ids.items()}
+    return json.dumps([*head, list(request.partitions.items()), *([ids] if ids else ())]).encode()
 
 
 def decode_request(payload: memoryview) -> MarkerRequest:
     """Inverts `encode_request`."""
-    producer, commit, coordinator_epoch, batch_epoch, partitions = json.loads(bytes(payload))
+    producer, commit, coordinator_epoch, batch_epoch, partitions, *more = json.loads(bytes(payload))
+    ids = more[0] if more else {}
     return MarkerRequest(
         producer=ProducerIdentity(*producer),
         commit=commit,
         coordinator_epoch=coordinator_epoch,
         batch_epoch=batch_epoch,
         partitions={(topic, index): _ended(last) for (topic, index), last in partitions},
+        topic_ids={topic: KafkaUuid.parse(topic_id) for topic, topic_id in ids.items()},
     )
 
 

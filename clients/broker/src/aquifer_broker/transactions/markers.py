@@ -23,6 +23,7 @@ from aquifer_core.formats.batches.control_records import (
 )
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.journal.logs import split_key
 from aquifer_core.ports import Clock
 from kio.schema.errors import ErrorCode
 
@@ -41,6 +42,7 @@ from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
 from aquifer_broker.transactions.last_ended import MISSED, Ended, LastEnded, Position
 from aquifer_broker.transactions.lost_markers import Fate, fate_of, open_position
 from aquifer_broker.transactions.marker_messages import (
+    MARKER_TOPIC_IDS_FEATURE,
     MarkerRequest,
     MarkerResult,
     PartitionName,
@@ -128,7 +130,12 @@ class MarkerWriter:
         """
         if min(request.producer) < 0:
             return dict.fromkeys(request.partitions, MarkerResult(ErrorCode.invalid_request))
-        logs = self.coordinated.logs(request.partitions) if self.coordinated else {}
+        named = self.coordinated.logs(request.partitions) if self.coordinated else {}
+        logs = {
+            name: log
+            for name, log in named.items()
+            if request.is_for(name[0], split_key(log.key)[0])
+        }
         if not (self.coordinated and logs):
             return await self._end_led(request)
         others = {name: last for name, last in request.partitions.items() if name not in logs}
@@ -147,6 +154,9 @@ class MarkerWriter:
             partition = self._partitions.leader(*name)
             if isinstance(partition, ErrorCode):
                 codes[name] = partition
+                continue
+            if not request.is_for(name[0], partition.topic_id_partition.topic_id):
+                codes[name] = ErrorCode.unknown_topic_or_partition
                 continue
             epoch = partition.leader_epoch
             try:
@@ -319,13 +329,16 @@ class MarkerSender:
         marked: Iterable[PartitionName],
     ) -> dict[PartitionName, MarkerResult]:
         last = {(tip.topic, tip.partition): last_ended.get(tip) for tip in partitions}
-        request = _request(state, last)
+        topic_ids = {tip.topic: tip.topic_id for tip in partitions}
+        request = replace(_request(state, last), topic_ids=topic_ids)
         if leader == self._node_id:
             return await self._local.end(request, marked)
         broker = self._view.brokers.get(leader)
         try:
             if broker is not None and CHECKED_MARKERS_FEATURE not in broker.features:
                 return await self._write_unchecked(request, leader, partitions)
+            if broker is None or MARKER_TOPIC_IDS_FEATURE not in broker.features:
+                request = replace(request, topic_ids={})
             payload = encode_request(request)
             return decode_results(
                 await self._peers.call(leader, RequestKind.WRITE_MARKERS, payload)
