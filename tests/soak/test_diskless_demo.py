@@ -8,7 +8,7 @@ import pytest
 INPUTS = {
     "default": None,
     # Binary and empty lines, the longest record, and a partition without records.
-    "unusual": b"\xff\xfe\0[/bold]\r\n\n" + b"a" * 990_000 + b"\n" + b"b" * 990_000,
+    "unusual": b"\0\xff\xfe[/bold]\r\n\n" + b"a" * 990_000 + b"\n" + b"b" * 990_000,
 }
 
 
