@@ -1,15 +1,18 @@
 """The topic of failed deletions on a broker (SR-35)."""
 
 import asyncio
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 from aiokafka import AIOKafkaConsumer
 from aiokafka.admin import AIOKafkaAdminClient
-from aiokafka.errors import KafkaConnectionError
 from aquifer_broker.app import BrokerNode
+from aquifer_core.errors import UnavailableError
+from aquifer_manager.adapters import failure_topic
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from fixtures.broker.node import bootstrap
 from fixtures.broker.replicated_brokers import ReplicatedBrokers
+from fixtures.polling import eventually
 
 TOPIC = "__remote_segments_to_be_deleted"
 
@@ -38,8 +41,25 @@ async def test_records_and_tombstones_arrive_in_a_topic_made_when_missing(
 
 async def test_without_brokers_publishing_fails_and_leaves_nothing_open() -> None:
     async with KafkaFailureTopic("127.0.0.1:1", TOPIC) as topic:
-        with pytest.raises(KafkaConnectionError):
+        with pytest.raises(UnavailableError, match=f"{TOPIC} at 127.0.0.1:1"):
             await topic.publish("segment", None)
+
+
+async def test_a_broker_that_stops_later_is_an_outage_too(start_broker, monkeypatch):
+    monkeypatch.setattr(failure_topic, "_TIMEOUT_MS", 2000)
+    node = await start_broker(stop=True)
+    async with AsyncExitStack() as stack:
+        async with node:
+            topic = await stack.enter_async_context(KafkaFailureTopic(bootstrap(node), TOPIC))
+            await eventually(lambda: published(topic))
+        with pytest.raises(UnavailableError):
+            await topic.publish("segment", None)
+
+
+async def published(topic):
+    with suppress(UnavailableError):
+        await topic.publish("segment", b"{}")
+        return True
 
 
 @pytest.mark.parametrize("ids", [[1, 2], [1, 2, 3]], ids=["two", "three"])

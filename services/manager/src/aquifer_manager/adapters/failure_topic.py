@@ -5,8 +5,9 @@ from typing import Any, Final, Self
 
 from aiokafka import AIOKafkaProducer  # type: ignore[import-untyped]
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic  # type: ignore[import-untyped]
-from aiokafka.errors import TopicAlreadyExistsError  # type: ignore[import-untyped]
+from aiokafka.errors import KafkaError, TopicAlreadyExistsError  # type: ignore[import-untyped]
 from aquifer_client.kafka_security import security_arguments
+from aquifer_core.errors import ErrorReason, UnavailableError
 
 _CLIENT_ID: Final = "aquifer-manager"
 _TIMEOUT_MS: Final = 10_000
@@ -36,9 +37,15 @@ class KafkaFailureTopic:
             await producer.stop()
 
     async def publish(self, key: str, value: bytes | None) -> None:
-        if self._producer is None:
-            self._producer = await self._connected()
-        await self._producer.send_and_wait(self._topic, value, key=key.encode())
+        try:
+            if self._producer is None:
+                self._producer = await self._connected()
+            await self._producer.send_and_wait(self._topic, value, key=key.encode())
+        except (KafkaError, OSError) as error:
+            raise UnavailableError(
+                f"cannot write to the topic {self._topic} at {self._bootstrap_servers}: {error!r}",
+                reason=ErrorReason.PEER_UNAVAILABLE,
+            ) from error
 
     async def _connected(self) -> Any:
         await self._make_topic()

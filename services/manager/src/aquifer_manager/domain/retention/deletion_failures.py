@@ -22,7 +22,7 @@ class FailureTopic(Protocol):
     """Where failures are published."""
 
     async def publish(self, key: str, value: bytes | None) -> None:
-        """Writes one record; None is a tombstone. Raises if the write fails."""
+        """Writes one record; None is a tombstone. Raises `UnavailableError` if the write fails."""
         ...
 
 
@@ -104,7 +104,7 @@ class DeletionFailures:
         """Publishes the changes since the last flush.
 
         Raises:
-            Exception: it could not be published; the next flush tries again.
+            UnavailableError: it could not be published; the next flush tries again.
         """
         if self._topic is None:
             self._unpublished.clear()
