@@ -103,6 +103,40 @@ async def test_a_large_transaction_is_remembered_in_all_its_partitions(cluster, 
     assert [open_from(cluster, producer, topic) for topic in "ab"] == [0, 0]
 
 
+@pytest.mark.parametrize("between", ["nothing", "restart", "new epoch", "fenced"])
+async def test_the_miss_outlasts_any_number_of_other_partitions(cluster, monkeypatch, between):
+    monkeypatch.setattr(last_ended, "MAX_PARTITIONS", 1)
+    for topic in ("t", "other"):
+        await cluster.create(topic, "")
+    producer = await begin(cluster)
+    await producer.send("t", b"aborted")
+    await cluster.delete("t")
+    await finish(producer, commit=False)
+
+    async def commit_elsewhere():
+        await producer.send("other", b"committed")
+        await finish(producer, commit=True)
+
+    await commit_elsewhere()
+    if between == "restart":
+        await cluster.stop(1)
+        await cluster.start_broker(1)
+        producer.port = cluster.nodes[1].port("PLAINTEXT")
+    elif between != "nothing":
+        if between == "fenced":
+            await producer.send("other", b"aborted")
+        assert not await producer.init()
+    await restore(cluster, "t")
+    for _ in range(2):
+        assert not await producer.add("t")
+        assert await producer.produce("t", b"next") is ErrorCode.invalid_txn_state
+        await finish(producer, commit=True)
+        await commit_elsewhere()
+
+    assert open_from(cluster, producer, "t") == 0
+    await cluster.until_errors("transaction_hanging")
+
+
 @pytest.mark.parametrize("namesake", ["classic", "coordinated"])
 async def test_a_later_topic_of_the_same_name_does_not_take_the_marker(
     cluster, monkeypatch, namesake
