@@ -158,7 +158,8 @@ class LeaderLogs:
                 async for _ in listing:
                     if (count := count + 1) == FAN_IN:
                         break
-        except AquiferError:
+        except AquiferError as error:
+            logger.debug("new_segments_unknown", error=error)
             return FAN_IN
         return max(count, 1)
 
