@@ -18,8 +18,8 @@ async def test_only_a_broker_that_has_started_answers(
 
     async def register_while_a_request_waits(*args, **kwargs):
         probes.append(asyncio.create_task(kafka_serving("127.0.0.1", node.port("PLAINTEXT"))))
-        await eventually(node.servers["PLAINTEXT"].client_connections)
-        await asyncio.sleep(0.1)
+        connections = node.servers["PLAINTEXT"].client_connections
+        await eventually(lambda: any(each.busy for each in connections()))
         if not is_admitted:
             raise InvalidConfigurationError("refused")
         return await register(*args, **kwargs)
