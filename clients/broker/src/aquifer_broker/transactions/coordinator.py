@@ -25,14 +25,13 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from cachetools import LRUCache
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.group_placement import Moved
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.transactions import metrics, transitions
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
-from aquifer_broker.transactions.last_ended import MISSED, Ended, LastEnded, ended_before
+from aquifer_broker.transactions.last_ended import Ended
 from aquifer_broker.transactions.markers import MarkerSender
 from aquifer_broker.transactions.timeouts import Timeouts
 
@@ -128,7 +127,7 @@ class TransactionCoordinator:
             if self._is_any_draining(partitions) and not self._is_any_draining(current.partitions):
                 raise TransactionError(ErrorCode.concurrent_transactions)
             return transitions.add(
-                self._with_returned(current, partitions),
+                current,
                 partitions,
                 offsets=offsets,
                 cluster_version=self._view.version,
@@ -295,9 +294,6 @@ class TransactionCoordinator:
                 if self._cache.get(key) is not state:
                     return
                 if not failed:
-                    if MISSED in ended.values():
-                        version = max(state.cluster_version, self._view.version)
-                        state = replace(state, cluster_version=version)
                     self._cache[key] = self._unstored[key] = transitions.complete(state, ended)
                     self.completions.wake()
                     return
@@ -346,31 +342,6 @@ class TransactionCoordinator:
 
     async def _spare_id(self, current: Transaction | None) -> int:
         return await self._producer_ids.allocate() if transitions.needs_producer_id(current) else -1
-
-    def _with_returned(
-        self, state: Transaction, partitions: Collection[TopicIdPartition]
-    ) -> Transaction:
-        """Records a leader epoch for those partitions that missed a marker while their topic was deleted.
-
-        A topic returns from the trash in a higher leader epoch, which tells its open transaction from the next one.
-        """
-        if not (new := set(partitions) - state.partitions):
-            return state
-        last_ended, bounds = LastEnded(state.last_ended), {}
-        for partition in new:
-            if last_ended.get(partition) != MISSED:
-                continue
-            topic = self._view.topic_by_id(partition.topic_id)
-            info = topic.partition(partition.partition) if topic else None
-            # An older view may show the topic before its deletion.
-            if not (topic and info) or self._view.version < state.cluster_version:
-                raise TransactionError(ErrorCode.concurrent_transactions)
-            # The journal takes the markers of a deleted topic.
-            has_missed = kind_of(topic.configs).is_replicated
-            bounds[partition] = ended_before(info.leader_epoch if has_missed else -1)
-        if not bounds:
-            return state
-        return replace(state, last_ended=last_ended.encode_with(bounds, may_forget=False))
 
     def _is_any_draining(self, partitions: Collection[TopicIdPartition]) -> bool:
         topics = map(self._view.topic_by_id, {partition.topic_id for partition in partitions})

@@ -4,18 +4,16 @@ In protocol version 1 consecutive transactions share a producer epoch, so only t
 """
 
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from aquifer_core.ids import TopicIdPartition
 
 # Topic id and partition, leader epoch, offset, outcome.
 _ENTRY: Final = struct.Struct(">20siqb")
-_Entry = tuple[bytes, int, int, int]
 _OUTCOMES: Final = (False, True, None)
 # The record is written with every change of the id's state, so it must stay small.
 MAX_PARTITIONS: Final = 1024
-_END_OF_EPOCH: Final = 2**63 - 1
 
 
 class Position(NamedTuple):
@@ -37,24 +35,11 @@ class Ended(NamedTuple):
     committed: bool | None
 
 
-def ended_before(leader_epoch: int) -> Ended:
-    """Says only that every transaction which began in an earlier leader epoch is over."""
-    return Ended(Position(leader_epoch - 1, _END_OF_EPOCH), None)
-
-
-MISSED: Final = Ended(Position(-3, 0), None)
-"""The topic was deleted, so its log got no marker. It may return from the trash with the transaction still open.
-
-No later transaction begins in the partition before the coordinator has replaced this with a real leader epoch.
-The position is below all others, so that brokers of release 0.4.0 ignore it.
-"""
-
-
 class LastEnded:
     """The decoded record."""
 
     def __init__(self, data: bytes) -> None:
-        self._entries: dict[bytes, _Entry] = {entry[0]: entry for entry in _ENTRY.iter_unpack(data)}
+        self._entries = {entry[0]: entry for entry in _ENTRY.iter_unpack(data)}
 
     def get(self, partition: TopicIdPartition) -> Ended | None:
         """The last transaction that ended in a partition, if it is recorded."""
@@ -63,37 +48,15 @@ class LastEnded:
         _, leader_epoch, offset, outcome = entry
         return Ended(Position(leader_epoch, offset), _OUTCOMES[outcome])
 
-    def encode_with(
-        self, ended: Mapping[TopicIdPartition, Ended], *, may_forget: bool = True
-    ) -> bytes:
-        """The record with newer entries. Beyond `MAX_PARTITIONS`, it may forget the partitions that were used longest ago.
-
-        It never forgets a partition that has missed a marker and has had none since.
-        """
+    def encode_with(self, ended: Mapping[TopicIdPartition, Ended]) -> bytes:
+        """The record after another transaction. Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago."""
         newest = {
             (key := _key(partition)): (key, *last.position, _OUTCOMES.index(last.committed))
             for partition, last in ended.items()
         }
         older = [entry for key, entry in self._entries.items() if key not in newest]
-        kept = [*newest.values(), *older]
-        if may_forget:
-            limit = max(MAX_PARTITIONS, len(newest))
-            kept[limit:] = filter(_is_miss, kept[limit:])
-        return _encoded(kept)
-
-    def encode_without_misses(self) -> bytes:
-        """The record for a new producer epoch, which by itself tells the next transaction from any that missed its marker."""
-        return _encoded(entry for entry in self._entries.values() if not _is_miss(entry))
-
-
-def _is_miss(entry: _Entry) -> bool:
-    """Whether an entry is `MISSED`, or the result of `ended_before` that has replaced it."""
-    _, leader_epoch, offset, _ = entry
-    return offset == _END_OF_EPOCH or (leader_epoch, offset) == MISSED.position
-
-
-def _encoded(entries: Iterable[_Entry]) -> bytes:
-    return b"".join(_ENTRY.pack(*entry) for entry in entries)
+        kept = [*newest.values(), *older][: max(MAX_PARTITIONS, len(newest))]
+        return b"".join(_ENTRY.pack(*entry) for entry in kept)
 
 
 def _key(partition: TopicIdPartition) -> bytes:

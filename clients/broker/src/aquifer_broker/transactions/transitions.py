@@ -63,7 +63,6 @@ def initialize(
         phase=Phase.EMPTY,
         timeout_ms=timeout_ms,
         started_ms=-1,
-        last_ended=LastEnded(current.last_ended).encode_without_misses(),
     )
 
 
@@ -143,15 +142,12 @@ def time_out(current: Transaction, spare_id: int) -> Transaction:
 def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended]) -> Transaction:
     """Every partition of a prepared transaction has its marker; `ended` says where the transaction is in them."""
     previous = current.previous_producer
-    last_ended = LastEnded(current.last_ended).encode_with(ended)
-    if current.marker_producer.epoch > current.batch_epoch:
-        last_ended = LastEnded(last_ended).encode_without_misses()
     return replace(
         current,
         phase=COMPLETED[current.phase],
         previous_producer=NO_PRODUCER if previous == current.producer else previous,
         marker_producer=NO_PRODUCER,
-        last_ended=last_ended,
+        last_ended=LastEnded(current.last_ended).encode_with(ended),
         partitions=frozenset(),
         has_offsets=False,
     )

@@ -194,6 +194,8 @@ cluster = Table(
     Column("trash_by_default", Boolean, nullable=False, server_default="false"),
     # The number of versions that only began a WAL epoch.
     Column("idle_versions", BigInteger, nullable=False, server_default="0"),
+    # The highest leader epoch of all deleted topics.
+    Column("deleted_leader_epoch", Integer, nullable=False, server_default="-1"),
 )
 
 cluster_change = Table(

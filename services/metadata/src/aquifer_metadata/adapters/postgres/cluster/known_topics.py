@@ -1,7 +1,7 @@
 """Creates topics under an id that already has remote segments or a log in the journal, after a rebuild or an undone deletion."""
 
 import uuid
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -27,7 +27,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
-from aquifer_metadata.adapters.postgres.tables import topic
+from aquifer_metadata.adapters.postgres.tables import cluster, topic
 from aquifer_metadata.domain import leadership
 
 _MARKED: Final = RemotePartitionDeleteState.DELETE_PARTITION_MARKED
@@ -51,6 +51,12 @@ FROM cluster_recovery
 _HAS_SEGMENTS = text(f"""
 SELECT EXISTS (SELECT FROM remote_log_segment WHERE topic_id = :topic_id AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
   AND NOT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id)
+""")
+
+_NOTE_EPOCHS = text("""
+UPDATE cluster SET deleted_leader_epoch = highest
+FROM (SELECT max(leader_epoch) AS highest FROM topic_partition WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))) deleted
+WHERE highest > deleted_leader_epoch
 """)
 
 _TAKE_BACK = text(f"""
@@ -129,6 +135,25 @@ async def attached(
             leader_epoch=max(recovering.leader_epoch, epochs.get(recovering.partition, -1) + 1),
         )
         for recovering in map(leadership.recovering, partitions)
+    )
+
+
+async def note_deleted(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
+    """Records the leader epochs of topics that are about to be deleted, for `above_deleted`."""
+    await connection.execute(_NOTE_EPOCHS, {"topic_ids": list(topic_ids)})
+
+
+async def above_deleted(
+    connection: AsyncConnection, partitions: Sequence[PartitionInfo]
+) -> tuple[PartitionInfo, ...]:
+    """Returns the partitions of a topic that is created under an id, with leader epochs above those of any deleted topic.
+
+    An erased topic may have had the id. Transaction coordinators remember positions in its logs, which must not occur again.
+    """
+    lowest = (await connection.execute(select(cluster.c.deleted_leader_epoch))).scalar_one() + 1
+    return tuple(
+        replace(partition, leader_epoch=max(partition.leader_epoch, lowest))
+        for partition in partitions
     )
 
 

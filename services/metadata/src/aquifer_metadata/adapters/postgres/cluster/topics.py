@@ -276,6 +276,8 @@ class SqlTopicStore:
                 partitions = await _of_kept(creation, kept, given, new, partitions)
             elif new.topic_id is not None:
                 partitions = await known_topics.attached(connection, new, partitions)
+                if not is_coordinated(new.configs):
+                    partitions = await known_topics.above_deleted(connection, partitions)
             elif is_coordinated(new.configs):
                 await require_coordinator(connection)
             await creation.space.take(new.configs, {})
@@ -365,6 +367,7 @@ class SqlTopicStore:
             )
         await date_finished_deletions(connection, marked, now_ms=self._clock.now_ms())
         await keep_leader_epochs(connection, tiered)
+        await known_topics.note_deleted(connection, names)
         for table in (partition_bounds, topic_partition, topic):
             await connection.execute(delete(table).where(has_id_of(table.c.topic_id, names)))
         await connection.execute(
