@@ -207,8 +207,6 @@ async def delete_and_undelete(site, topic, rng):
     await site.succeeds("topics", "delete", topic, "--yes", done_if="NOT_FOUND")
     await asyncio.sleep(rng.choice((0, 1, 3)))
     await site.create(topic, f"--topic-id={topic_id}")
-    if not topic.startswith("coordinated"):
-        site.missed_markers.add(topic)
     await site.until_in_manifest(topic)
 
 

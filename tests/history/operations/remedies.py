@@ -105,7 +105,7 @@ class Operator:
         )
         place = where["topic"], where["partition"]
         is_rebuilt = ledger.rebuilds > self._rebuilds
-        if not (is_rebuilt or where["topic"] in site.missed_markers):
+        if not is_rebuilt:
             site.cluster.report(
                 "an outcome is lost although the database is intact", [finding["cause"]]
             )

@@ -97,7 +97,6 @@ async def run_operations(data_dir, shape, rounds, lease_s=LEASE_S, shards=1):
                         if each.operation is backfill:
                             await check_replica(site, each.seed)
                     await trim(site)
-                    site.missed_markers.clear()
                 except* (AssertionError, ProcessFailedError) as stuck:
                     cluster.report("did not recover", list(map(str, stuck.exceptions)))
                     print(await cluster.describe(), flush=True)

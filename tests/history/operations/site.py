@@ -143,7 +143,6 @@ class Site(LoadedSite):
     """Attributes:
     added: The settings of the brokers that operations have added, by number.
     convertible: The topics that were created to be converted, the newest last.
-    missed_markers: The topics with replicas that have been in the trash in this round.
     to_scrub: The topics that have lost an object.
     old: The source of links, once one was needed. `running` stops it.
     """
@@ -154,7 +153,7 @@ class Site(LoadedSite):
         self.topics = topics_of(shape)
         self.added = {}
         self.convertible = []
-        self.missed_markers, self.to_scrub = set(), set()
+        self.to_scrub = set()
         self.old, self.running = None, AsyncExitStack()
         self.replica, self.replicas_started = None, 0
 

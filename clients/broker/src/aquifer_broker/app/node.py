@@ -72,7 +72,7 @@ from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.server import KafkaServer
 from aquifer_broker.replication.departure import DEPARTURE_FEATURE
 from aquifer_broker.security.components import Security
-from aquifer_broker.transactions.marker_messages import MARKER_TOPIC_IDS_FEATURE
+from aquifer_broker.transactions.requests import TOPIC_IDS_FEATURE
 
 logger = structlog.get_logger(__name__)
 
@@ -426,7 +426,7 @@ class BrokerNode:
                 TRANSACTIONS_FEATURE,
                 LEADER_RECOVERY_FEATURE,
                 CHECKED_MARKERS_FEATURE,
-                MARKER_TOPIC_IDS_FEATURE,
+                TOPIC_IDS_FEATURE,
                 THROTTLE_FEATURE,
                 DEPARTURE_FEATURE,
                 COMPACTION_FEATURE,

@@ -69,11 +69,11 @@ class Transactions:
             markers=MarkerSender(node_id, view, self.markers, PeerPool(peers, "markers")),
             clock=clock,
         )
-        client = CoordinatorClient(
-            node_id, groups, self.coordinator, PeerPool(peers, "verification")
+        self.coordinators = CoordinatorClient(
+            node_id, view, groups, self.coordinator, PeerPool(peers, "verification")
         )
-        self.appender = VerifyingAppender(client, self.markers, log)
-        self.offsets = TransactionalOffsets(log, groups, client)
+        self.appender = VerifyingAppender(self.coordinators, self.markers, log)
+        self.offsets = TransactionalOffsets(log, groups, self.coordinators)
         self.hanging = HangingTransactions(partitions, log, self.markers)
 
     @property

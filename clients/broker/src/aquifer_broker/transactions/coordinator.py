@@ -31,7 +31,7 @@ from aquifer_broker.coordination.group_placement import Moved
 from aquifer_broker.coordination.producer_ids import ProducerIdAllocator
 from aquifer_broker.transactions import metrics, transitions
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
-from aquifer_broker.transactions.last_ended import Ended
+from aquifer_broker.transactions.last_ended import Ended, LastEnded, Missed
 from aquifer_broker.transactions.markers import MarkerSender
 from aquifer_broker.transactions.timeouts import Timeouts
 
@@ -46,6 +46,10 @@ _MARKER_BACKOFF: Final = Backoff.between(0.02, 1.0)
 
 _Transition = Callable[[Transaction | None, int], Transaction]
 """Maps the current state and a spare producer id to the next state."""
+
+
+class _MissedMarkerError(TransactionError):
+    """A partition lacks the marker of an earlier transaction."""
 
 
 class TransactionCoordinator:
@@ -120,12 +124,16 @@ class TransactionCoordinator:
 
         A topic whose conversion awaits the end of its transactions takes no new ones. A transaction that any conversion awaits
         is never held up, so conversions cannot block each other.
+
+        A partition that has returned from the trash first gets the marker that it missed there.
         """
 
         def transition(current: Transaction | None, _: int) -> Transaction:
             current = transitions.owned_by(current, producer)
             if self._is_any_draining(partitions) and not self._is_any_draining(current.partitions):
                 raise TransactionError(ErrorCode.concurrent_transactions)
+            if _missed(current, partitions):
+                raise _MissedMarkerError(ErrorCode.concurrent_transactions)
             return transitions.add(
                 current,
                 partitions,
@@ -134,6 +142,12 @@ class TransactionCoordinator:
                 now_ms=self._clock.now_ms(),
             )
 
+        try:
+            return await self._apply(key, transition)
+        except _MissedMarkerError:
+            with coordinator_errors():
+                async with self._locks.hold(key):
+                    await self._send_missed(key, partitions)
         return await self._apply(key, transition)
 
     async def verify(
@@ -286,7 +300,7 @@ class TransactionCoordinator:
 
     async def _complete(self, state: Transaction) -> None:
         key, remaining = state.transactional_id, set(state.partitions)
-        ended: dict[TopicIdPartition, Ended] = {}
+        ended: dict[TopicIdPartition, Ended | Missed] = {}
         for attempt in itertools.count(1):
             failed, written = await self._markers.send(state, remaining)
             ended |= written
@@ -313,6 +327,20 @@ class TransactionCoordinator:
                 logger.warning("transaction_markers_delayed", transactional_id=key, errors=errors)
             remaining = set(failed)
             await asyncio.sleep(_MARKER_BACKOFF.delay_s(attempt))
+
+    async def _send_missed(self, key: str, partitions: Collection[TopicIdPartition]) -> None:
+        """Sends the missed markers of partitions once, and stores which have arrived."""
+        state = self._cache.get(key)
+        if state is None or state.phase in PREPARED or not (due := _missed(state, partitions)):
+            return
+        # An earlier attempt may still arrive, and must not end the transaction that begins now.
+        state = await self._store(replace(state, coordinator_epoch=state.coordinator_epoch + 1))
+        for missed, lacking in due.items():
+            earlier = transitions.prepared_again(state, missed, lacking)
+            failed, ended = await self._markers.send(earlier, lacking)
+            if sent := lacking - failed.keys():
+                last_ended = LastEnded(state.last_ended).encode_delivered(sent, ended)
+                state = await self._store(replace(state, last_ended=last_ended))
 
     async def _store_completions(self) -> None:
         """Stores the completed transactions that no later write has stored. `sweep` retries failures."""
@@ -361,6 +389,19 @@ class TransactionCoordinator:
     def _forget_moved(self, moved: Moved) -> None:
         for key in [key for key in self._cache if moved(key)]:
             del self._cache[key]
+
+
+def _missed(
+    state: Transaction, partitions: Collection[TopicIdPartition]
+) -> dict[Missed, set[TopicIdPartition]]:
+    """Groups the partitions that are about to join a transaction by the markers that they have missed."""
+    found: dict[Missed, set[TopicIdPartition]] = {}
+    if joining := set(partitions) - state.partitions:
+        last_ended = LastEnded(state.last_ended)
+        for partition in joining:
+            if missed := last_ended.missed(partition):
+                found.setdefault(missed, set()).add(partition)
+    return found
 
 
 def _weight(state: Transaction) -> int:

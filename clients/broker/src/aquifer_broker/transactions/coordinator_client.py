@@ -1,18 +1,22 @@
 """Calls from partition leaders and group coordinators to a transaction's coordinator."""
 
 import asyncio
+import json
 from dataclasses import dataclass, field
 from typing import Final
 
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.config._linked import is_being_copied
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
+from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.transactions.coordinator import TransactionCoordinator
 from aquifer_broker.transactions.errors import TransactionError, coordinator_errors
-from aquifer_broker.transactions.requests import PeerPool, by_topic
+from aquifer_broker.transactions.requests import TOPIC_IDS_FEATURE, PeerPool, by_topic
 
 _DEADLINE_S: Final = 5.0
 
@@ -29,11 +33,13 @@ class CoordinatorClient:
     def __init__(
         self,
         node_id: int,
+        view: ClusterView,
         placement: GroupCoordinator,
         local: TransactionCoordinator,
         peers: PeerPool,
     ) -> None:
         self._node_id = node_id
+        self._view = view
         self._placement = placement
         self._local = local
         self._peers = peers
@@ -80,12 +86,54 @@ class CoordinatorClient:
         if response.error_code:
             raise TransactionError(response.error_code)
 
+    async def receive(self, sender: int, payload: memoryview) -> bytes:
+        """Handles VERIFY_TRANSACTION, which has topic ids: two brokers may know different topics by one name. Payloads are JSON."""
+        del sender
+        key, producer, add, named = json.loads(bytes(payload))
+        partitions = [
+            TopicIdPartition(KafkaUuid.parse(topic_id), topic, index)
+            for topic_id, topic, index in named
+        ]
+        # The leader tries again if one of the two views is behind.
+        codes = dict.fromkeys(partitions, ErrorCode.unknown_topic_or_partition)
+        if known := set(filter(self._takes_markers, partitions)):
+            try:
+                codes |= await self._local.verify(key, ProducerIdentity(*producer), known, add=add)
+            except TransactionError as error:
+                codes |= dict.fromkeys(known, error.kafka_error_code)
+        return json.dumps([codes[partition] for partition in partitions]).encode()
+
+    def _takes_markers(self, partition: TopicIdPartition) -> bool:
+        topic = self._view.topic_by_id(partition.topic_id)
+        if topic is None or topic.partition(partition.partition) is None:
+            return False
+        return not is_being_copied(topic.configs)
+
     async def _verify(
         self, key: str, producer: ProducerIdentity, partitions: set[TopicIdPartition], *, add: bool
     ) -> dict[TopicIdPartition, ErrorCode]:
         broker_id = self._coordinator_of(key)
         if broker_id == self._node_id:
             return await self._local.verify(key, producer, partitions, add=add)
+        broker = self._view.brokers.get(broker_id)
+        if broker is None or TOPIC_IDS_FEATURE not in broker.features:
+            return await self._verify_by_name(broker_id, key, producer, partitions, add=add)
+        asked = list(partitions)
+        named = [(str(tip.topic_id), tip.topic, tip.partition) for tip in asked]
+        payload = json.dumps([key, producer, add, named]).encode()
+        codes = await self._peers.call(broker_id, RequestKind.VERIFY_TRANSACTION, payload)
+        return dict(zip(asked, map(ErrorCode, json.loads(bytes(codes))), strict=True))
+
+    async def _verify_by_name(
+        self,
+        broker_id: int,
+        key: str,
+        producer: ProducerIdentity,
+        partitions: set[TopicIdPartition],
+        *,
+        add: bool,
+    ) -> dict[TopicIdPartition, ErrorCode]:
+        """Sends Kafka's AddPartitionsToTxn to a coordinator of release 0.4.0 or earlier."""
         transaction = {
             **_identity(key, producer),
             "verify_only": not add,

@@ -13,7 +13,13 @@ from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.transactions.last_ended import Ended, LastEnded
-from aquifer_broker.transactions.lost_markers import Fate, abort_command, decided_by, fate_of
+from aquifer_broker.transactions.lost_markers import (
+    Fate,
+    abort_command,
+    decided_by,
+    fate_of,
+    missed_at,
+)
 from aquifer_broker.transactions.markers import MarkerWriter
 
 logger = structlog.get_logger(__name__)
@@ -145,9 +151,14 @@ class HangingTransactions:
         """Ends the transactions whose outcome a coordinator has recorded, and returns them."""
         known: set[OpenTransaction] = set()
         async for state, transaction in self._states(abandoned, unfinished_only=False):
-            last = LastEnded(state.last_ended).get(transaction.partition)
-            if transaction.partition in state.partitions and (decision := state.recovered_decision):
-                last = decided_by(decision, abandoned[transaction].log, last)
+            record, log = LastEnded(state.last_ended), abandoned[transaction].log
+            last = record.get(transaction.partition)
+            if decision := state.recovered_decision:
+                # Its record is as old as the manifest, so a marker that was missed may have arrived since.
+                if transaction.partition in state.partitions:
+                    last = decided_by(decision, log, last)
+            elif missed := record.missed(transaction.partition):
+                last = missed_at(transaction.start_offset, missed, log, last)
             if await self._restore(abandoned[transaction], transaction, last):
                 known.add(transaction)
         return known

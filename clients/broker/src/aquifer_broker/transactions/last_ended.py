@@ -4,14 +4,18 @@ In protocol version 1 consecutive transactions share a producer epoch, so only t
 """
 
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
+from aquifer_core.cluster_metadata.transactions import NO_PRODUCER, ProducerIdentity
 from aquifer_core.ids import TopicIdPartition
 
-# Topic id and partition, leader epoch, offset, outcome.
+# Topic id and partition, leader epoch, offset, outcome. For a missed marker, the numbers are the producer epoch and id.
 _ENTRY: Final = struct.Struct(">20siqb")
+_Entry = tuple[bytes, int, int, int]
 _OUTCOMES: Final = (False, True, None)
+# This bit in the partition number marks a missed marker. Brokers of release 0.4.0 and earlier never look such a key up.
+_MISSED: Final = 1 << 31
 # The record is written with every change of the id's state, so it must stay small.
 MAX_PARTITIONS: Final = 1024
 
@@ -35,29 +39,82 @@ class Ended(NamedTuple):
     committed: bool | None
 
 
+class Missed(NamedTuple):
+    """A marker that a partition did not get, because its topic was deleted. It may return from the trash with the transaction open.
+
+    Attributes:
+        producer: The identity in the transaction's batches.
+    """
+
+    producer: ProducerIdentity
+    committed: bool
+
+
 class LastEnded:
     """The decoded record."""
 
     def __init__(self, data: bytes) -> None:
-        self._entries = {entry[0]: entry for entry in _ENTRY.iter_unpack(data)}
+        self._entries: dict[bytes, _Entry] = {entry[0]: entry for entry in _ENTRY.iter_unpack(data)}
 
     def get(self, partition: TopicIdPartition) -> Ended | None:
-        """The last transaction that ended in a partition, if it is recorded."""
+        """The last transaction that got its marker in a partition, if it is recorded."""
         if (entry := self._entries.get(_key(partition))) is None:
             return None
         _, leader_epoch, offset, outcome = entry
         return Ended(Position(leader_epoch, offset), _OUTCOMES[outcome])
 
-    def encode_with(self, ended: Mapping[TopicIdPartition, Ended]) -> bytes:
-        """The record after another transaction. Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago."""
-        newest = {
-            (key := _key(partition)): (key, *last.position, _OUTCOMES.index(last.committed))
-            for partition, last in ended.items()
-        }
-        older = [entry for key, entry in self._entries.items() if key not in newest]
-        kept = [*newest.values(), *older][: max(MAX_PARTITIONS, len(newest))]
-        return b"".join(_ENTRY.pack(*entry) for entry in kept)
+    def missed(self, partition: TopicIdPartition) -> Missed | None:
+        """The marker that a partition must get before the id's next transaction begins there."""
+        if (entry := self._entries.get(_key(partition, _MISSED))) is None:
+            return None
+        _, epoch, producer_id, outcome = entry
+        return Missed(ProducerIdentity(producer_id, epoch), bool(outcome))
+
+    def encode_with(
+        self,
+        ended: Mapping[TopicIdPartition, Ended | Missed],
+        producer: ProducerIdentity = NO_PRODUCER,
+    ) -> bytes:
+        """The record with newer entries. Beyond `MAX_PARTITIONS`, it forgets the partitions that were used longest ago.
+
+        It keeps the missed markers of `producer`, because nothing else tells that one's next transaction from the open one.
+        """
+        marked = (partition for partition, last in ended.items() if isinstance(last, Ended))
+        kept, limit = self._merged(ended, marked), max(MAX_PARTITIONS, len(ended))
+        kept[limit:] = [entry for entry in kept[limit:] if _is_missed_by(producer, entry)]
+        return _encoded(kept)
+
+    def encode_delivered(
+        self,
+        partitions: Iterable[TopicIdPartition],
+        ended: Mapping[TopicIdPartition, Ended | Missed],
+    ) -> bytes:
+        """The record after partitions have been sent their missed markers. It forgets nothing, as a transaction may be running."""
+        return _encoded(self._merged(ended, partitions))
+
+    def _merged(
+        self, ended: Mapping[TopicIdPartition, Ended | Missed], marked: Iterable[TopicIdPartition]
+    ) -> list[_Entry]:
+        newest = [_entry(partition, last) for partition, last in ended.items()]
+        outdated = {entry[0] for entry in newest} | {_key(tip, _MISSED) for tip in marked}
+        return newest + [entry for key, entry in self._entries.items() if key not in outdated]
 
 
-def _key(partition: TopicIdPartition) -> bytes:
-    return partition.topic_id.raw + partition.partition.to_bytes(4, "big")
+def _entry(partition: TopicIdPartition, last: Ended | Missed) -> _Entry:
+    outcome = _OUTCOMES.index(last.committed)
+    if isinstance(last, Missed):
+        return _key(partition, _MISSED), last.producer.epoch, last.producer.producer_id, outcome
+    return _key(partition), *last.position, outcome
+
+
+def _is_missed_by(producer: ProducerIdentity, entry: _Entry) -> bool:
+    key, epoch, producer_id, _ = entry
+    return (producer_id, epoch) == producer and int.from_bytes(key[-4:], "big") >= _MISSED
+
+
+def _encoded(entries: Iterable[_Entry]) -> bytes:
+    return b"".join(_ENTRY.pack(*entry) for entry in entries)
+
+
+def _key(partition: TopicIdPartition, flag: int = 0) -> bytes:
+    return partition.topic_id.raw + (partition.partition | flag).to_bytes(4, "big")

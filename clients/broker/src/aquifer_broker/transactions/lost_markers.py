@@ -5,7 +5,7 @@ from enum import Enum, auto
 from aquifer_core.cluster_metadata.transactions import Decision
 
 from aquifer_broker.log.base import Log
-from aquifer_broker.transactions.last_ended import Ended, Position
+from aquifer_broker.transactions.last_ended import Ended, Missed, Position
 
 
 class Fate(Enum):
@@ -63,6 +63,19 @@ def decided_by(decision: Decision, log: Log, last: Ended | None) -> Ended | None
         if decision.decides(entry.epoch, entry.coordinator_epoch)
         else last
     )
+
+
+def missed_at(start_offset: int, missed: Missed, log: Log, last: Ended | None) -> Ended | None:
+    """The open transaction at an offset with its outcome if it is the one that has missed a marker, otherwise `last`.
+
+    The transaction must have been open before `missed` was read. A later one may follow a marker that has arrived since.
+    """
+    producer_id, epoch = missed.producer
+    entry, start = log.producer(producer_id), open_position(log, producer_id)
+    if entry is None or start is None or (entry.epoch, start.offset) != (epoch, start_offset):
+        return last
+    is_current = fate_of(log, producer_id, last=last) is Fate.CURRENT
+    return Ended(start, missed.committed) if is_current else last
 
 
 def abort_command(log: Log, start_offset: int) -> str:

@@ -3,16 +3,13 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity
 from aquifer_core.ids import KafkaUuid
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.transactions.last_ended import Ended, Position
-
-MARKER_TOPIC_IDS_FEATURE: Final = "marker-topic-ids"
-"""The broker accepts `MarkerRequest.topic_ids`."""
 
 PartitionName = tuple[str, int]
 

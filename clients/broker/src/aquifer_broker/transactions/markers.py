@@ -39,10 +39,9 @@ from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.replica import Replica
 from aquifer_broker.transactions.coordinated_markers import CoordinatedMarkers
-from aquifer_broker.transactions.last_ended import MISSED, Ended, LastEnded, Position
+from aquifer_broker.transactions.last_ended import Ended, LastEnded, Missed, Position
 from aquifer_broker.transactions.lost_markers import Fate, fate_of, open_position
 from aquifer_broker.transactions.marker_messages import (
-    MARKER_TOPIC_IDS_FEATURE,
     MarkerRequest,
     MarkerResult,
     PartitionName,
@@ -51,7 +50,7 @@ from aquifer_broker.transactions.marker_messages import (
     encode_request,
     encode_results,
 )
-from aquifer_broker.transactions.requests import PeerPool, by_topic
+from aquifer_broker.transactions.requests import TOPIC_IDS_FEATURE, PeerPool, by_topic
 
 logger = structlog.get_logger(__name__)
 
@@ -275,7 +274,7 @@ class MarkerSender:
 
     async def send(
         self, state: Transaction, partitions: Collection[TopicIdPartition]
-    ) -> tuple[dict[TopicIdPartition, ErrorCode], dict[TopicIdPartition, Ended]]:
+    ) -> tuple[dict[TopicIdPartition, ErrorCode], dict[TopicIdPartition, Ended | Missed]]:
         """Sends the markers once, and returns the partitions to retry, and where the transaction is in the others.
 
         NETWORK_EXCEPTION means that there was no response.
@@ -305,7 +304,7 @@ class MarkerSender:
                 for leader, led in by_leader.items()
             )
         )
-        ended: dict[TopicIdPartition, Ended] = {}
+        ended: dict[TopicIdPartition, Ended | Missed] = {}
         for led, results in zip(by_leader.values(), responses, strict=True):
             for partition in led:
                 result = results.get((partition.topic, partition.partition), _NO_RESPONSE)
@@ -318,7 +317,11 @@ class MarkerSender:
             failed |= {
                 tip: result.code for tip, result in kept.items() if result.code not in _FINAL
             }
-        return failed, ended | dict.fromkeys(set(deleted) - failed.keys(), MISSED)
+        missed = Missed(
+            state.marker_producer._replace(epoch=state.batch_epoch),
+            state.phase is TransactionPhase.PREPARE_COMMIT,
+        )
+        return failed, ended | dict.fromkeys(set(deleted) - failed.keys(), missed)
 
     async def _write(
         self,
@@ -337,7 +340,7 @@ class MarkerSender:
         try:
             if broker is not None and CHECKED_MARKERS_FEATURE not in broker.features:
                 return await self._write_unchecked(request, leader, partitions)
-            if broker is None or MARKER_TOPIC_IDS_FEATURE not in broker.features:
+            if broker is None or TOPIC_IDS_FEATURE not in broker.features:
                 request = replace(request, topic_ids={})
             payload = encode_request(request)
             return decode_results(

@@ -21,7 +21,7 @@ from aquifer_core.ids import TopicIdPartition
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.transactions.errors import TransactionError
-from aquifer_broker.transactions.last_ended import Ended, LastEnded
+from aquifer_broker.transactions.last_ended import Ended, LastEnded, Missed
 
 # The highest int16 is reserved for the marker that fences this epoch.
 LAST_EPOCH: Final = 2**15 - 2
@@ -139,17 +139,30 @@ def time_out(current: Transaction, spare_id: int) -> Transaction:
     return replace(_prepare_with_bump(current, Phase.PREPARE_ABORT, spare_id), timed_out=True)
 
 
-def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended]) -> Transaction:
-    """Every partition of a prepared transaction has its marker; `ended` says where the transaction is in them."""
+def complete(current: Transaction, ended: Mapping[TopicIdPartition, Ended | Missed]) -> Transaction:
+    """Every partition of a prepared transaction has its marker, or is deleted; `ended` says where the transaction is in them."""
     previous = current.previous_producer
     return replace(
         current,
         phase=COMPLETED[current.phase],
         previous_producer=NO_PRODUCER if previous == current.producer else previous,
         marker_producer=NO_PRODUCER,
-        last_ended=LastEnded(current.last_ended).encode_with(ended),
+        last_ended=LastEnded(current.last_ended).encode_with(ended, current.producer),
         partitions=frozenset(),
         has_offsets=False,
+    )
+
+
+def prepared_again(
+    current: Transaction, missed: Missed, partitions: Collection[TopicIdPartition]
+) -> Transaction:
+    """An earlier transaction as if it were prepared, to send the marker that partitions have missed. It is never stored."""
+    return replace(
+        current,
+        phase=Phase.PREPARE_COMMIT if missed.committed else Phase.PREPARE_ABORT,
+        marker_producer=missed.producer,
+        previous_producer=missed.producer,
+        partitions=frozenset(partitions),
     )
 
 
