@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
-from aquifer_broker.transactions import coordinator_client, last_ended, markers
+from aquifer_broker.transactions import coordinator_client, last_ended, markers, transitions
 from aquifer_broker.transactions.hanging import HangingTransactions
 from aquifer_broker.transactions.markers import MarkerSender
 from aquifer_core.cluster_metadata.topology import NewTopic
@@ -153,6 +153,23 @@ async def test_it_gets_its_marker_although_the_producer_is_gone(site, end):
     await site.until_errors()
 
 
+async def test_it_gets_its_marker_although_the_producer_has_a_new_id(site, monkeypatch):
+    monkeypatch.setattr(transitions, "LAST_EPOCH", 2)
+    topic_id, producer = await site.add_topic(), await site.producer(protocol=2)
+    first_id = producer.producer_id
+    await site.add_topic(topic="other")
+    await producer.send("t", b"committed")
+    await site.trash()
+    await site.finish(producer, commit=True)
+    for _ in range(3):
+        await site.transact(producer, b"elsewhere", commit=True, topic="other")
+    assert producer.producer_id != first_id
+    await site.restore(topic_id)
+
+    await eventually(lambda: site.hosted().log.last_stable_offset == 2)
+    assert await site.visible() == [b"committed"]
+
+
 @pytest.mark.usefixtures("slow_leader")
 async def test_the_marker_outlasts_other_partitions_a_restart_and_a_second_deletion(
     site, monkeypatch
@@ -295,17 +312,26 @@ async def test_brokers_of_an_earlier_release_get_requests_by_name(site, monkeypa
     assert await site.visible() == [b"committed"]
 
 
-@pytest.mark.parametrize("commit", [True, False])
-async def test_outcomes_in_an_erased_topic_do_not_apply_to_a_new_one_with_its_id(site, commit):
+@pytest.mark.parametrize(("kind", "commit"), [("classic", False), ("coordinated", True)])
+async def test_outcomes_in_an_erased_topic_do_not_apply_to_a_new_one_with_its_id(
+    site, kind, commit
+):
     topic_id, producer = await site.add_topic(), await site.producer()
     await site.transact(producer, b"old", commit=not commit)
     await site.trash()
     await site.json("aquifer trash empty t --yes")
     await eventually(lambda: not site.on_disks("t"))
-    await site.json(f"aquifer topics create t --topic-id={topic_id}")
+    await site.json(f"aquifer topics create t --topic-id={topic_id} {KINDS[kind]}")
     await site.until_led(topic_id)
 
-    await site.transact(producer, b"new", commit=commit)
+    await producer.send("t", b"new")
+    services = site.nodes[1].services
+    await services.partitions.catch_up([("t", [0])])
+    await eventually(lambda: site.hosted().log.high_watermark == 1)
+    for _ in range(2):
+        await services.transactions.hanging.check()
+    assert not services.transactions.hanging.found
+    await site.finish(producer, commit=commit)
 
     assert await site.visible() == [b"new"] * commit
 

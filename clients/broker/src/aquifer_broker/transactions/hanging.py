@@ -12,7 +12,8 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
-from aquifer_broker.transactions.last_ended import Ended, LastEnded
+from aquifer_broker.replication.replica import Replica
+from aquifer_broker.transactions.last_ended import Ended, LastEnded, producers_that_missed
 from aquifer_broker.transactions.lost_markers import (
     Fate,
     abort_command,
@@ -129,11 +130,12 @@ class HangingTransactions:
         """The suspects that are not the unfinished transaction of any id."""
         abandoned = set(suspects)
         async for state, transaction in self._states(suspects, unfinished_only=True):
+            partition, last = suspects[transaction], None
+            # No position is recorded in a coordinated partition. One that is there belongs to an earlier log.
+            if isinstance(partition, Replica):
+                last = LastEnded(state.last_ended).get(transaction.partition)
             fate = fate_of(
-                suspects[transaction].log,
-                transaction.producer_id,
-                current_epoch=state.batch_epoch,
-                last=LastEnded(state.last_ended).get(transaction.partition),
+                partition.log, transaction.producer_id, current_epoch=state.batch_epoch, last=last
             )
             if transaction.partition in state.partitions and fate is Fate.CURRENT:
                 abandoned.discard(transaction)
@@ -189,7 +191,10 @@ class HangingTransactions:
         async for page in self._log.scan(unfinished_only=unfinished_only):
             for state in page:
                 identities = state.producer, state.marker_producer, state.previous_producer
-                for producer_id in {identity.producer_id for identity in identities}:
+                producer_ids = {identity.producer_id for identity in identities}
+                if not unfinished_only:
+                    producer_ids |= producers_that_missed(state.last_ended)
+                for producer_id in producer_ids:
                     for transaction in by_producer.get(producer_id, ()):
                         yield state, transaction
 

@@ -16,6 +16,7 @@ _Entry = tuple[bytes, int, int, int]
 _OUTCOMES: Final = (False, True, None)
 # This bit in the partition number marks a missed marker. Brokers of release 0.4.0 and earlier never look such a key up.
 _MISSED: Final = 1 << 31
+_FLAG_BYTE: Final = 16
 # The record is written with every change of the id's state, so it must stay small.
 MAX_PARTITIONS: Final = 1024
 
@@ -100,6 +101,13 @@ class LastEnded:
         return newest + [entry for key, entry in self._entries.items() if key not in outdated]
 
 
+def producers_that_missed(data: bytes) -> set[int]:
+    """The producer ids in the missed markers of a record. It decodes nothing if there are none."""
+    if max(data[_FLAG_BYTE :: _ENTRY.size], default=0) < _MISSED >> 24:
+        return set()
+    return {entry[2] for entry in _ENTRY.iter_unpack(data) if _is_missed(entry)}
+
+
 def _entry(partition: TopicIdPartition, last: Ended | Missed) -> _Entry:
     outcome = _OUTCOMES.index(last.committed)
     if isinstance(last, Missed):
@@ -107,9 +115,13 @@ def _entry(partition: TopicIdPartition, last: Ended | Missed) -> _Entry:
     return _key(partition), *last.position, outcome
 
 
+def _is_missed(entry: _Entry) -> bool:
+    return int.from_bytes(entry[0][_FLAG_BYTE:], "big") >= _MISSED
+
+
 def _is_missed_by(producer: ProducerIdentity, entry: _Entry) -> bool:
-    key, epoch, producer_id, _ = entry
-    return (producer_id, epoch) == producer and int.from_bytes(key[-4:], "big") >= _MISSED
+    _, epoch, producer_id, _ = entry
+    return (producer_id, epoch) == producer and _is_missed(entry)
 
 
 def _encoded(entries: Iterable[_Entry]) -> bytes:
