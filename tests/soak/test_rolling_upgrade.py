@@ -236,9 +236,14 @@ async def serve_second_shard_beside(cluster, older):
             def refusals():
                 return cluster.log_text(older).count("several shards; upgrade it")
 
+            async def has_no_owner():
+                return not any(shard.owner for shard in (await journal_of(stack)).shards)
+
+            # A coordinator that stops while it acquires a shard leaves that lease to expire.
+            await eventually(has_no_owner, DEADLINE_S, 0.5)
             before = refusals()
             await eventually(lambda: refusals() > before + 1, DEADLINE_S, 0.5)
-            assert not any(shard.owner for shard in (await journal_of(stack)).shards)
+            assert await has_no_owner()
         await eventually(partial(traffic.has_gone_on, traffic.progress()), DEADLINE_S, 0.5)
     assert [record.offset for record in traffic.acked] == list(range(len(traffic.acked)))
 
