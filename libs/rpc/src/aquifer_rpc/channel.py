@@ -14,6 +14,7 @@ from aquifer_core.errors import InvalidConfigurationError, UnavailableError
 from aquifer_core.journal._shards import SHARDS_USER_AGENT
 
 from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
+from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.calls import Method
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.membership import Membership
@@ -164,19 +165,23 @@ class Channel(grpc.aio.Channel):
         settings, failure = self._settings, "no address"
         headers = [*self._membership.headers(), *([self._token.header()] if self._token else ())]
         options = _options(settings.model_copy(update={"private_connection": True}))
-        for target in self._targets:
-            if settings.tls is None:
-                channel = grpc.insecure_channel(target, options)
-            else:
-                credentials = client_credentials(client_files(settings.tls).current())
-                channel = grpc.secure_channel(target, credentials, options)
-            with channel:
-                try:
-                    call: Any = channel.unary_unary(method)
-                    return bytes(call(request, timeout=deadline_s, metadata=tuple(headers)))
-                except grpc.RpcError as error:
-                    failure = f"{target}: {error.details()}"
-        raise UnavailableError(f"{method} has failed: {failure}")
+        with CallRecord(method) as record:
+            for target in self._targets:
+                record.attempting(target)
+                if settings.tls is None:
+                    channel = grpc.insecure_channel(target, options)
+                else:
+                    credentials = client_credentials(client_files(settings.tls).current())
+                    channel = grpc.secure_channel(target, credentials, options)
+                with channel:
+                    try:
+                        call: Any = channel.unary_unary(method)
+                        return bytes(
+                            call(request, timeout=deadline_s, metadata=(*record.metadata, *headers))
+                        )
+                    except grpc.RpcError as error:
+                        failure = f"{target}: {error.details()}"
+            raise UnavailableError(f"{method} has failed: {failure}")
 
     def unary_unary(self, method: str, *args: Any, **kwargs: Any) -> Any:
         return self._method("unary_unary", method, args, kwargs)
