@@ -16,6 +16,7 @@ from aquifer_core.errors import (
 )
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_upload
+from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
 from fixtures.polling import eventually
 from fixtures.storage.scripted_storage import ScriptedStorage, serving, talking
 
@@ -55,9 +56,29 @@ async def test_rejection_arrives_while_message_is_in_flight(
 ) -> None:
     """Of calls as small as these, gRPC hides the refusal of two in a hundred behind an error of its own."""
     async with talking(ScriptedStorage(copy=refusing)) as (stub, _):
-        seen = Counter([await outcome(stub, messages(count, size_bytes)) for _ in range(150)])
+        for _ in range(150):
+            with pytest.raises(OffsetOutOfRangeError):
+                await call_upload(
+                    stub.CopyLogSegmentData, messages(count, size_bytes), deadline_s=DEADLINE_S
+                )
 
-    assert seen == {"OffsetOutOfRangeError": 150}
+
+async def test_private_connection_does_not_inherit_the_backoff_of_another_channel() -> None:
+    async with serving(ScriptedStorage()) as server:
+        address = f"127.0.0.1:{server.port}"
+    client = GrpcClientSettings(
+        max_attempts=1, reconnect_backoff_min_s=600, reconnect_backoff_max_s=600
+    )
+
+    async with connect(address, settings=client) as earlier:
+        stub = pb_grpc.RemoteStorageServiceStub(earlier)
+        assert await outcome(stub, messages(3, SMALL_BYTES)) == "RemoteStorageUnavailableError"
+        async with talking(
+            ScriptedStorage(copy=refusing),
+            client=client,
+            settings=GrpcServerSettings(listen=address),
+        ) as (stub, _):
+            assert await outcome(stub, messages(3, SMALL_BYTES)) == "OffsetOutOfRangeError"
 
 
 async def test_deadline_is_reported_in_any_send_state() -> None:
