@@ -8,6 +8,7 @@ import pytest
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, ConfigResource
 from fixtures.clients.kafka_clients import consume, create_topic, in_thread, produce
+from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.polling import eventually
 
 STATELESS = {"broker_stateless": "true"}
@@ -68,6 +69,30 @@ async def test_unchanged_applications_outlive_all_their_stateless_brokers(coordi
     [made] = (await cluster.request(19, 7, topics=[topic])).topics
     assert (made.error_code, made.num_partitions, made.replication_factor) == (0, 2, len(second))
     assert {each.name: each.value for each in made.configs}["diskless.mode"] == "coordinator"
+
+
+async def test_a_stateless_broker_adds_a_partition_at_the_coordinator_of_another(
+    coordinated_cluster,
+):
+    """In protocol version 2, the broker that gets a transaction's first batch adds its partition."""
+    cluster = coordinated_cluster
+    ids = await replace_brokers(cluster, "a", "b")
+    for node_id in (1, 2):
+        await cluster.any.services.metadata.remove_broker(node_id)
+    nodes = list(cluster.nodes.values())
+    await eventually(lambda: all(node.view.brokers.keys() == ids for node in nodes))
+    await write(cluster, [b"plain"])
+    ports = [node.port("PLAINTEXT") for node in nodes]
+    producer = WireProducer(ports[0], "x", protocol=2)
+    assert not await producer.init()
+
+    for port in ports:
+        for commit in (False, True):
+            await producer.send("t", b"committed" if commit else b"aborted", via=port)
+            assert not await producer.end(commit=commit)
+    await producer.until_state("CompleteCommit")
+
+    assert await read_committed(cluster.bootstrap, "t") == [b"plain", b"committed", b"committed"]
 
 
 async def test_a_stateless_broker_rejoins_after_its_lease_and_stops_without_scratch_space(
