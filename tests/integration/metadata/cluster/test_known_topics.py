@@ -6,10 +6,14 @@ import builders
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_broker.transactions.last_ended import Ended, LastEnded, Position
 from aquifer_client import GrpcRemoteLogMetadataManager
+from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
 from aquifer_core.errors import InvalidRequestError, InvalidStateTransitionError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.schema import migrate
 from aquifer_metadata.app import running_server
 from aquifer_metadata.settings import RemoteLogSettings
 from aquifer_rpc.channel import connect
@@ -18,9 +22,15 @@ from aquifer_rpc.server.lifecycle import GrpcServer
 from contract.remote_log_metadata.steps import brought_to, deletions, found, move_deletion
 from fixtures.metadata.cluster_calls import Stub, create, partition_of, register
 from fixtures.metadata.metadata_service import metadata_settings
+from sqlalchemy import text
 
 TIERED = {"remote.storage.enable": "true"}
 MARKED, STARTED, FINISHED = RemotePartitionDeleteState
+FINISHED_ID = text("""
+INSERT INTO transaction_log (transactional_id, producer, previous_producer, marker_producer, phase, partitions, cluster_version,
+  has_offsets, timed_out, timeout_ms, started_ms, updated_ms, coordinator_epoch, version, last_ended)
+VALUES (:name, '{1,0}', '{-1,-1}', '{-1,-1}', 'CompleteCommit', '[]', 0, false, false, 1000, 0, 0, 0, 1, :last_ended)
+""")
 
 
 @pytest.fixture
@@ -51,6 +61,52 @@ async def test_a_rebuilt_topic_is_attached_above_the_epochs_of_its_segments(
     assert await found(rlmm, partition, 9, 60) == segment.segment_id
     added = builders.remote_segment(partition, 100, 199, {10: 100})
     await rlmm.add_remote_log_segment_metadata(added, leader_epoch=10)
+
+
+async def epochs_after_growth(stub: Stub, name: str) -> list[int]:
+    request = pb.CreatePartitionsRequest(topics=[pb.NewPartitions(name=name, total_count=2)])
+    assert not (await call_unary(stub.CreatePartitions, request)).results[0].error_reason
+    return [(await partition_of(stub, name, number)).leader_epoch for number in range(2)]
+
+
+async def test_no_partition_of_a_reused_id_repeats_a_leader_epoch(cluster_stub: Stub) -> None:
+    await register(cluster_stub, 1)
+    final = {TRASH_ENABLE: "false"}
+    erased = await create(cluster_stub, "orders", num_partitions=2, configs=final)
+    await delete(cluster_stub, "orders")
+
+    await create(cluster_stub, "orders", topic_id=erased.topic_id)
+    await create(cluster_stub, "other")
+
+    assert await epochs_after_growth(cluster_stub, "orders") == [1, 1]
+    assert await epochs_after_growth(cluster_stub, "other") == [0, 0]
+
+
+async def test_an_id_erased_before_the_migration_starts_above_remembered_epochs(
+    database_dsn: str,
+) -> None:
+    options, topic_id = DatabaseOptions(dsn=database_dsn, pool_size=2), KafkaUuid.random()
+    async with running_server(metadata_settings(database_dsn)):
+        pass  # It creates the cluster.
+    await migrate(options, "0036")
+    async with Database(options) as database:
+        for name, epochs in {"none": [], "low": [3], "high": [2, 7, 5]}.items():
+            ended = {
+                TopicIdPartition(topic_id, "orders", number): Ended(Position(epoch, 99), True)
+                for number, epoch in enumerate(epochs)
+            }
+            row = {"name": name, "last_ended": LastEnded(b"").encode_with(ended)}
+            await database.write(lambda connection, row=row: connection.execute(FINISHED_ID, row))
+    await migrate(options)
+
+    async with (
+        running_server(metadata_settings(database_dsn)) as server,
+        connect(f"127.0.0.1:{server.port}") as channel,
+    ):
+        stub = ClusterMetadataServiceStub(channel)
+        await register(stub, 1)
+        await create(stub, "orders", topic_id=str(topic_id))
+        assert await epochs_after_growth(stub, "orders") == [8, 8]
 
 
 async def test_an_id_that_does_not_fit_is_refused_with_its_reason(

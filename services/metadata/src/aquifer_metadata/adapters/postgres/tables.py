@@ -194,7 +194,7 @@ cluster = Table(
     Column("trash_by_default", Boolean, nullable=False, server_default="false"),
     # The number of versions that only began a WAL epoch.
     Column("idle_versions", BigInteger, nullable=False, server_default="0"),
-    # The highest leader epoch of all deleted topics.
+    # No transaction coordinator remembers a higher leader epoch of a deleted topic.
     Column("deleted_leader_epoch", Integer, nullable=False, server_default="-1"),
 )
 
@@ -261,6 +261,8 @@ topic = Table(
     Column("name", Text, nullable=False, unique=True),
     Column("collision_name", Text, nullable=False, unique=True),
     Column("configs", JSONB, nullable=False),
+    # True if the request named the id, which an erased topic may have had.
+    Column("has_given_id", Boolean, nullable=False, server_default="false"),
     Index(
         "topic_converting",
         "topic_id",

@@ -22,10 +22,10 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
-from sqlalchemy import select, text
+from sqlalchemy import select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
+from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of, to_uuid
 from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 from aquifer_metadata.adapters.postgres.tables import cluster, topic
 from aquifer_metadata.domain import leadership
@@ -143,10 +143,23 @@ async def note_deleted(connection: AsyncConnection, topic_ids: Collection[uuid.U
     await connection.execute(_NOTE_EPOCHS, {"topic_ids": list(topic_ids)})
 
 
+async def note_given_ids(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:
+    """Records that topics were created under given ids, so that partitions added later also get `above_deleted`."""
+    if topic_ids:
+        given = has_id_of(topic.c.topic_id, topic_ids)
+        await connection.execute(update(topic).where(given).values(has_given_id=True))
+
+
+async def has_given_id(connection: AsyncConnection, topic_id: uuid.UUID) -> bool:
+    """Whether a topic was created under a given id."""
+    query = select(topic.c.has_given_id).where(topic.c.topic_id == topic_id)
+    return bool(await connection.scalar(query))
+
+
 async def above_deleted(
     connection: AsyncConnection, partitions: Sequence[PartitionInfo]
 ) -> tuple[PartitionInfo, ...]:
-    """Returns the partitions of a topic that is created under an id, with leader epochs above those of any deleted topic.
+    """Returns new partitions of a topic with a given id, with leader epochs above those of any deleted topic.
 
     An erased topic may have had the id. Transaction coordinators remember positions in its logs, which must not occur again.
     """

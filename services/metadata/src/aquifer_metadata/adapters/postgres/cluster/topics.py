@@ -94,6 +94,7 @@ class _Creation:
     Attributes:
         taken: Name and id, by collision name, of the topics that the request could collide with.
         unwritten: Accepted topics that are yet to be inserted.
+        given_ids: The ids of accepted topics that the request has named.
     """
 
     changes: ClusterTransaction
@@ -103,6 +104,7 @@ class _Creation:
     validate_only: bool
     taken: dict[str, tuple[str, KafkaUuid]]
     unwritten: list[TopicInfo] = field(default_factory=list)
+    given_ids: list[uuid.UUID] = field(default_factory=list)
 
     async def flush(self) -> None:
         await insert_topics(self.changes, self.unwritten)
@@ -165,6 +167,7 @@ class SqlTopicStore:
                 if not new.topic_id
             )
             await begin_bounds(connection, [to_uuid(topic.topic_id) for topic in made if topic])
+            await known_topics.note_given_ids(connection, creation.given_ids)
             return TopicResults(results=tuple(results), version=await creation.changes.finish())
 
         return await self._write(work)
@@ -294,15 +297,17 @@ class SqlTopicStore:
         if not creation.validate_only:
             creation.taken[collision_name(made.name)] = made.name, made.topic_id
             creation.unwritten.append(made)
-            await self._take_deletion_back(creation, new, kept)
+            await self._claim_given_id(creation, new, kept)
         return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
 
-    async def _take_deletion_back(
+    async def _claim_given_id(
         self, creation: _Creation, new: NewTopic, kept: deleted_topics.KeptTopic | None
     ) -> None:
+        """Records the id that a request has named, if any, and takes back the deletion of its topic."""
         if new.topic_id is None:
             return
         connection, topic_id = creation.changes.connection, to_uuid(new.topic_id)
+        creation.given_ids.append(topic_id)
         if kept is not None:
             await deleted_topics.restore_starts(connection, topic_id)
         if kept is None or kept.is_tiered:
@@ -465,8 +470,11 @@ async def _grown(
         added = await factory.of_grown(changes.connection, existing, new)
     except AquiferError as error:
         return TopicResult.failed(new.name, error)
+    topic_id = to_uuid(existing.topic_id)
+    may_repeat = await known_topics.has_given_id(changes.connection, topic_id)
+    if may_repeat and not is_coordinated(existing.configs):
+        added = await known_topics.above_deleted(changes.connection, added)
     if not validate_only:
-        topic_id = to_uuid(existing.topic_id)
         await insert_partitions(changes.connection, [(topic_id, partition) for partition in added])
         if is_coordinated(existing.configs):
             await start_logs(
