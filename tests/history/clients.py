@@ -1,7 +1,8 @@
 """What the workloads' clients share: settings, and threads that can be stopped and started again."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager
 
 from confluent_kafka import KafkaException
 
@@ -11,6 +12,25 @@ CLIENT = {
     "topic.metadata.refresh.interval.ms": 1000,
     "log_level": 0,
 }
+
+
+@contextmanager
+def closing_in_time(consumer, timeout_s=30):
+    """Closes a consumer, or abandons it: after faults, librdkafka's `close` may never return, even when no broker runs."""
+    try:
+        yield consumer
+    finally:
+        outcome = Future()
+
+        def close():
+            try:
+                outcome.set_result(consumer.close())
+            except Exception as error:
+                outcome.set_exception(error)
+
+        threading.Thread(target=close, daemon=True).start()
+        if wait([outcome], timeout_s).done:
+            outcome.result()
 
 
 class ClientThreads:

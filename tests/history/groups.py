@@ -1,10 +1,8 @@
 """A consumer group and a share group of one member each. The brokers keep their positions."""
 
-from contextlib import closing
-
 from confluent_kafka import Consumer, KafkaException, ShareConsumer
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
-from history.clients import CLIENT
+from history.clients import CLIENT, closing_in_time
 
 BROKER_PROPERTIES = {
     "group.share.heartbeat.interval.ms": "1000",
@@ -48,7 +46,7 @@ class Groups:
             "fetch.min.bytes": 100_000,
             "fetch.wait.max.ms": int(_PACE_S * 1000),
         }
-        with closing(Consumer(settings)) as consumer:
+        with closing_in_time(Consumer(settings)) as consumer:
             consumer.subscribe([self._topic])
             while not stopping.is_set():
                 self._record("consumer group", consumer.consume(1000, _PACE_S))

@@ -7,7 +7,7 @@ overrides `produce` and, if it promises more, `check`. Add either to `standard_w
 import threading
 import time
 from concurrent.futures import Future, wait
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
@@ -15,7 +15,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.clients.wire_transactions import id_coordinated_by
 from fixtures.polling import eventually_sync
 from history.checker import History, given_up, transaction_violations, undelivered, violations
-from history.clients import CLIENT, ClientThreads
+from history.clients import CLIENT, ClientThreads, closing_in_time
 from history.cluster import BROKER_IDS, RECOVERY_S
 from history.groups import BROKER_PROPERTIES, Groups
 from history.hanging import abort_open_transactions, open_transactions
@@ -195,7 +195,7 @@ class Workload:
         """Each partition's records as (offset, value) pairs."""
         logs = [[] for _ in self.histories]
         deadline = time.monotonic() + RECOVERY_S
-        with closing(self._consumer(bootstrap)) as consumer:
+        with closing_in_time(self._consumer(bootstrap)) as consumer:
             # Unlike a fetch, ListOffsets fails while a new leader's high watermark is still behind.
             ends = {
                 number: eventually_sync(
@@ -239,7 +239,7 @@ class Workload:
 
     def _tail(self, bootstrap, stopping):
         offsets = [each.consumed[-1][0] + 1 if each.consumed else 0 for each in self.histories]
-        with closing(self._consumer(bootstrap, offsets)) as consumer:
+        with closing_in_time(self._consumer(bootstrap, offsets)) as consumer:
             while not stopping.is_set():
                 self._poll(consumer, [history.consumed for history in self.histories])
 
@@ -324,7 +324,7 @@ class TransactionalWorkload(Workload):
         eventually_sync(lambda: self.errors or not self._at_risk_from, timeout_s=RECOVERY_S)
 
     def produce(self, bootstrap, stopping):
-        with closing(self._consumer(bootstrap)) as consumer:
+        with closing_in_time(self._consumer(bootstrap)) as consumer:
             group = consumer.consumer_group_metadata()
         producer = self._initialized(bootstrap)
         while not stopping.is_set():
@@ -346,7 +346,7 @@ class TransactionalWorkload(Workload):
         self._initialized(bootstrap)
 
     def check(self, cluster):
-        with closing(self._consumer(cluster.bootstrap)) as consumer:
+        with closing_in_time(self._consumer(cluster.bootstrap)) as consumer:
             [committed] = eventually_sync(
                 lambda: consumer.committed([TopicPartition(self.topic, 0)], 10)
             )
