@@ -82,6 +82,23 @@ async def test_no_partition_of_a_reused_id_repeats_a_leader_epoch(cluster_stub: 
     assert await epochs_after_growth(cluster_stub, "other") == [0, 0]
 
 
+async def test_a_topic_from_the_trash_gets_new_partitions_in_epoch_0(metadata_dsn: str) -> None:
+    """Only such a partition is placed in another log directory when one has failed."""
+    plain = metadata_settings(metadata_dsn)
+    patient = plain.model_copy(update={"remote_log": RemoteLogSettings(undelete_grace_s=3600.0)})
+    async with running_server(patient) as server, connect(f"127.0.0.1:{server.port}") as channel:
+        stub = ClusterMetadataServiceStub(channel)
+        await register(stub, 1)
+        made = await create(stub, "orders")
+        await delete(stub, "orders")
+        await create(stub, "orders", topic_id=made.topic_id)
+
+        restored, added = await epochs_after_growth(stub, "orders")
+
+    assert restored > 0
+    assert added == 0
+
+
 async def test_an_id_erased_before_the_migration_starts_above_remembered_epochs(
     database_dsn: str,
 ) -> None:

@@ -261,7 +261,7 @@ topic = Table(
     Column("name", Text, nullable=False, unique=True),
     Column("collision_name", Text, nullable=False, unique=True),
     Column("configs", JSONB, nullable=False),
-    # True if the request named the id, which an erased topic may have had.
+    # True if the request named an id that was not in the trash, so an erased topic may have had it.
     Column("has_given_id", Boolean, nullable=False, server_default="false"),
     Index(
         "topic_converting",

@@ -94,7 +94,7 @@ class _Creation:
     Attributes:
         taken: Name and id, by collision name, of the topics that the request could collide with.
         unwritten: Accepted topics that are yet to be inserted.
-        given_ids: The ids of accepted topics that the request has named.
+        given_ids: The ids that the request has named, except those of topics from the trash.
     """
 
     changes: ClusterTransaction
@@ -307,8 +307,9 @@ class SqlTopicStore:
         if new.topic_id is None:
             return
         connection, topic_id = creation.changes.connection, to_uuid(new.topic_id)
-        creation.given_ids.append(topic_id)
-        if kept is not None:
+        if kept is None:
+            creation.given_ids.append(topic_id)
+        else:
             await deleted_topics.restore_starts(connection, topic_id)
         if kept is None or kept.is_tiered:
             await known_topics.take_deletion_back(
