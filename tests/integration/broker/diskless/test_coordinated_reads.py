@@ -399,14 +399,25 @@ async def test_an_idle_copy_leaves_released_records_to_the_bucket_once_that_comp
     assert log.local_log_start_offset == 2
 
 
-async def test_delete_records_is_not_answered_before_the_journal_has_it(topic, monkeypatch):
+async def test_delete_records_is_not_answered_before_the_journal_has_it(
+    cluster, topic, monkeypatch
+):
+    """The proposal is lost on its way, also when a sweep repeats it. A later sweep gets it through."""
+
+    def without_bounds(followed, position=followed_logs.FollowedLog.position):
+        return position(followed)._replace(bounds=None)
+
     home, _ = await topic.create()
     await write(home, 2)
     with monkeypatch.context() as patch:
-        patch.setattr(followed_logs.FollowedLog, "proposal", lambda _: None)
+        patch.setattr(followed_logs.FollowedLog, "position", without_bounds)
+        patch.setattr(followed_logs, "_CATCH_UP_S", 600)
         deletion = await waiting(settled(partial(home.delete_records, 1)))
+        await eventually(lambda: copy_of(cluster, topic.home, topic.name).wanted_start == 1)
+        await keeper(cluster, topic.home)._evict_idle()
+        await waiting(deletion)
         assert topic.copy(topic.home).log.log_start_offset == 0
-    assert (await deletion).low_watermark == 1
+    assert (await answered(deletion)).low_watermark == 1
 
 
 async def test_a_new_copy_of_tiered_records_answers_every_kind_of_offset(topic):
