@@ -36,7 +36,7 @@ _DAY_MS: Final = 86_400_000
 _PACE_S: Final = 0.25
 
 
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1200)
 def test_a_tiered_cluster_moves_to_aquifer_and_back(
     kafka_installation: KafkaInstallation, kafka_plugin: Path, tmp_path: Path
 ) -> None:
@@ -283,7 +283,7 @@ class _Move:
         # The count still follows what Kafka deletes.
         before = await self._finished(orders)
         await traffic.expire_all_so_far()
-        await self._until(lambda: not self._held(before))
+        await self._until_expired(before)
 
         async def are_uncounted() -> bool:
             """The import refuses a segment that is expiring."""
@@ -331,12 +331,24 @@ class _Move:
         theirs = self._held(ids)
         assert set() < theirs < ids
         await self._traffic.expire_all_so_far()
+        await self._until_expired(ids)
 
-        async def are_gone() -> bool:
-            left = [*stored_objects(self._suite), *self._other.files()]
-            return not any(each in name for each in ids for name in left)
+    async def _until_expired(self, ids: Collection[str]) -> None:
+        """Waits until neither store has the segments, and fails only if their deletion stalls.
 
-        await self._until(are_gone)
+        A slow machine has rolled more segments by now, and also takes longer to delete each.
+        """
+        left = set(ids)
+
+        def are_fewer() -> bool:
+            names = "\n".join([*stored_objects(self._suite), *self._other.files()])
+            gone = {each for each in left if each not in names}
+            left.difference_update(gone)
+            return bool(gone)
+
+        while left:
+            await asyncio.sleep(1.0)
+            await self._until(are_fewer, interval_s=1.0)
 
     async def _assert_healthy(self) -> None:
         where = ("--bootstrap", self._suite.bootstrap)
