@@ -61,7 +61,7 @@ def test_all_members_have_the_version_that_commands_report():
         ("deploy/helm/Chart.yaml", r'^(?:version|appVersion): "?([\d.]+)'),
         ("deploy/strimzi/kafka.yaml", r"example.com/aquifer/\S+:(\S+)"),
         ("docs/install/kubernetes.md", r"example.com/aquifer/\S+:(\S+)"),
-        ("CHANGELOG.md", r"\A# Changelog\n\n## (\S+)"),
+        ("CHANGELOG.md", r"\A(?s:.*?)^## (\d\S+)"),
     ],
 )
 def test_other_artefacts_have_that_version(file, pattern):

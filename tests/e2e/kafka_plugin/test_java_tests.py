@@ -32,6 +32,20 @@ async def storage_server(tmp_path: Path) -> AsyncIterator[GrpcServer]:
         yield server
 
 
+@pytest.fixture
+def properties(kafka_plugin, storage_server, metadata_server):
+    """Those of a broker that uses the plugin."""
+    return {
+        "remote.log.storage.system.enable": "true",
+        "remote.log.storage.manager.class.name": "io.aquifer.kafka.GrpcRemoteStorageManager",
+        "remote.log.storage.manager.class.path": str(kafka_plugin),
+        "rsm.config.aquifer.storage.endpoints": f"127.0.0.1:{storage_server.port}",
+        "remote.log.metadata.manager.class.name": "io.aquifer.kafka.GrpcRemoteLogMetadataManager",
+        "remote.log.metadata.manager.class.path": str(kafka_plugin),
+        "rlmm.config.aquifer.metadata.endpoints": f"127.0.0.1:{metadata_server.port}",
+    }
+
+
 @pytest.mark.timeout(1800)
 @pytest.mark.usefixtures("kafka_plugin")
 async def test_the_tests_of_the_plugin_pass_against_running_services(
@@ -64,18 +78,9 @@ def test_jar_bundles_no_broker_classes(kafka_plugin: Path) -> None:
 
 @pytest.mark.timeout(1800)
 async def test_preflight_passes_or_reports_problems(
-    kafka_plugin: Path, storage_server: GrpcServer, metadata_server: GrpcServer, tmp_path: Path
+    kafka_plugin: Path, properties: dict[str, str], tmp_path: Path
 ) -> None:
     require_program("java")
-    properties = {
-        "remote.log.storage.system.enable": "true",
-        "remote.log.storage.manager.class.name": "io.aquifer.kafka.GrpcRemoteStorageManager",
-        "remote.log.storage.manager.class.path": str(kafka_plugin),
-        "rsm.config.aquifer.storage.endpoints": f"127.0.0.1:{storage_server.port}",
-        "remote.log.metadata.manager.class.name": "io.aquifer.kafka.GrpcRemoteLogMetadataManager",
-        "remote.log.metadata.manager.class.path": str(kafka_plugin),
-        "rlmm.config.aquifer.metadata.endpoints": f"127.0.0.1:{metadata_server.port}",
-    }
     code, output = await _check(kafka_plugin, tmp_path, properties)
     assert code == 0, output
     assert [line.partition(":")[0] for line in output.splitlines()] == ["ok", "ok"]
@@ -86,8 +91,27 @@ async def test_preflight_passes_or_reports_problems(
     assert "problem: rlmm.config.aquifer.metadata.endpoints is missing" in output
 
 
-async def _check(jar: Path, folder: Path, properties: Mapping[str, str]) -> tuple[int, str]:
+@pytest.mark.timeout(1800)
+async def test_the_plugins_libraries_log_no_request_when_kafka_logs_everything(
+    kafka_installation, kafka_plugin, properties, tmp_path
+):
+    """Netty would print the headers of each call, with the bearer token, and its records."""
+    *java, class_path, main = kafka_installation.argv(
+        "io.aquifer.kafka.check.Main", log_level="TRACE"
+    )
+    argv = [*java, f"{class_path}:{kafka_plugin}", main, "check", _file(tmp_path, properties)]
+    ended = await run_program(argv, timeout_s=_LONGEST_S)
+    lines = ended.output.decode(errors="replace").splitlines()
+    assert [line.partition(":")[0] for line in lines] == ["ok", "ok"], "\n".join(lines)
+
+
+def _file(folder: Path, properties: Mapping[str, str]) -> str:
     file = folder / "server.properties"
     file.write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
-    ended = await run_program(["java", "-jar", str(jar), "check", str(file)], timeout_s=_LONGEST_S)
+    return str(file)
+
+
+async def _check(jar: Path, folder: Path, properties: Mapping[str, str]) -> tuple[int, str]:
+    argv = ["java", "-jar", str(jar), "check", _file(folder, properties)]
+    ended = await run_program(argv, timeout_s=_LONGEST_S)
     return ended.exit_code, ended.output.decode(errors="replace")

@@ -207,7 +207,7 @@ class LogSettings(Group):
     format: LogFormat = LogFormat.CONSOLE
     """Human-readable text, or one JSON object per line."""
     level: LogLevel = LogLevel.INFO
-    """Minimum log level."""
+    """Minimum log level. Libraries never log below `info`, because they would print credentials."""
 
 
 class ServiceSettings(BaseSettings):

@@ -53,3 +53,29 @@ def test_levels_are_inherited_and_reach_neither_libraries_debugging_nor_the_audi
         *("all child debug", "all child error", "all other debug", "all other error"),
         "all library info",
     ]
+
+
+AT_DEBUG = """
+import logging
+import structlog
+from aquifer_rpc.settings import LogSettings
+from aquifer_rpc.telemetry.log_setup import configure_logging
+
+configure_logging(LogSettings(format="json", level="debug"))
+structlog.get_logger("ours").debug("ours debug")
+logging.getLogger("wilful").setLevel(logging.DEBUG)
+for name in ("aiokafka.conn", "unheard_of", "wilful"):
+    logging.getLogger(name).debug(f"{name} debug")
+    logging.getLogger(name).info(f"{name} info")
+assert not logging.getLogger("aiokafka.conn").isEnabledFor(logging.DEBUG)
+"""
+
+
+def test_a_process_that_starts_at_debug_logs_no_library_below_info():
+    done = subprocess.run(
+        [sys.executable, "-c", AT_DEBUG], capture_output=True, text=True, timeout=120, check=True
+    )
+    assert [json.loads(line)["event"] for line in done.stderr.splitlines()] == [
+        "ours debug",
+        *("aiokafka.conn info", "unheard_of info", "wilful info"),
+    ]

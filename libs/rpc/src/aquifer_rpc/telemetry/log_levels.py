@@ -11,6 +11,8 @@ ROOT: Final = "root"
 
 # At INFO these loggers duplicate our own lines or print debugging detail.
 _NOISY: Final = ("grpc", "opentelemetry", "urllib3", "sqlalchemy", "alembic", "asyncio")
+LIBRARY_FLOOR: Final = logging.INFO
+"""Below this level, libraries print requests with their credentials and records."""
 _AUDIT: Final = "aquifer_rpc.auth.audit"
 """The audit logger has no level, because it always writes."""
 
@@ -25,21 +27,20 @@ class Threshold:
 class LogLevels:
     """The level of each logger, as a number of `logging`. A logger without its own has that of its nearest parent, or of `ROOT`.
 
-    Libraries have no loggers here. They follow `ROOT`, but a change at run time never takes them
-    below INFO, where they may print requests and credentials.
+    Libraries have no loggers here. They follow `ROOT`, but never below `LIBRARY_FLOOR`.
     """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._own = {ROOT: logging.INFO}
         self._thresholds: dict[str, Threshold] = {}
-        self._library_floor: int | None = None
+        self._governs_libraries = False
 
     def start_at(self, level: int) -> None:
         """Gives every logger the configured level, and takes charge of the libraries' levels."""
         with self._lock:
             self._own = {}
-            self._library_floor = min(level, logging.INFO)
+            self._governs_libraries = True
             self.change(ROOT, level)
 
     def threshold(self, name: str) -> Threshold:
@@ -70,8 +71,8 @@ class LogLevels:
                 self._own.pop(name, None)
             for logger_name, threshold in self._thresholds.copy().items():
                 threshold.level = self._level_of(logger_name)
-            if self._library_floor is not None:
-                logging.getLogger().setLevel(max(self._own[ROOT], self._library_floor))
+            if self._governs_libraries:
+                logging.getLogger().setLevel(max(self._own[ROOT], LIBRARY_FLOOR))
                 for noisy in _NOISY:
                     logging.getLogger(noisy).setLevel(max(self._own[ROOT], logging.WARNING))
 

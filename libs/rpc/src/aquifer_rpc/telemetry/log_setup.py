@@ -11,7 +11,7 @@ import structlog
 from opentelemetry import trace
 
 from aquifer_rpc.settings import LogSettings
-from aquifer_rpc.telemetry.log_levels import LOG_LEVELS, ROOT
+from aquifer_rpc.telemetry.log_levels import LIBRARY_FLOOR, LOG_LEVELS, ROOT
 from aquifer_rpc.telemetry.log_limit import FailureLogLimit, LibraryLogLimit
 from aquifer_rpc.telemetry.log_rendering import renderers
 from aquifer_rpc.telemetry.log_stream import LogStream
@@ -85,6 +85,8 @@ def configure_logging(
         ],
     )
     handler = logging.StreamHandler(sys.stderr)
+    # A library may lower its own logger's level, which the root logger's does not restrict.
+    handler.setLevel(LIBRARY_FLOOR)
     handler.setFormatter(formatter)
     if level != logging.DEBUG:
         handler.addFilter(LibraryLogLimit())

@@ -46,6 +46,7 @@ public final class Endpoints implements AutoCloseable {
     }
 
     static Endpoints open(Settings settings, Resolver.Lookup lookup) {
+        LibraryLogs.limit();
         TlsFiles tlsFiles = settings.tls() ? new TlsFiles(settings) : null;
         ChannelFactory factory = new ChannelFactory(settings);
         Resolver resolver = new Resolver(settings.endpoints(), lookup, (address, target) ->
