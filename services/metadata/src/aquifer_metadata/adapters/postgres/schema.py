@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -144,6 +145,7 @@ async def check_schema(database: Database) -> None:
     )
 
 
+@cache
 def head_revision() -> str:
     """The revision this service was written for."""
     head = _scripts().get_current_head()
