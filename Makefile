@@ -9,6 +9,8 @@ PYTHON ?= $(firstword $(foreach each,$(PYTHON_VERSIONS:%=python%),$(if $(call is
 WRONG_PYTHON = Aquifer needs Python $(firstword $(PYTHON_VERSIONS)) to $(lastword $(PYTHON_VERSIONS)), but $(PYTHON) \
 	$(or $(patsubst %,is %,$(call version_of,$(PYTHON))),does not run); name one with PYTHON=/path/to/python
 BIN := .venv/bin
+# Tests start hundreds of processes; without cached bytecode each one compiles the source again.
+unexport PYTHONDONTWRITEBYTECODE
 # The pins of these packages have no wheels for some Macs. There, pip takes the newest release that has one.
 UNPINNED_ON_MACOS := argon2-cffi-bindings|cryptography|google-re2
 PINS := $(if $(filter Darwin,$(shell uname -s)),--prefer-binary -c .venv/constraints-macos.txt,-c constraints.txt)
@@ -26,11 +28,9 @@ PORT_OFFSET :=
 TARGETS := requests batches wal manifests
 # For two cores: tests spend part of their time waiting for timers.
 JOBS ?= 3
-# CI gives no second attempt, so a flaky test fails it.
-RERUNS := $(if $(filter true,$(CI)),-p no:rerunfailures,--reruns 1)
 # Reproducible, with the long groups before the unit tests. Plain `pytest` shuffles.
 FIXED_ORDER := --no-loadscope-reorder --randomly-dont-reorganize --randomly-seed=1
-PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) $(RERUNS) -rfERs
+PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) -rfERs
 REPORT := --junitxml=build/reports
 # pytest exits with 5 if it selects no test, which ARGS may cause in one of two runs.
 MAY_BE_EMPTY := $(if $(ARGS),|| test $$? = 5)
@@ -52,7 +52,9 @@ setup: .venv/installed ## Create .venv with all packages (editable) and tools
 	$(PYTHON) -m venv $(if $(filter-out $(call version_of,$(PYTHON)),$(call version_of,$(BIN)/python)),--clear) .venv
 	@grep -vE '^($(UNPINNED_ON_MACOS))==' constraints.txt > .venv/constraints-macos.txt
 	$(BIN)/python -m pip install -q --disable-pip-version-check $(PINS) hatchling editables
-	$(BIN)/python -m pip install -q --disable-pip-version-check --no-build-isolation $(PINS) -r requirements-dev.txt
+	$(BIN)/python -m pip install -q --disable-pip-version-check --no-compile --no-build-isolation $(PINS) -r requirements-dev.txt
+	@# Unlike pip, this uses every core. Like pip, it passes over files that are not meant for this Python.
+	@$(BIN)/python -W ignore -m compileall -qq -j0 .venv/lib || true
 	@touch $@
 lock: setup ## Refresh constraints.txt from what is installed
 	{ echo '# Every third-party version the project is built and tested with. Refresh with `make lock`.'; \

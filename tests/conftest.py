@@ -1,15 +1,16 @@
-"""Registers the fixture plugins; fixtures themselves live in tests/fixtures."""
+"""Registers the plugins that every test needs. Fixtures are in tests/fixtures, and load when a test names them."""
 
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-_FIXTURES = Path(__file__).parent / "fixtures"
+_RUNNER = Path(__file__).parent / "fixtures/runner"
 
+pytest.register_assert_rewrite("fixtures")
 pytest_plugins = [
-    ".".join(path.relative_to(_FIXTURES.parent).with_suffix("").parts)
-    for path in sorted(_FIXTURES.rglob("*.py"))
+    *(f"fixtures.runner.{path.stem}" for path in sorted(_RUNNER.glob("*.py"))),
+    "fixtures.forking.processes",
 ]
 
 # An example's duration depends on the machine's load.
@@ -21,6 +22,3 @@ settings.register_profile(
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("any machine")
-
-# All at once, before the first is imported: fixture modules may import each other.
-pytest.register_assert_rewrite(*pytest_plugins)

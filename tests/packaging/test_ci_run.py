@@ -58,7 +58,7 @@ def test_every_step_runs_and_any_failure_fails_the_run(tmp_path, failing):
 
 def test_a_failure_is_reported_with_its_own_frames_and_process_logs(tmp_path):
     (tmp_path / "test_sample.py").write_text(SAMPLE)
-    plugins = ("-pxdist", "-pfixtures.process_logs", "-pfixtures.short_tracebacks")
+    plugins = ("-pxdist", "-pfixtures.runner.process_logs", "-pfixtures.runner.short_tracebacks")
     options = ("-n1", "--tb=native", "--junitxml=reports/slow.xml", "--basetemp=temporary")
     argv = (sys.executable, "-m", "pytest", "--disable-plugin-autoload", *plugins, *options)
     output = run(tmp_path, *argv, PYTHONPATH=str(ROOT / "tests")).stdout

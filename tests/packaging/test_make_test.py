@@ -33,7 +33,7 @@ def test_the_three_targets_partition_the_suite(tmp_path):
     for name, text in SAMPLES.items():
         (tmp_path / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "tests" / name).write_text(text)
-    shutil.copy(ROOT / "tests/fixtures/scheduling.py", tmp_path / "tests")
+    shutil.copy(ROOT / "tests/fixtures/runner/scheduling.py", tmp_path / "tests")
     for name in ("Makefile", "pyproject.toml", ".venv"):
         (tmp_path / name).symlink_to(ROOT / name)
     assert collected(tmp_path, "test") == ["main_job", "quick"]

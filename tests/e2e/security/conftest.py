@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from fixtures.scheduling import group_fixture
+from fixtures.runner.scheduling import group_fixture
 from fixtures.stack.suite import quick_settings, running_suite
 
 

@@ -1,6 +1,5 @@
 """A broker keeps the logs of deleted topics for as long as the cluster does, through crashes and full disks."""
 
-import asyncio
 import errno
 import shutil
 from collections import namedtuple
@@ -10,7 +9,7 @@ import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs import trash
 from aquifer_broker.log.manager import LogManager
-from aquifer_broker.log.trash_keeper import TopicFates, TrashKeeper
+from aquifer_broker.log.trash_keeper import TopicFates
 from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from fixtures.broker.logs import TOPIC_ID, client_batch
@@ -24,18 +23,6 @@ Usage = namedtuple("Usage", "total free")
 @pytest.fixture(autouse=True)
 def roomy_disk(monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(total=1000, free=1000))
-
-
-@pytest.fixture(autouse=True)
-def one_sweep_at_a_time(monkeypatch):
-    """A broker sweeps only in its loop, so `tidy` must not overlap that."""
-    turn = asyncio.Lock()
-
-    async def sweep(keeper, sweep=TrashKeeper._erase_expired):
-        async with turn:
-            await sweep(keeper)
-
-    monkeypatch.setattr(TrashKeeper, "_erase_expired", sweep)
 
 
 def manager_of(*dirs, fate="kept"):
