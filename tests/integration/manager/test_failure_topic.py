@@ -12,6 +12,7 @@ from aquifer_manager.adapters import failure_topic
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from fixtures.broker.node import bootstrap
 from fixtures.broker.replicated_brokers import ReplicatedBrokers
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 
 TOPIC = "__remote_segments_to_be_deleted"
@@ -40,8 +41,8 @@ async def test_records_and_tombstones_arrive_in_a_topic_made_when_missing(
 
 
 async def test_without_brokers_publishing_fails_and_leaves_nothing_open() -> None:
-    async with KafkaFailureTopic("127.0.0.1:1", TOPIC) as topic:
-        with pytest.raises(UnavailableError, match=f"{TOPIC} at 127.0.0.1:1"):
+    async with KafkaFailureTopic(CLOSED_ADDRESS, TOPIC) as topic:
+        with pytest.raises(UnavailableError, match=f"{TOPIC} at {CLOSED_ADDRESS}"):
             await topic.publish("segment", None)
 
 

@@ -19,10 +19,10 @@ from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
+from aquifer_standalone.ports import hold_port
 from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.manager.service import INCARNATION, BrokerLogServicer
 from fixtures.manager.world import SimulatedBroker, SimulatedLog, partition
-from fixtures.metadata.process import free_addresses
 from fixtures.otlp import OtlpCollector
 from fixtures.polling import eventually
 
@@ -35,7 +35,8 @@ async def manager_process(
     data_dir: Path, **variables: str
 ) -> AsyncIterator[tuple[Process, Channel]]:
     """A manager process that answers, and a channel to it."""
-    (address,) = free_addresses(1)
+    with hold_port() as port:
+        address = f"127.0.0.1:{port.number}"
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith("AQUIFER_")
     }
@@ -63,8 +64,7 @@ async def test_it_serves_while_metadata_and_storage_are_down_and_stops_cleanly(
     tmp_path: Path,
 ) -> None:
     """SR-36: announcements succeed, and reads name the unavailable dependency."""
-    storage, metadata = free_addresses(2)
-    nowhere = {"STORAGE__ENDPOINTS": storage, "METADATA__ENDPOINTS": metadata}
+    nowhere = {"STORAGE__ENDPOINTS": CLOSED_ADDRESS, "METADATA__ENDPOINTS": CLOSED_ADDRESS}
     async with manager_process(tmp_path, **nowhere) as (process, channel):
         stub = RemoteLogManagerServiceStub(channel)
         await stub.RegisterBroker(

@@ -288,8 +288,14 @@ async def test_a_deletion_that_metadata_knows_of_is_done_by_any_manager(tmp_path
 
 async def test_a_broker_without_heartbeat_is_forgotten(tmp_path: Path) -> None:
     async with manager_bench(tmp_path, lease_ms=1000) as bench:
-        await bench.register()
-        await bench.lead(TIP)
+
+        async def announced() -> bool:
+            await bench.register()
+            await bench.lead(TIP)
+            return True
+
+        # The lease can end between the two calls.
+        await eventually(announced)
 
         async def forgotten() -> bool:
             pages = [page async for page in bench.stub.ListPartitions(pb.ListPartitionsRequest())]

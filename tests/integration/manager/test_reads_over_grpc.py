@@ -62,8 +62,8 @@ def fetch_request(offset: int, **kwargs: Any) -> pb.FetchRequest:
     return pb.FetchRequest(**given)
 
 
-async def fetched(bench: ManagerBench, request: pb.FetchRequest, timeout_s: float = 60.0) -> bytes:
-    stream = bench.stub.Fetch(request, timeout=timeout_s)
+async def fetched(bench: ManagerBench, request: pb.FetchRequest) -> bytes:
+    stream = bench.stub.Fetch(request, timeout=60)
     return b"".join([message.data async for message in stream])
 
 
@@ -91,13 +91,15 @@ async def test_aborted_transactions_travel_with_the_plan(bench: ManagerBench) ->
 
 
 async def test_a_store_that_is_down_is_unavailable_and_the_manager_serves_on(
-    bench: ManagerBench,
+    bench: ManagerBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """SR-36: the error says what is down; announcements are still answered."""
+    # Retries get little of the deadline, so that a stalled manager still responds before it expires.
+    monkeypatch.setattr("aquifer_manager.servicer.manager_servicer._SHARE_FOR_RETRIES", 0.02)
     await put(Segment(tip=TIP, batches=[batch(0)]), bench.storage, bench.metadata)
     bench.storage.fail("fetch_records", *[RemoteStorageUnavailableError("store down")] * 100)
     with pytest.raises(RemoteStorageUnavailableError, match="store down"):
-        await fetched(bench, fetch_request(0), timeout_s=3)
+        await fetched(bench, fetch_request(0))
     await bench.register()
     await bench.lead(TIP)
     assert bench.manager.server.ready

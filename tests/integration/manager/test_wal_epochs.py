@@ -36,13 +36,13 @@ from aquifer_metadata.adapters.postgres.journal.release import release_logs
 from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_rpc.channel import connect
 from fixtures.broker.logs import ManualClock
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.metadata.cluster_calls import create, partition_of, register
 from fixtures.polling import eventually
 from fixtures.storage.key_rings import new_key_ring
 from fixtures.storage.linked_storage import linked_services
 
 COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
-NOBODY = "127.0.0.1:1"
 BATCH = RecordBatch(builders.record_batch(0, 1))
 
 
@@ -74,7 +74,7 @@ class World:
 
     async def own(self):
         """Takes a lease that does not end during a test."""
-        (shard,) = (await self.journal.claim("test", NOBODY)).shards
+        (shard,) = (await self.journal.claim("test", CLOSED_ADDRESS)).shards
         self.lease = Lease(shard.shard, shard.term)
         await self.sql("UPDATE journal_shard SET lease_expires_at = now() + interval '1 hour'")
 
@@ -164,7 +164,7 @@ async def lease(cluster_stub):
 async def world(
     *, services, metadata_dsn, metadata_database, metadata_channel, cluster_stub, lease
 ):
-    await GrpcJournalStore(metadata_channel).claim("test", NOBODY)
+    await GrpcJournalStore(metadata_channel).claim("test", CLOSED_ADDRESS)
     topic = await create(cluster_stub, "orders", num_partitions=2, configs=COORDINATED)
     topic_id = KafkaUuid.parse(topic.topic_id)
     async with connect(services.admin.storage) as storage:
@@ -196,7 +196,7 @@ async def test_a_copy_of_the_store_needs_the_newest_files(world, services, tmp_p
 async def test_a_topic_is_refused_until_a_coordinator_has_run(cluster_stub, metadata_channel):
     refused = await create(cluster_stub, "orders", configs=COORDINATED)
     assert "start the coordinator service" in refused.error_message
-    await GrpcJournalStore(metadata_channel).claim("test", NOBODY)
+    await GrpcJournalStore(metadata_channel).claim("test", CLOSED_ADDRESS)
     assert not (await create(cluster_stub, "orders", configs=COORDINATED)).error_message
 
 
@@ -399,9 +399,9 @@ async def test_status_fails_when_the_database_disagrees_with_itself_or_the_mirro
     shown = (await services.admin.run("status", "--json")).document
     errors = "\n".join(shown["errors"])
     assert "ends at round 0, but the bucket has round 1" in errors
-    assert f"coordinator at {NOBODY}: a log is corrupt" in errors
+    assert f"coordinator at {CLOSED_ADDRESS}: a log is corrupt" in errors
     assert "no log for partitions of orders" in errors
-    assert f"coordinator at {NOBODY}" in shown["down"]
+    assert f"coordinator at {CLOSED_ADDRESS}" in shown["down"]
 
 
 async def test_the_metrics_count_the_files(world, metadata_channel):

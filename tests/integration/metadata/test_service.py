@@ -11,6 +11,7 @@ import pytest
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.schema import check_schema
 from contract.remote_log_metadata.steps import brought_to, found, listed
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.metadata.process import process, running
 from fixtures.otlp import OtlpCollector, SpanNode
 from psycopg import sql
@@ -39,7 +40,7 @@ async def test_a_misspelt_setting_ends_the_start_and_the_password_is_not_shown(
     _, errors = await command.communicate()
     assert command.returncode == 2
     assert b"did you mean AQUIFER_METADATA_DATABASE__POOL_SIZE?" in errors
-    command = await process(DATABASE__DSN="postgresql://u:hunter2@127.0.0.1:1/x")
+    command = await process(DATABASE__DSN=f"postgresql://u:hunter2@{CLOSED_ADDRESS}/x")
     _, errors = await command.communicate()
     assert command.returncode == 1
     assert b"hunter2" not in errors

@@ -73,10 +73,10 @@ async def test_a_consumer_that_stalls_does_not_hold_the_server_past_the_deadline
 
 async def test_with_too_little_time_left_nothing_is_started() -> None:
     servicer = ScriptedStorage(describe=_never)
-    settings = GrpcServerSettings(min_remaining_s=30)
+    settings = GrpcServerSettings(min_remaining_s=120)
     async with talking(servicer, settings=settings) as (stub, _):
         with pytest.raises(DeadlineExceededError, match="not started"):
-            await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest(), deadline_s=10)
+            await call_unary(stub.DescribeSegment, pb.DescribeSegmentRequest(), deadline_s=60)
 
     assert servicer.calls == 0
 

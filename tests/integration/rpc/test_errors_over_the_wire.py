@@ -20,6 +20,7 @@ from aquifer_core.errors import (
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 from fixtures.storage.scripted_storage import ScriptedStorage, collect, talking
 
@@ -152,7 +153,7 @@ async def test_a_handler_that_leaks_a_cancellation_returns_an_internal_error() -
 
 async def test_unreachable_server_is_unavailable() -> None:
     settings = GrpcClientSettings(max_attempts=1)
-    async with connect("127.0.0.1:1", settings=settings) as channel:
+    async with connect(CLOSED_ADDRESS, settings=settings) as channel:
         with pytest.raises(RemoteStorageUnavailableError) as raised:
             await call_unary(
                 channel.unary_unary("/x.Y/Z", lambda _: b"", lambda _: None), None, deadline_s=60

@@ -20,14 +20,14 @@ async def _fails() -> None:
 async def test_a_server_that_serves_is_healthy() -> None:
     async with serving(ScriptedStorage()) as server:
         address = f"127.0.0.1:{server.port}"
-        assert await check(address) is None
-        assert await check(address, service=SERVICE) is None
+        assert await check(address, deadline_s=60) is None
+        assert await check(address, service=SERVICE, deadline_s=60) is None
 
 
 async def test_server_without_dependency_is_unhealthy() -> None:
     async with serving(ScriptedStorage(), probes={"database": _fails}) as server:
         address = f"127.0.0.1:{server.port}"
-        assert await check(address) == f"{address}: NOT_SERVING"
+        assert await check(address, deadline_s=60) == f"{address}: NOT_SERVING"
 
 
 async def test_unknown_service_is_unhealthy() -> None:

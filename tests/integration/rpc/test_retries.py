@@ -18,6 +18,8 @@ from aquifer_core.errors import (
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
+from aquifer_standalone.ports import hold_port
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 from fixtures.storage.scripted_storage import ScriptedStorage, collect, serving, talking
 
@@ -153,7 +155,7 @@ async def test_a_call_goes_to_the_replica_that_is_alive(
 ) -> None:
     async with (
         serving(failing()) as alive,
-        connect(["127.0.0.1:1", f"127.0.0.1:{alive.port}"], settings=quick_retries) as channel,
+        connect([CLOSED_ADDRESS, f"127.0.0.1:{alive.port}"], settings=quick_retries) as channel,
     ):
         stub = pb_grpc.RemoteStorageServiceStub(channel)
         for key in range(8):
@@ -242,15 +244,15 @@ async def test_calls_on_a_closed_channel_are_unavailable() -> None:
 async def test_a_service_that_comes_back_is_found_again(
     quick_retries: GrpcClientSettings,
 ) -> None:
-    async with serving(failing()) as first:
-        port = first.port
-        channel = connect(f"127.0.0.1:{port}", settings=quick_retries)
+    with hold_port() as port:
+        settings = GrpcServerSettings(listen=f"127.0.0.1:{port.number}")
+    async with serving(failing(), settings=settings):
+        channel = connect(settings.listen, settings=quick_retries)
         stub = pb_grpc.RemoteStorageServiceStub(channel)
         await call_unary(stub.DescribeSegment, REQUEST)
     async with channel:
         with pytest.raises(RemoteStorageUnavailableError):
             await call_unary(stub.DescribeSegment, REQUEST)
-        settings = GrpcServerSettings(listen=f"127.0.0.1:{port}")
         async with serving(failing(), settings=settings):
 
             async def answered() -> bool:
@@ -266,24 +268,25 @@ async def test_non_retriable_call_waits_for_reconnect() -> None:
     settings = GrpcClientSettings(
         deadline_s=30.0, reconnect_backoff_min_s=1.0, reconnect_backoff_max_s=1.0
     )
-    async with serving(servicer) as server:
-        address = f"127.0.0.1:{server.port}"
-        async with connect(address, settings=settings) as channel:
-            stub = pb_grpc.RemoteStorageServiceStub(channel)
+    with hold_port() as port:
+        address = f"127.0.0.1:{port.number}"
+    async with (
+        serving(servicer, settings=GrpcServerSettings(listen=address)) as server,
+        connect(address, settings=settings) as channel,
+    ):
+        stub = pb_grpc.RemoteStorageServiceStub(channel)
+        await call_unary(stub.DescribeSegment, REQUEST, retry=False)
+        await server.stop()
+        with pytest.raises(UnavailableError):
             await call_unary(stub.DescribeSegment, REQUEST, retry=False)
-            await server.stop()
-            with pytest.raises(UnavailableError):
-                await call_unary(stub.DescribeSegment, REQUEST, retry=False)
-            async with serving(servicer, settings=GrpcServerSettings(listen=address)):
-                await channel.until_connected()
-                await call_unary(stub.DescribeSegment, REQUEST, retry=False)
+        async with serving(servicer, settings=GrpcServerSettings(listen=address)):
+            await channel.until_connected()
+            await call_unary(stub.DescribeSegment, REQUEST, retry=False)
     assert servicer.calls == 2
 
 
 async def test_the_wait_for_a_connection_ends_without_one() -> None:
-    async with serving(failing()) as server:
-        address = f"127.0.0.1:{server.port}"
-    async with connect(address) as channel:
+    async with connect(CLOSED_ADDRESS) as channel:
         async with asyncio.timeout(60):
             await channel.until_connected()
         stub = pb_grpc.RemoteStorageServiceStub(channel)

@@ -45,7 +45,9 @@ def _server(files: TlsFolder, client_ca_file: Path | None) -> GrpcServerSettings
 
 
 def _client(**files: Path) -> GrpcClientSettings:
-    return GrpcClientSettings(tls=TlsClientSettings.model_validate(files), max_attempts=1)
+    return GrpcClientSettings(
+        tls=TlsClientSettings.model_validate(files), max_attempts=1, connect_timeout_s=60
+    )
 
 
 async def test_a_server_with_a_certificate_is_trusted_by_its_authority(

@@ -52,7 +52,9 @@ class Rotation:
         )
 
     def client_settings(self) -> GrpcClientSettings:
-        return GrpcClientSettings(tls=_client(self.client, LOOK_S), max_attempts=1)
+        return GrpcClientSettings(
+            tls=_client(self.client, LOOK_S), max_attempts=1, connect_timeout_s=DEADLINE_S
+        )
 
 
 def _client(folder: TlsFolder, look_s: float = 3600.0) -> TlsClientSettings:
@@ -86,7 +88,9 @@ async def talking(
 
 async def describe(port: int, tls: TlsClientSettings) -> bool:
     """A call on a connection of its own; whether it was let in."""
-    settings = GrpcClientSettings(tls=tls, max_attempts=1, private_connection=True)
+    settings = GrpcClientSettings(
+        tls=tls, max_attempts=1, private_connection=True, connect_timeout_s=DEADLINE_S
+    )
     async with connect(f"127.0.0.1:{port}", settings=settings) as channel:
         stub = pb_grpc.RemoteStorageServiceStub(channel)
         try:

@@ -10,6 +10,7 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.otlp import OtlpCollector, SpanNode
 
 TRACE_ID = "0af7651916cd43dd8448eb211c80319c"
@@ -23,7 +24,8 @@ async def _process(name: str, script: Path, env: dict[str, str]) -> AsyncIterato
         sys.executable,
         str(script),
         name,
-        env={**os.environ, **env},
+        # Spans that are not exported within the timeout at the exit are lost.
+        env={**os.environ, "AQUIFER_TRACED_TELEMETRY__EXPORT_TIMEOUT_S": "60", **env},
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.DEVNULL,
     )
@@ -128,7 +130,7 @@ async def test_a_collector_that_is_gone_does_not_hold_the_exit(tmp_path: Path) -
     script = tmp_path / "traced.py"
     script.write_text(_SERVICE)
     env = {
-        "AQUIFER_TRACED_TELEMETRY__OTLP_ENDPOINT": "http://127.0.0.1:1",
+        "AQUIFER_TRACED_TELEMETRY__OTLP_ENDPOINT": f"http://{CLOSED_ADDRESS}",
         "AQUIFER_TRACED_TELEMETRY__EXPORT_TIMEOUT_S": "0.5",
     }
     async with (

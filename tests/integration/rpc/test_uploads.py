@@ -17,6 +17,8 @@ from aquifer_core.errors import (
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_upload
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
+from aquifer_standalone.ports import hold_port
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 from fixtures.storage.scripted_storage import ScriptedStorage, serving, talking
 
@@ -64,8 +66,8 @@ async def test_rejection_arrives_while_message_is_in_flight(
 
 
 async def test_private_connection_does_not_inherit_the_backoff_of_another_channel() -> None:
-    async with serving(ScriptedStorage()) as server:
-        address = f"127.0.0.1:{server.port}"
+    with hold_port() as port:
+        address = f"127.0.0.1:{port.number}"
     client = GrpcClientSettings(
         max_attempts=1, reconnect_backoff_min_s=600, reconnect_backoff_max_s=600
     )
@@ -75,7 +77,7 @@ async def test_private_connection_does_not_inherit_the_backoff_of_another_channe
         assert await outcome(stub, messages(3, SMALL_BYTES)) == "RemoteStorageUnavailableError"
         async with talking(
             ScriptedStorage(copy=refusing),
-            client=client,
+            client=client.model_copy(update={"private_connection": True}),
             settings=GrpcServerSettings(listen=address),
         ) as (stub, _):
             assert await outcome(stub, messages(3, SMALL_BYTES)) == "OffsetOutOfRangeError"
@@ -175,7 +177,7 @@ async def test_upload_goes_to_available_replica() -> None:
 
     async with (
         serving(ScriptedStorage(copy=taking)) as server,
-        connect(["127.0.0.1:1", f"127.0.0.1:{server.port}"]) as channel,
+        connect([CLOSED_ADDRESS, f"127.0.0.1:{server.port}"]) as channel,
     ):
         stub = pb_grpc.RemoteStorageServiceStub(channel)
         for key in range(16):

@@ -58,7 +58,7 @@ import structlog
 from aquifer_rpc.process.workers import WorkerProcesses
 
 structlog.configure(logger_factory=structlog.WriteLoggerFactory(file=sys.stderr))
-outcome = WorkerProcesses(2, stop_s=30, silence_s=3).run()
+outcome = WorkerProcesses(2, stop_s=30, silence_s=float(sys.argv[1])).run()
 if isinstance(outcome, int):
     sys.exit(outcome)
 
@@ -78,7 +78,7 @@ from pathlib import Path
 from aquifer_rpc.process import workers
 
 workers._READY_FOR_S = float(sys.argv[1])
-outcome = workers.WorkerProcesses(2, stop_s=1).run()
+outcome = workers.WorkerProcesses(2, stop_s=float(sys.argv[2])).run()
 if isinstance(outcome, int):
     sys.exit(outcome)
 
@@ -197,14 +197,18 @@ async def test_a_taken_port_is_refused(tmp_path: Path) -> None:
 
 @asynccontextmanager
 async def beating(
-    tmp_path: Path,
+    tmp_path: Path, silence_s: float = 600
 ) -> AsyncIterator[tuple[asyncio.subprocess.Process, asyncio.StreamReader, Path]]:
     """A parent of two workers without a server, the process ids of its workers, and its log."""
     script, log = tmp_path / "beating.py", tmp_path / "log"
     script.write_text(BEATING)
     with log.open("wb") as errors:
         process = await asyncio.create_subprocess_exec(
-            sys.executable, str(script), stdout=asyncio.subprocess.PIPE, stderr=errors
+            sys.executable,
+            str(script),
+            str(silence_s),
+            stdout=asyncio.subprocess.PIPE,
+            stderr=errors,
         )
     assert process.stdout is not None
     try:
@@ -218,7 +222,7 @@ async def beating(
 
 async def test_workers_are_not_killed_for_a_pause_of_the_whole_machine(tmp_path: Path) -> None:
     """As in a paused container or a VM migration, no worker could send a heartbeat."""
-    async with beating(tmp_path) as (process, workers, log):
+    async with beating(tmp_path, silence_s=3) as (process, workers, log):
         first, second = int(await workers.readline()), int(await workers.readline())
         everybody = (process.pid, first, second)
         for pid in everybody:
@@ -261,8 +265,10 @@ async def test_all_are_not_ready_once_one(
     def text(name: str) -> str:
         return (tmp_path / name).read_text() if (tmp_path / name).exists() else ""
 
+    # Only a stopped worker uses up this time, and one that is merely slow must not be killed.
+    stop_s = 1 if fault is signal.SIGSTOP else 60
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", REPORTING, str(ready_for_s), cwd=tmp_path
+        sys.executable, "-c", REPORTING, str(ready_for_s), str(stop_s), cwd=tmp_path
     )
     try:
         for worker in range(2):

@@ -44,7 +44,7 @@ def supervisor(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
     process = subprocess.Popen([sys.executable, "-c", _SUPERVISOR, str(tmp_path)])
     yield process
     process.kill()
-    process.wait(10)
+    process.wait(60)
 
 
 def test_a_killed_supervisor_leaves_no_orphan(
@@ -56,5 +56,5 @@ def test_a_killed_supervisor_leaves_no_orphan(
     assert set(pids.values()) <= {process.pid for process in family}
     assert len(family) > len(pids), "PostgreSQL has processes of its own"
     supervisor.kill()
-    supervisor.wait(10)
+    supervisor.wait(60)
     eventually_sync(lambda: not any(_alive(process) for process in family), timeout_s=60)

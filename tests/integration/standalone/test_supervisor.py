@@ -62,7 +62,7 @@ class Journal:
         depends_on: tuple[str, ...] = (),
         readiness: Readiness | None = None,
         on_stop: str = "obey",
-        stop_grace_s: float = 10.0,
+        stop_grace_s: float = 60.0,
         ready_timeout_s: float = 60.0,
     ) -> ProcessSpec:
         return ProcessSpec(

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 
@@ -114,11 +115,7 @@ async def test_a_limit_bounds_the_rate(proxy: TcpProxy) -> None:
 
 
 async def test_a_dead_server_behind_the_proxy_resets_the_client() -> None:
-    listener = await asyncio.start_server(_echo, "127.0.0.1", 0)
-    port = listener.sockets[0].getsockname()[1]
-    listener.close()
-    await listener.wait_closed()
-    async with TcpProxy(port) as proxy:
+    async with TcpProxy(int(CLOSED_ADDRESS.rpartition(":")[2])) as proxy:
         reader, writer = await _connect(proxy)
         async with asyncio.timeout(60):
             with pytest.raises(ConnectionResetError):

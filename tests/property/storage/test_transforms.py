@@ -1,7 +1,7 @@
 """Chunks and index parts round-trip independently, and altered ones are rejected."""
 
 import gzip
-import secrets
+import os
 from typing import Final
 
 import builders
@@ -40,9 +40,7 @@ def made_log(shape: list[tuple[str, CompressionCodec, int]]) -> bytes:
     """Make a log of batches: kind of values, codec of the producer, size of a value."""
     batches = []
     for offset, (kind, codec, size) in enumerate(shape):
-        value = {"text": (TEXT * 600)[:size], "random": secrets.token_bytes(size), "empty": b""}[
-            kind
-        ]
+        value = {"text": (TEXT * 600)[:size], "random": os.urandom(size), "empty": b""}[kind]
         record = Record(offset=100 + offset, timestamp_ms=builders.BASE_TIMESTAMP_MS, value=value)
         compress = gzip.compress if codec is CompressionCodec.GZIP else None
         batches.append(encode_batch([record], codec=codec, compress=compress))
@@ -52,7 +50,7 @@ def made_log(shape: list[tuple[str, CompressionCodec, int]]) -> bytes:
 def transform(codec: str, *, sealed: bool, segment_id: KafkaUuid | None = None) -> SegmentTransform:
     """A transform with a new data key."""
     segment_id = segment_id or KafkaUuid.random()
-    cipher = SegmentCipher(secrets.token_bytes(32), segment_id) if sealed else None
+    cipher = SegmentCipher(os.urandom(32), segment_id) if sealed else None
     return SegmentTransform(segment_id=segment_id, cipher=cipher, codec=codec)
 
 
@@ -154,7 +152,7 @@ def test_encrypted_chunk_is_bound_to_its_location(
     shape: list[tuple[str, CompressionCodec, int]], codec: str
 ) -> None:
     """Swapped chunks, another segment's chunk under the same key, another key, another flag, an index part."""
-    segment_id, data_key = KafkaUuid.random(), secrets.token_bytes(32)
+    segment_id, data_key = KafkaUuid.random(), os.urandom(32)
     using = SegmentTransform(
         segment_id=segment_id, cipher=SegmentCipher(data_key, segment_id), codec=codec
     )
@@ -233,7 +231,7 @@ def test_incompressible_data_is_stored_raw(
 def test_compression_sample_spans_the_whole_chunk(share: float) -> None:
     """Text that follows random bytes is found, and random bytes are given up early."""
     size = 2_000_000
-    random_bytes = secrets.token_bytes(int(size * (1 - share)))
+    random_bytes = os.urandom(int(size * (1 - share)))
     text = TEXT * (int(size * share) // len(TEXT))
     data = random_bytes + text
     pieces = [memoryview(data)[start : start + 300_000] for start in range(0, len(data), 300_000)]

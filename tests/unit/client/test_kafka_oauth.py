@@ -13,6 +13,7 @@ from aquifer_client.kafka_security import librdkafka_security, security_argument
 from aquifer_core import __version__
 from aquifer_core.errors import InvalidConfigurationError, UnauthenticatedError, UnavailableError
 from fixtures.clients.tokens import SigningKey
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.http_stub import http_stub
 
 SECRET = "Tr0ub+4dor"
@@ -145,7 +146,7 @@ async def test_a_silent_or_absent_provider_is_unavailable():
             await source(url).token(0.1)
         done.set()
     with pytest.raises(UnavailableError, match="Connection refused"):
-        await source("http://127.0.0.1:1").token()
+        await source(f"http://{CLOSED_ADDRESS}").token()
 
 
 async def test_the_jaas_options_name_the_providers_authority(tls_authority):

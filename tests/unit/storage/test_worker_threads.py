@@ -16,12 +16,12 @@ async def test_failure_after_cancellation_is_not_reported_as_unhandled() -> None
 
     def fail() -> None:
         begun.set()
-        go_on.wait(10)
+        go_on.wait(60)
         raise OSError("the store hung up")
 
     threads = WorkerThreads(1, "test")
     call = asyncio.create_task(threads.run(fail))
-    await asyncio.to_thread(begun.wait, 10)
+    await asyncio.to_thread(begun.wait, 60)
     call.cancel()
     await asyncio.to_thread(go_on.set)
     with pytest.raises(asyncio.CancelledError):

@@ -23,6 +23,7 @@ from aquifer_metadata.adapters.postgres.remote_log.lookups import (
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 from contract.remote_log_metadata.steps import brought_to, found, listed, move
+from fixtures.closed_port import CLOSED_ADDRESS
 from sqlalchemy import text
 
 DELETING = RemoteLogSegmentState.DELETE_SEGMENT_STARTED
@@ -259,7 +260,7 @@ async def test_a_database_that_does_not_respond_is_unavailable_and_never_empty(
 ) -> None:
     partition = builders.topic_id_partition()
     options = DatabaseOptions(
-        dsn="postgresql://nobody@127.0.0.1:1/none", attempts=2, retry_after_ms=321
+        dsn=f"postgresql://nobody@{CLOSED_ADDRESS}/none", attempts=2, retry_after_ms=321
     )
     async with Database(options) as database:
         rlmm = manager(database, ChangeSignal(database))

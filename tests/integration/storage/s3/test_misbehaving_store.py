@@ -39,7 +39,13 @@ TRANSIENT = {
 
 @pytest.fixture
 def store(behind_proxy: Callable[..., S3ObjectStore]) -> S3ObjectStore:
-    """The real store behind the proxy, with short times."""
+    """The real store behind the proxy. It waits for slow responses, as a request that it gave up could take effect later."""
+    return behind_proxy(read_timeout_s=60, retry_timeout_s=6)
+
+
+@pytest.fixture
+def hasty(behind_proxy: Callable[..., S3ObjectStore]) -> S3ObjectStore:
+    """The same for tests of the read timeout."""
     return behind_proxy(read_timeout_s=2, retry_timeout_s=6)
 
 
@@ -64,13 +70,15 @@ def storage(store: S3ObjectStore) -> RemoteStorage:
     ],
 )
 async def test_a_segment_lives_through_a_transient_fault_of_every_operation(
-    storage: RemoteStorage,
     store: S3ObjectStore,
+    hasty: S3ObjectStore,
     faulty_s3: FaultyS3,
     operation: str,
     fault: Fault,
 ) -> None:
     """A lost response to a completion, put or deletion is recovered."""
+    store = hasty if fault.hang else store
+    storage = RemoteStorage(store, options=OPTIONS, writer_version="1")
     faulty_s3.fail(operation, fault=fault, times=1)
     segment = builders.segment(LOG)
     metadata = await copied(storage, segment)
@@ -101,21 +109,21 @@ async def test_truncated_body_is_resumed(
     assert await joined(storage.fetch_log_segment(metadata, 0)) == LOG
 
 
-async def test_a_slow_body_is_read_to_its_end(store: S3ObjectStore, faulty_s3: FaultyS3) -> None:
+async def test_a_slow_body_is_read_to_its_end(hasty: S3ObjectStore, faulty_s3: FaultyS3) -> None:
     """The timeout applies to inactivity, not to total duration."""
-    await store.put("key", LOG)
+    await hasty.put("key", LOG)
     faulty_s3.fail("get_object", fault=Fault(slow_s=0.1))
-    assert await store.get("key") == LOG
-    assert store.totals.requests["get_object"] == 1
+    assert await hasty.get("key") == LOG
+    assert hasty.totals.requests["get_object"] == 1
 
 
 async def test_a_body_that_is_silent_too_long_is_asked_for_again(
-    store: S3ObjectStore, faulty_s3: FaultyS3
+    hasty: S3ObjectStore, faulty_s3: FaultyS3
 ) -> None:
-    await store.put("key", LOG)
+    await hasty.put("key", LOG)
     faulty_s3.fail("get_object", fault=Fault(slow_s=5), times=1)
-    assert await store.get("key") == LOG
-    assert store.totals.requests["get_object"] == 2
+    assert await hasty.get("key") == LOG
+    assert hasty.totals.requests["get_object"] == 2
 
 
 @pytest.mark.parametrize(

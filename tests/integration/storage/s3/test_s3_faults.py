@@ -16,6 +16,7 @@ from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.domain.options import MIB, StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from contract.remote_storage_manager import copied, joined
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from fixtures.storage.object_store import S3Endpoint
@@ -80,14 +81,14 @@ def scripted(statuses: list[int]) -> Iterator[ScriptedStore]:
 
 
 def options(endpoint: str, *, bucket: str = "bucket", retry_timeout_s: float = 30) -> S3Options:
-    """Options with short times."""
+    """Options with which a stall causes no further request."""
     return S3Options(
         endpoint=endpoint,
         bucket=bucket,
         access_key="a",
         secret_key="s",
-        connect_timeout_s=10,
-        read_timeout_s=10,
+        connect_timeout_s=60,
+        read_timeout_s=60,
         retry_timeout_s=retry_timeout_s,
     )
 
@@ -123,7 +124,7 @@ async def test_refused_credentials_are_not_tried_again() -> None:
 
 
 async def test_unreachable_store_is_reported_as_unavailable() -> None:
-    store = S3ObjectStore(options("127.0.0.1:1", retry_timeout_s=0.2))
+    store = S3ObjectStore(options(CLOSED_ADDRESS, retry_timeout_s=0.2))
     with pytest.raises(RemoteStorageUnavailableError, match="is unreachable"):
         await store.get("key")
     await store.close()
@@ -163,6 +164,21 @@ def behind(proxy: TcpProxy, server: S3Endpoint, bucket: str, **times_s: float) -
         secret_key=server.secret_key,
         **times_s,
     )
+
+
+def held_back(segment: builders.BuiltSegment, may_end: asyncio.Event) -> builders.BuiltSegment:
+    """The log stalls after three parts, so that its copy cannot finish before the test interrupts it."""
+
+    class Held(builders.BytesLogSource):
+        async def chunks(self) -> AsyncIterator[bytes | memoryview]:
+            sent = 0
+            async for piece in super().chunks():
+                yield piece
+                sent += len(piece)
+                if sent > 3 * OPTIONS.part_size_bytes:
+                    await may_end.wait()
+
+    return segment.with_data(log_segment=Held(data=segment.log))
 
 
 def bucket_content(s3_server: S3Endpoint, bucket: str) -> list[str]:
@@ -240,7 +256,7 @@ async def test_a_copy_that_fails_leaves_nothing_in_the_bucket(
     with pytest.raises(ConnectionResetError):
         await copied(storage, segment.with_data(log_segment=Failing(data=log)))
     assert bucket_content(s3_server, bucket) == []
-    copy = asyncio.create_task(copied(storage, segment))
+    copy = asyncio.create_task(copied(storage, held_back(segment, asyncio.Event())))
     await eventually(lambda: store.totals.requests["upload_part"] >= 4)
     copy.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -249,20 +265,24 @@ async def test_a_copy_that_fails_leaves_nothing_in_the_bucket(
 
 
 async def test_leftovers_of_copy_during_outage_are_deleted_with_segment(
-    hasty: S3ObjectStore, proxy: TcpProxy, s3_server: S3Endpoint, bucket: str
+    proxy: TcpProxy, s3_server: S3Endpoint, bucket: str
 ) -> None:
-    storage = RemoteStorage(hasty, options=OPTIONS, writer_version="1")
+    store = S3ObjectStore(behind(proxy, s3_server, bucket, retry_timeout_s=4))
+    storage = RemoteStorage(store, options=OPTIONS, writer_version="1")
     log = builders.renumbered_log(24 * MIB, builders.record_batch(100, 16, 8_000), 100)
     segment = builders.segment(log)
-    copy = asyncio.create_task(copied(storage, segment))
-    await eventually(lambda: hasty.totals.requests["upload_part"] >= 2)
+    is_refused = asyncio.Event()
+    copy = asyncio.create_task(copied(storage, held_back(segment, is_refused)))
+    await eventually(lambda: store.totals.requests["upload_part"] >= 2)
     await proxy.refuse()
+    is_refused.set()
     with pytest.raises(RemoteStorageUnavailableError):
         await copy
     assert bucket_content(s3_server, bucket) != []
     proxy.resume()
     await storage.delete_log_segment_data(segment.metadata)
     assert bucket_content(s3_server, bucket) == []
+    await store.close()
 
 
 async def test_a_missing_bucket_is_not_a_missing_segment(

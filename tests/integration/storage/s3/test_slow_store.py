@@ -17,19 +17,20 @@ from fixtures.broker.tiered_broker import TieredBroker, fill
 from fixtures.polling import eventually
 from fixtures.storage.hooked_object_store import HookedObjectStore
 
-LATENCY_S = 2.0
 WAIT_S = 0.5
 """`remote.fetch.max.wait.ms` by default."""
 
 
 class SlowReads:
-    """Every request that reads takes long, once `latency_s` is set."""
+    """While `is_on`, every request that reads outlasts three fetches, however long the machine takes for them."""
 
-    latency_s = 0.0
+    is_on = False
+    given_up = 0
 
     async def before(self, operation: str, key: str) -> None:
         if operation in ("get", "read"):
-            await asyncio.sleep(self.latency_s)
+            goal = self.given_up + 3
+            await eventually(lambda: not self.is_on or self.given_up >= goal)
 
 
 @pytest.fixture
@@ -85,16 +86,17 @@ async def test_a_reader_progresses_though_each_request_takes_longer_than_it_wait
     await fill(hosted, 1)
     await tiered.copied(hosted, 9)
     await eventually(lambda: hosted.log.local_log_start_offset >= 10, timeout_s=60)
-    slow.latency_s = LATENCY_S
+    slow.is_on = True
     before = objects.count("read", ".log")
-    offset, given_up, offsets = 0, 0, []
+    offset, offsets = 0, []
     async with asyncio.timeout(120):
         while offset < 10:
             records = await fetched(tiered, hosted, offset)
-            given_up += not records
+            slow.given_up += not records
             for batch in iter_batches(records):
                 offsets.append(batch.base_offset)
                 offset = batch.next_offset
+    slow.is_on = False
     assert offsets == list(range(0, 10, 2))
-    assert given_up >= 2, "a request takes as long as several waits"
+    assert slow.given_up >= 2, "a request takes as long as several waits"
     assert objects.count("read", ".log") - before == 1, "the chunk was asked for once"

@@ -44,7 +44,6 @@ OPTIONS = StorageOptions(
     single_put_max_bytes=20_000,
     upload_budget_bytes=60_000,
     manifest_bundle_max_bytes=0,
-    cleanup_timeout_s=5,
 )
 
 

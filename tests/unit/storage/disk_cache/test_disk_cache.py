@@ -196,7 +196,8 @@ async def test_hanging_disk_does_not_block(tmp_path: Path) -> None:
     async with asyncio.timeout(120):
         assert await cache.get(stuck) is None
         assert await cache.get(other) is None  # it rests
-        os.close(os.open(path, os.O_WRONLY | os.O_NONBLOCK))
+        # This fails until the cache's thread has reached the FIFO.
+        os.close(await eventually(lambda: os.open(path, os.O_WRONLY | os.O_NONBLOCK)))
         cache.put(ChunkKey(ONE, 2), b"2")
         await cache.forget(ONE)
         await cache.close()
