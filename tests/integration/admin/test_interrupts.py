@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
+from fixtures.closed_port import CLOSED_ADDRESS
 
 
 @asynccontextmanager
@@ -88,7 +89,7 @@ async def test_interrupt_at_confirmation_prompt_exits_at_once() -> None:
     ours, theirs = pty.openpty()
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "aquifer_admin", "topics", "delete", "orders"),
-        *("--metadata", "127.0.0.1:1"),
+        *("--metadata", CLOSED_ADDRESS),
         stdin=theirs,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,

@@ -6,13 +6,14 @@ import sys
 from pathlib import Path
 
 import pytest
+from fixtures.closed_port import CLOSED_ADDRESS
 
 _FULL = Path("/dev/full")
 
 
 async def status(stdout: int, *options: str) -> tuple[int | None, str]:
     """Exit code and standard error of `aquifer status` with no service running."""
-    nobody = [f"--{role}=127.0.0.1:1" for role in ("metadata", "manager", "storage")]
+    nobody = [f"--{role}={CLOSED_ADDRESS}" for role in ("metadata", "manager", "storage")]
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "aquifer_admin", "status", *nobody, *options),
         stdout=stdout,

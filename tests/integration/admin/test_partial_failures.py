@@ -26,12 +26,14 @@ from aquifer_core.errors import (
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcServerSettings
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.stack.admin_command import AdminCommand
 
 FINISHED = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
 DELETING = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_STARTED
 TOPIC_ID = str(KafkaUuid.random())
 IDS = [str(KafkaUuid.random()) for _ in range(3)]
+CLOSED_PORT = int(CLOSED_ADDRESS.split(":")[1])
 """Of the segment of each partition."""
 
 if TYPE_CHECKING:
@@ -60,7 +62,9 @@ class Troubled(_Cluster, _Manager, _Metadata, _Storage):
         topic = cluster_pb2.Topic(name="orders", topic_id=TOPIC_ID, partitions=partitions)
         brokers = [
             cluster_pb2.Broker(
-                broker_id=number, alive=True, endpoints=[cluster_pb2.Endpoint(host=host, port=1)]
+                broker_id=number,
+                alive=True,
+                endpoints=[cluster_pb2.Endpoint(host=host, port=CLOSED_PORT)],
             )
             for number, host in enumerate(self.hosts)
         ]
@@ -225,7 +229,7 @@ async def test_a_segment_that_the_store_has_lost_is_a_failure(command: str) -> N
 async def test_status_without_manager_shows_unknown_not_zero() -> None:
     """Monitoring must not see zero lag while the manager is unavailable."""
     async with serving(Troubled(InternalError("never met"))) as admin:
-        outcome = await replace(admin, manager="127.0.0.1:1").run("status", "--json")
+        outcome = await replace(admin, manager=CLOSED_ADDRESS).run("status", "--json")
     assert outcome.code == 1
     totals = outcome.document["partitions"]
     assert (totals["topics"], totals["partitions"], totals["leaderless_partitions"]) == (1, 3, 0)
@@ -241,4 +245,4 @@ async def test_a_broker_that_names_no_host_hides_nothing_of_the_others() -> None
     assert outcome.code == 1, outcome.err
     brokers = outcome.document["brokers"]
     assert [each["kafka_reachable"] for each in brokers] == [False] * 3
-    assert brokers[1]["error"].startswith("kafka..example:1: ")
+    assert brokers[1]["error"].startswith(f"kafka..example:{CLOSED_PORT}: ")

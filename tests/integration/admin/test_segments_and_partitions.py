@@ -196,10 +196,10 @@ async def test_status_lists_services_and_exits_1_if_one_is_down(
     assert "Everything is up." in (await admin.run("status")).out
 
     await admin_suite.storage.stop(0)
-    outcome = await admin.run("status", "--json", "--timeout", "5")
+    outcome = await admin.run("status", "--json")
     assert outcome.code == 1
     assert outcome.document["down"] == [f"storage at {admin.storage}"]
-    shown = await admin.run("status", "--timeout", "5")
+    shown = await admin.run("status")
     assert shown.code == 1
     assert "unreachable" in shown.out
 

@@ -9,6 +9,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.stack.admin_command import AdminCommand
 
@@ -23,11 +24,12 @@ async def metadata_server(metadata_dsn: str) -> AsyncIterator[GrpcServer]:
 @pytest.fixture
 async def admin(metadata_server: GrpcServer, cluster_stub: Any) -> AdminCommand:
     """The command on a cluster with two brokers."""
+    host, port = CLOSED_ADDRESS.split(":")
     for broker_id in (1, 2):
         broker = pb.Broker(
             broker_id=broker_id,
             incarnation=str(KafkaUuid.random()),
-            endpoints=[pb.Endpoint(listener="PLAINTEXT", host="127.0.0.1", port=1)],
+            endpoints=[pb.Endpoint(listener="PLAINTEXT", host=host, port=int(port))],
             log_dirs=[str(KafkaUuid.random())],
         )
         await call_unary(cluster_stub.RegisterBroker, pb.RegisterBrokerRequest(broker=broker))

@@ -17,12 +17,12 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.server.lifecycle import GrpcServer
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 from fixtures.broker.logs import client_batch
+from fixtures.broker.own_ports import OwnPorts
 from fixtures.broker.process import running, wire, write_properties
 from fixtures.clients.kafka_clients import consume, create_topic, in_thread, poll_messages, produce
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.metadata.cluster_calls import fence
 from fixtures.metadata.metadata_service import metadata_settings
-from fixtures.metadata.process import free_addresses
 from fixtures.metadata.process import running as running_metadata
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually, eventually_sync
@@ -151,7 +151,8 @@ async def test_a_killed_broker_comes_back_with_what_it_had_acknowledged(
 @pytest.fixture
 async def metadata_address(database_dsn: str) -> AsyncIterator[str]:
     """The metadata service as a process, which outlives the watches of many brokers."""
-    (address,) = free_addresses(1)
+    ports = OwnPorts()
+    address = ports.new_address()
     async with running_metadata(database_dsn, GRPC__LISTEN=address):
         yield address
 
@@ -305,7 +306,7 @@ async def test_more_replicas_than_brokers_are_rejected(
             admin.create_topics([NewTopic("wide", 1, replica_assignment=[[1, 2]])])["wide"],
             admin.create_partitions([NewPartitions("orders", 2, [[1, 2]])])["orders"],
         ]
-        return [future.exception(10).args[0] for future in futures]
+        return [future.exception(WAIT_S).args[0] for future in futures]
 
     async with running(properties) as broker:
         errors = await in_thread(refused, await broker.address())

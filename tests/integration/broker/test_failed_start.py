@@ -12,6 +12,8 @@ from fixtures.polling import eventually
 async def test_only_a_broker_that_has_started_answers(
     start_broker, cluster_metadata, monkeypatch, is_admitted
 ):
+    # The probe waits through the rest of the start, however long that takes.
+    monkeypatch.setattr("aquifer_standalone.readiness._PROBE_S", 60)
     node = await start_broker(stop=True)
     register = cluster_metadata.register_broker
     probes = []

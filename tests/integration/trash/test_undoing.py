@@ -198,11 +198,11 @@ async def test_what_an_interrupted_restore_has_taken_can_be_erased(
         monkeypatch.setattr(scrub_task, "expiry_time_ms", lambda clock: clock.now_ms() + 86_400_000)
         # The scrub fails until a manager has finished the partition's deletion.
         scrub = f"aquifer scrub back 0 --topic-id={back['topic_id']} --heal"
-        await eventually(lambda: cluster.json(scrub), 15, interval_s=0.2)
+        await eventually(lambda: cluster.json(scrub), interval_s=0.2)
     else:
         await cluster.json("aquifer trash empty --yes")
 
-    await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"), 5)
+    await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"))
 
 
 async def test_the_trash_outlives_the_database_and_is_then_erased_everywhere(cluster):

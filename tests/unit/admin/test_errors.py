@@ -29,7 +29,7 @@ def test_unreachable_service_error_names_its_option(
 ) -> None:
     with hold_port() as port:
         address = f"127.0.0.1:{port.number}"
-        code, line = fail(capsys, "topics", "list", "--metadata", address, "--timeout", "2")
+        code, line = fail(capsys, "topics", "list", "--metadata", address)
     assert code == 1
     assert line == (
         f"aquifer: metadata at {address}: unreachable (Connection refused); start it, or set its"

@@ -7,6 +7,7 @@ import sys
 import pytest
 import typer
 from aquifer_admin import catalog, cli
+from fixtures.closed_port import CLOSED_ADDRESS
 
 HEAVY = {"grpc", "pydantic", "opentelemetry", "confluent_kafka", "aiohttp", "kio", "hypothesis"}
 MAIN = "\nfrom aquifer_admin.__main__ import main; main()"
@@ -32,11 +33,11 @@ def run(prelude, line, **options):
         ("--help", HEAVY),
         ("--version", HEAVY),
         ("status --help", {"confluent_kafka", "aiohttp", "kio"}),
-        ("groups list --bootstrap-server 127.0.0.1:1 --timeout 1", {"hypothesis"}),
+        ("groups list --bootstrap-server {closed} --timeout 1", {"hypothesis"}),
     ],
 )
 def test_a_command_line_loads_nothing_that_it_does_not_need(tmp_path, line, unwanted):
-    ended = run(LIST_MODULES, line, cwd=tmp_path)
+    ended = run(LIST_MODULES, line.format(closed=CLOSED_ADDRESS), cwd=tmp_path)
 
     loaded = set(ended.stderr.split())
     assert ended.returncode == int(line.startswith("groups"))

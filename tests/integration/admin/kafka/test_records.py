@@ -17,6 +17,7 @@ from fixtures.broker.node import bootstrap
 from fixtures.clients.kafka_clients import consume, create_topic, in_thread, produce
 from fixtures.clients.kafka_security import User, acl, client_properties, secure_properties
 from fixtures.clients.wire_topic import WireTopic
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 
@@ -166,7 +167,7 @@ async def test_what_is_missing_is_named_and_not_created(aquifer, broker):
     await create(broker)
     assert "has no partition 1" in await aquifer.error("consume", "t", "--partition", 1)
     assert "nonsense" in await aquifer.error("produce", "t", "--property", "nonsense=1")
-    assert "unreachable" in await aquifer.error("consume", "t", "--bootstrap", "127.0.0.1:1")
+    assert "unreachable" in await aquifer.error("consume", "t", "--bootstrap", CLOSED_ADDRESS)
 
 
 async def test_where_a_read_starts(aquifer, broker):

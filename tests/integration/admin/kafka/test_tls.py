@@ -9,6 +9,7 @@ from aquifer_admin.kafka.settings import Security
 from confluent_kafka import Producer
 from fixtures.clients.kafka_clients import create_topic, in_thread
 from fixtures.clients.key_stores import PASSWORD, encrypted_key, key_store, trust_store
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 from fixtures.programs import require_program
 from fixtures.tls_authority import Authority, Pair, TlsFolder
@@ -77,7 +78,7 @@ async def test_mutual_tls_with_each_kind_of_store(piped_command, start_broker, t
     assert "not trusted" in await aquifer.error("consume", "t", *untrusted)
     # It gets past Kafka, to the metadata service.
     assert "metadata at" in await aquifer.error(
-        "metadata", "export", *jks, "--metadata=127.0.0.1:1"
+        "metadata", "export", *jks, f"--metadata={CLOSED_ADDRESS}"
     )
 
 

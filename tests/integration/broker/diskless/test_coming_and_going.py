@@ -29,6 +29,7 @@ from fixtures.broker.coordinated_cluster import running_coordinated_cluster
 from fixtures.broker.listener import busy_count
 from fixtures.broker.logs import client_batch
 from fixtures.clients.wire_topic import WireTopic
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.kafka_wire import KafkaWire
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
@@ -255,7 +256,8 @@ async def test_a_producer_is_told_once_its_zone_has_a_broker(cluster):
 async def test_only_a_dead_stateless_broker_at_the_same_address_is_replaced(cluster):
     a, b = cluster.nodes.values()
     metadata, living = a.services.metadata, a.view.brokers[b.config.node_id]
-    client = Endpoint(listener="PLAINTEXT", host="127.0.0.1", port=1)
+    host, port = CLOSED_ADDRESS.split(":")
+    client = Endpoint(listener="PLAINTEXT", host=host, port=int(port))
     closed = replace(client, listener=INTER_BROKER_ENDPOINT)
     others = {
         "dead": ((client, closed), STATELESS_FEATURES),

@@ -95,9 +95,6 @@ class Topic:
 
     async def create(self, partitions=1, **configs):
         await self._cluster.create_topic(self.name, partitions, **configs)
-        await eventually(
-            lambda: all(each.view.topic(self.name) for each in self._cluster.nodes.values())
-        )
         await eventually(lambda: self.copy(self.home).is_leader)
         return await self.at(self.home), await self.at(self.guest)
 
@@ -376,11 +373,13 @@ async def test_delete_records_reaches_every_copy_and_may_cut_a_batch(cluster, to
     assert await offset(home, EARLIEST) == 8
 
 
-async def test_delete_records_is_refused_unless_the_policy_deletes(topic):
+async def test_delete_records_is_refused_unless_the_policy_deletes(cluster, topic):
     home, guest = await topic.create()
     await write(home, 2)
     await topic.alter(**{"cleanup.policy": "compact"})
     await eventually(lambda: topic.copy(topic.home).log.config.compact)
+    view = cluster.nodes[topic.guest].view
+    await eventually(lambda: view.topic(topic.name).configs["cleanup.policy"] == "compact")
     for at in (home, guest):
         refused = await settled(partial(at.delete_records, 1))
         assert refused.error_code is ErrorCode.policy_violation

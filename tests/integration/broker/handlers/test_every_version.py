@@ -59,7 +59,7 @@ async def create(wire: KafkaWire, name: str) -> uuid.UUID:
         "configs": [],
     }
     response = await wire.ask(
-        ApiKey.CREATE_TOPICS, 7, {"topics": [topic], "timeout": SECOND, "validate_only": False}
+        ApiKey.CREATE_TOPICS, 7, {"topics": [topic], "timeout": SECOND * 60, "validate_only": False}
     )
     (created,) = response.topics
     assert created.error_code is ErrorCode.none

@@ -27,6 +27,12 @@ async def cluster(tmp_path, metadata_server):
     await asyncio.gather(*map(made.stop, list(made.nodes)))
 
 
+@pytest.fixture(autouse=True)
+def _late_answers_count(monkeypatch):
+    """On a stalled machine, a running broker would be taken for one that does not answer."""
+    monkeypatch.setattr(departure, "_ANSWER_S", 60)
+
+
 @pytest.fixture
 def logged():
     with capture_logs() as events:

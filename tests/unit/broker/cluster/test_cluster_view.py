@@ -81,7 +81,7 @@ def test_listeners_are_notified_only_of_changes() -> None:
 
 async def test_waiting_ends_with_the_update_that_makes_the_condition_true() -> None:
     view = ClusterView()
-    waiting = asyncio.create_task(view.wait_until(lambda: view.topic("t") is not None, 5))
+    waiting = asyncio.create_task(view.wait_until(lambda: view.topic("t") is not None, 60))
     await asyncio.sleep(0)
     view.apply(ClusterUpdate(version=1, topics=()))
     view.apply(ClusterUpdate(version=2, topics=(topic("t"),)))

@@ -84,6 +84,7 @@ async def test_connections_before_tls_take_little_memory_and_end_with_the_listen
             tracemalloc.stop()
         assert held_bytes < 100 * 10_000
         (await net.connect(server)).writer.write(b"\x16")
+        await eventually(lambda: connection_count(server) == 101)
         await asyncio.sleep(0.01)
         await server.__aexit__()
         assert connection_count(server) == 0

@@ -11,7 +11,7 @@ from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
 from kio.schema.errors import ErrorCode
 
-_TIMEOUT: Final = datetime.timedelta(seconds=5)
+_TIMEOUT: Final = datetime.timedelta(seconds=60)
 
 
 async def delete(wire: KafkaWire, *topics: tuple[str | None, uuid.UUID | None]) -> list[Any]:

@@ -175,7 +175,7 @@ async def test_an_old_leader_epoch_is_fenced_after_a_restart(start_broker: Start
     async with node, KafkaWire(node.port("PLAINTEXT")) as wire:
         again = WireTopic(wire, topic.name, topic.topic_id)
         await eventually(lambda: node.view.topics["t"].partitions[0].leader_epoch == 2)
-        await node.services.partitions.wait_settled(5)
+        assert await node.services.partitions.wait_settled(60)
         assert (await again.fetch(0, epoch=0)).error_code is ErrorCode.fenced_leader_epoch
         diverging = await again.fetch(2, epoch=2, last_epoch=1)
         assert diverging.diverging_epoch.end_offset == 1

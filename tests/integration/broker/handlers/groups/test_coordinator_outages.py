@@ -48,7 +48,14 @@ async def test_error_codes(broker, cluster_metadata, monkeypatch, failure):
     assert (await ask(broker, ApiKey.CONSUMER_GROUP_HEARTBEAT, 1)).error_code is NOT_AVAILABLE
 
 
-async def test_offset_fetch_is_retriable_while_no_broker_has_a_lease(broker, cluster_metadata):
+async def test_offset_fetch_is_retriable_while_no_broker_has_a_lease(
+    broker, cluster_metadata, monkeypatch
+):
+    async def refuse(_):
+        raise UnavailableError("down")
+
+    # The broker's next heartbeat would otherwise make it register again.
+    monkeypatch.setattr(cluster_metadata, "register_broker", refuse)
     await in_thread(create_topic, bootstrap(broker), "t")
     await cluster_metadata.expire(1)
     await eventually(lambda: not broker.view.live_brokers())
