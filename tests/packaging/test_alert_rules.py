@@ -4,7 +4,6 @@ import json
 import re
 import subprocess
 
-import pytest
 import yaml
 from fixtures.deployment.members import ROOT
 from fixtures.programs import require_program
@@ -128,17 +127,21 @@ def test_every_alert_carries_its_remedy_and_links_to_pages_that_exist():
             assert (ROOT / page).is_file()
 
 
-@pytest.mark.parametrize(("alert", "changes"), CASES)
-def test_exactly_the_expected_alert_fires(tmp_path, alert, changes):
+def promtool_test(alert, changes):
     firing = {
         "expr": 'group by (alertname) (ALERTS{alertstate="firing"})',
         "eval_time": "40m",
         "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else [],
     }
     series = [{"series": name, "values": values} for name, values in (HEALTHY | changes).items()]
-    test = {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+    name = f"{alert} for {changes}"
+    return {"name": name, "interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+
+
+def test_exactly_the_expected_alert_fires(tmp_path):
+    tests = [promtool_test(*case) for case in CASES]
     file = tmp_path / "test.yml"
-    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
     done = subprocess.run(
         [require_program("promtool"), "test", "rules", file],
         capture_output=True,

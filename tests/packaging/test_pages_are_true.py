@@ -133,10 +133,7 @@ def test_its_variables_are_settings(page: Path) -> None:
 @cache
 def _command(*names: str) -> Any:
     """A command or group of `aquifer`, as typer makes them."""
-    found: Any = typer.main.get_command(app)
-    for name in names:
-        found = found.commands[name]
-    return found
+    return _command(*names[:-1]).commands[names[-1]] if names else typer.main.get_command(app)
 
 
 def _commands_below(name: str) -> list[str]:
