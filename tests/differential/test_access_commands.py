@@ -39,6 +39,7 @@ from fixtures.clients.kafka_security import (
 from fixtures.clients.openid_provider import CLIENT_SECRETS
 from fixtures.clients.random_acls import NAMES, random_acl
 from fixtures.clients.tokens import AUDIENCE
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 
 OAUTH = "org.apache.kafka.common.security.oauthbearer.OAuthBearer"
@@ -437,7 +438,7 @@ async def oauth(site):
 
     provider.configure(audience=AUDIENCE)
     # It gets past Kafka, to the metadata service.
-    assert "metadata at" in await site.error("metadata export --metadata=127.0.0.1:1", admin)
+    assert "metadata at" in await site.error(f"metadata export --metadata={CLOSED_ADDRESS}", admin)
 
     provider.configure(lifetime_s=4)
     lines = aquifer.pipe()

@@ -8,6 +8,7 @@ from asyncio.subprocess import PIPE
 from pathlib import Path
 
 import pytest
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.forking.processes import forked
 from fixtures.polling import eventually
 from fixtures.stack.suite import E2E_GROUP, RunningSuite
@@ -19,10 +20,10 @@ METADATA = "remote.log.metadata.manager.class.name"
 TIERED = {
     "remote.log.storage.enable": "true",
     STORAGE: "aquifer_client.GrpcRemoteStorageManager",
-    "remote.log.storage.endpoints": "127.0.0.1:1",
+    "remote.log.storage.endpoints": CLOSED_ADDRESS,
     METADATA: "aquifer_client.GrpcRemoteLogMetadataManager",
-    "remote.log.metadata.endpoints": "127.0.0.1:1",
-    "aquifer.manager.endpoints": "127.0.0.1:1",
+    "remote.log.metadata.endpoints": CLOSED_ADDRESS,
+    "aquifer.manager.endpoints": CLOSED_ADDRESS,
 }
 PLUGIN = """
 import json, pathlib
@@ -71,7 +72,7 @@ def broker_argv(folder: Path, changes: dict[str, str | None], **more: str) -> li
         "node.id": "77",
         "listeners": "PLAINTEXT://127.0.0.1:0",
         "log.dirs": str(folder / "logs"),
-        "aquifer.metadata.endpoints": "127.0.0.1:1",
+        "aquifer.metadata.endpoints": CLOSED_ADDRESS,
         **TIERED,
         **more,
         **changes,
@@ -144,8 +145,8 @@ async def test_a_manager_refuses_in_one_line(
 ) -> None:
     """As brokers do (SR-2, SR-3, SR-6, SR-7, SR-8, SR-9)."""
     defaults = {
-        "STORAGE__ENDPOINTS": "127.0.0.1:1",
-        "METADATA__ENDPOINTS": "127.0.0.1:1",
+        "STORAGE__ENDPOINTS": CLOSED_ADDRESS,
+        "METADATA__ENDPOINTS": CLOSED_ADDRESS,
         "DATA_DIR": str(tmp_path),
     }
     variables = {f"AQUIFER_MANAGER_{key}": value for key, value in (defaults | env).items()}

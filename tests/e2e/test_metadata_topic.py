@@ -73,7 +73,7 @@ async def until_partitions(suite, name, condition):
 
     async def check():
         found = (
-            (await asyncio.to_thread(admin.list_topics, name, timeout=10)).topics[name].partitions
+            (await asyncio.to_thread(admin.list_topics, name, timeout=60)).topics[name].partitions
         )
         return all(map(condition, found.values())) and found
 

@@ -112,7 +112,6 @@ async def test_new_partitions_are_tiered_like_the_old_ones(kafka_topics: MakeKaf
     topic = await kafka_topics(assignment=((1, 2),))
     acked = {0: await topic.produce(records_of(3))}
     await topic.until_offsets(local_start=2, tiered=1)
-    # Each broker leads a new partition, so both know them before a producer asks either one.
     await topic.expand(3, [1, 2], [2, 1])
     for partition in (1, 2):
         acked[partition] = await topic.produce(records_of(3, seed=partition), partition)
