@@ -25,11 +25,12 @@ class Client:
     role: str
     pace: str
     placement: str
+    copy: int = 0
     errors: list[str] = field(default_factory=list)
 
     @property
     def name(self):
-        return f"{self.library}.{self.pace}.{self.role}.{self.placement}"
+        return f"{self.library}.{self.pace}.{self.role}.{self.placement}.{self.copy}"
 
     @property
     def topic(self):
@@ -121,8 +122,9 @@ def clients_of(library):
         placements = ["anywhere", "zone", *(["rack"] if library.has_rack else [])]
         clients += producers
         clients += [
-            Consumer(role="consumer", placement=each, producers=producers, **own)
+            Consumer(role="consumer", placement=each, producers=producers, copy=copy, **own)
             for each in placements
+            for copy in range(library.consumer_copies)
         ]
     if library.has_transactional_producer:
         own = {"library": f"{library.name}-transactions", "pace": "busy", "placement": "anywhere"}

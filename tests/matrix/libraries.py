@@ -23,6 +23,7 @@ class Library:
     environment: dict = field(default_factory=dict)
     has_rack: bool = True
     has_transactional_producer: bool = False
+    consumer_copies: int = 1
 
 
 async def current_libraries():

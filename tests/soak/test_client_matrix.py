@@ -2,15 +2,16 @@
 
 from dataclasses import replace
 
+import pytest
 from matrix.apache_kafka import running_apache_kafka
 from matrix.cluster import COORDINATED, running_cluster
 from matrix.fleet import running_fleet
-from matrix.libraries import all_libraries
+from matrix.libraries import all_libraries, current_libraries
 from matrix.report import errors, pause_table, stalls
 from matrix.run import ERRORS_ON_KAFKA, assert_no_client_notices
 
-# kafka-python's error has needed ten kills.
-MAX_ROUNDS = 100
+MAX_ROUNDS = 4
+CONSUMER_COPIES = 6
 BOOTSTRAP_ONCE_BY_DEFAULT = {"java-3", "aiokafka", "aiokafka-0.12", "kafka-python"}
 
 
@@ -33,25 +34,31 @@ async def test_clients_that_rebootstrap_survive_the_loss_of_all_addresses(tmp_pa
     assert not stalls(fleet.outcomes)
 
 
-async def test_excused_errors_occur_on_apache_kafka(kafka_installation, tmp_path):
-    """Most depend on a race, so the events are repeated until each has occurred."""
-    missing = {(event, *each) for event, clients in ERRORS_ON_KAFKA.items() for each in clients}
-    names = {library for _, library, _ in missing}
-    libraries = [each for each in await all_libraries() if each.name in names]
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("event", ERRORS_ON_KAFKA)
+async def test_excused_errors_occur_on_apache_kafka(kafka_installation, tmp_path, event):
+    """Most depend on a race. An event takes a minute, so many consumers race in each of a few rounds."""
+    missing = set(ERRORS_ON_KAFKA[event])
+    names = {library for library, _ in missing}
+    libraries = [
+        replace(each, consumer_copies=CONSUMER_COPIES if (each.name, "consumer") in missing else 1)
+        for each in await current_libraries()
+        if each.name in names
+    ]
     async with (
         running_apache_kafka(kafka_installation, tmp_path) as kafka,
         running_fleet(libraries, kafka.bootstrap, kafka.log_dir, topic_config={}) as fleet,
     ):
-        for _ in range(MAX_ROUNDS):
-            wants_kill = any(event == "kill" for event, _, _ in missing)
-            for name in ("kill", "heal") if wants_kill else ("rollout",):
-                await fleet.go_through(name, getattr(kafka, name))
+        for number in range(MAX_ROUNDS):
+            if number and event == "kill":
+                await fleet.go_through("heal", kafka.heal)
+            await fleet.go_through(event, getattr(kafka, event))
             missing -= {
-                (each.event, each.client.library, each.client.role)
+                (each.client.library, each.client.role)
                 for each in fleet.outcomes
-                if each.errors
+                if each.event == event and each.errors
             }
             if not missing:
                 break
     print(pause_table(fleet.outcomes), *errors(fleet.outcomes), sep="\n")  # noqa: T201
-    assert not missing
+    assert not missing, f"{MAX_ROUNDS} rounds on Apache Kafka did not confirm these excuses"
