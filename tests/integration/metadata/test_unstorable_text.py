@@ -1,7 +1,6 @@
 """Text that PostgreSQL cannot store (NUL, oversized keys) is an invalid request, not a service failure."""
 
 import random
-from typing import Any
 
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
@@ -13,34 +12,32 @@ NUL = "a\0b"
 LONG = random.Random(1).randbytes(10_000).hex()
 
 
-@pytest.mark.parametrize(
-    ("rpc", "request_"),
-    [
-        (
-            "CommitOffsets",
-            pb.CommitOffsetsRequest(group_id=LONG, offsets=[pb.GroupOffset(topic="t")]),
+UNSTORABLE = [
+    (
+        "CommitOffsets",
+        pb.CommitOffsetsRequest(group_id=LONG, offsets=[pb.GroupOffset(topic="t")]),
+    ),
+    (
+        "PutTransactionState",
+        pb.PutTransactionStateRequest(state=pb.TransactionState(transactional_id=LONG)),
+    ),
+    ("DeleteTopics", pb.DeleteTopicsRequest(names=[NUL])),
+    ("GetTransactionState", pb.GetTransactionStateRequest(transactional_id=NUL)),
+    (
+        "PutTransactionState",
+        pb.PutTransactionStateRequest(
+            state=pb.TransactionState(
+                transactional_id="t", partitions=[pb.TopicPartition(topic=NUL)]
+            )
         ),
-        (
-            "PutTransactionState",
-            pb.PutTransactionStateRequest(state=pb.TransactionState(transactional_id=LONG)),
-        ),
-        ("DeleteTopics", pb.DeleteTopicsRequest(names=[NUL])),
-        ("GetTransactionState", pb.GetTransactionStateRequest(transactional_id=NUL)),
-        (
-            "PutTransactionState",
-            pb.PutTransactionStateRequest(
-                state=pb.TransactionState(
-                    transactional_id="t", partitions=[pb.TopicPartition(topic=NUL)]
-                )
-            ),
-        ),
-    ],
-)
-async def test_unstorable_text_is_an_invalid_request(
-    cluster_stub: Stub, rpc: str, request_: Any
-) -> None:
-    with pytest.raises(InvalidRequestError):
-        await call_unary(getattr(cluster_stub, rpc), request_)
+    ),
+]
+
+
+async def test_unstorable_text_is_an_invalid_request(cluster_stub: Stub) -> None:
+    for rpc, request in UNSTORABLE:
+        with pytest.raises(InvalidRequestError):
+            await call_unary(getattr(cluster_stub, rpc), request)
     await register(cluster_stub, 1)
     assert not (await create(cluster_stub, "t")).error_reason
 

@@ -1,7 +1,5 @@
 """ClusterMetadataService through gRPC, on a real PostgreSQL: topics and settings: created, changed, refused, deleted."""
 
-from typing import Any
-
 import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import InvalidConfigurationError
@@ -21,43 +19,40 @@ async def test_topics_are_spread_over_live_brokers(cluster_stub: Stub) -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("fields", "reason"),
-    [
-        ({"name": "a/b"}, "INVALID_TOPIC"),
-        ({"name": "with_dots"}, "INVALID_TOPIC"),
-        ({"name": "orders"}, "TOPIC_ALREADY_EXISTS"),
-        ({"name": "x", "num_partitions": 0}, "INVALID_PARTITIONS"),
-        ({"name": "x", "replication_factor": 2}, "INVALID_REPLICATION_FACTOR"),
-        ({"name": "x", "configs": {"retention.ms": "soon"}}, "INVALID_CONFIGURATION"),
-        ({"name": "x", "configs": {"retenton.ms": "1"}}, "INVALID_CONFIGURATION"),
-        (
-            {
-                "name": "x",
-                "configs": {"cleanup.policy": "delete,compact", "remote.storage.enable": "true"},
-            },
-            "INVALID_CONFIGURATION",
-        ),
-        (
-            {"name": "x", "assignments": [pb.ReplicaAssignment(partition=1, replicas=[1])]},
-            "INVALID_PARTITIONS",
-        ),
-        (
-            {"name": "x", "assignments": [pb.ReplicaAssignment(partition=0, replicas=[9])]},
-            "INVALID_REPLICATION_FACTOR",
-        ),
-    ],
-)
-async def test_invalid_topics_are_rejected_with_reason(
-    cluster_stub: Stub, fields: dict[str, Any], reason: str
-) -> None:
+INVALID_TOPICS = [
+    ({"name": "a/b"}, "INVALID_TOPIC"),
+    ({"name": "with_dots"}, "INVALID_TOPIC"),
+    ({"name": "orders"}, "TOPIC_ALREADY_EXISTS"),
+    ({"name": "x", "num_partitions": 0}, "INVALID_PARTITIONS"),
+    ({"name": "x", "replication_factor": 2}, "INVALID_REPLICATION_FACTOR"),
+    ({"name": "x", "configs": {"retention.ms": "soon"}}, "INVALID_CONFIGURATION"),
+    ({"name": "x", "configs": {"retenton.ms": "1"}}, "INVALID_CONFIGURATION"),
+    (
+        {
+            "name": "x",
+            "configs": {"cleanup.policy": "delete,compact", "remote.storage.enable": "true"},
+        },
+        "INVALID_CONFIGURATION",
+    ),
+    (
+        {"name": "x", "assignments": [pb.ReplicaAssignment(partition=1, replicas=[1])]},
+        "INVALID_PARTITIONS",
+    ),
+    (
+        {"name": "x", "assignments": [pb.ReplicaAssignment(partition=0, replicas=[9])]},
+        "INVALID_REPLICATION_FACTOR",
+    ),
+]
+
+
+async def test_invalid_topics_are_rejected_with_reason(cluster_stub: Stub) -> None:
     """SR-12 among others."""
     await register(cluster_stub, 1)
     await create(cluster_stub, "orders")
     await create(cluster_stub, "with.dots")
-    if "assignments" in fields:
-        fields |= {"num_partitions": -1, "replication_factor": -1}
-    assert (await create(cluster_stub, **fields)).error_reason == reason
+    for fields, reason in INVALID_TOPICS:
+        unset = {"num_partitions": -1, "replication_factor": -1} if "assignments" in fields else {}
+        assert (await create(cluster_stub, **fields, **unset)).error_reason == reason, fields
 
 
 async def test_deleting_a_topic_forgets_the_offsets_committed_on_it(cluster_stub: Stub) -> None:

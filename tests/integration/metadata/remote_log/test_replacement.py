@@ -219,26 +219,24 @@ async def test_retention_leaves_the_inputs_for_the_grace_period(partition):
     assert await deletable() == {each.segment_id for each in partition.inputs}
 
 
-@pytest.mark.parametrize(
-    ("first", "last", "epochs", "inputs", "error"),
-    [
-        (0, 29, None, (0, 2), ConcurrentUpdateError),
-        (0, 19, None, (0, 1, 2), ConcurrentUpdateError),
-        (0, 25, None, (0, 1, 2), InvalidRequestError),
-        (0, 39, None, (0, 1, 2), InvalidRequestError),
-        (5, 29, None, (0, 1, 2), InvalidRequestError),
-        (0, 29, {0: 0}, (0, 1, 2), InvalidRequestError),
-        (0, 29, {0: 0, 1: 16}, (0, 1, 2), InvalidRequestError),
-        (40, 49, {1: 40}, (), InvalidRequestError),
-    ],
-)
-async def test_an_output_that_is_not_exactly_its_inputs_is_refused(
-    partition, *, first, last, epochs, inputs, error
-):
+WRONG_OUTPUTS = [
+    (0, 29, None, (0, 2), ConcurrentUpdateError),
+    (0, 19, None, (0, 1, 2), ConcurrentUpdateError),
+    (0, 25, None, (0, 1, 2), InvalidRequestError),
+    (0, 39, None, (0, 1, 2), InvalidRequestError),
+    (5, 29, None, (0, 1, 2), InvalidRequestError),
+    (0, 29, {0: 0}, (0, 1, 2), InvalidRequestError),
+    (0, 29, {0: 0, 1: 16}, (0, 1, 2), InvalidRequestError),
+    (40, 49, {1: 40}, (), InvalidRequestError),
+]
+
+
+async def test_an_output_that_is_not_exactly_its_inputs_is_refused(partition):
     before = await partition.states()
-    with pytest.raises(error):
-        await partition.begun(first, last, epochs, [partition.inputs[each] for each in inputs])
-    assert await partition.states() == before
+    for first, last, epochs, inputs, error in WRONG_OUTPUTS:
+        with pytest.raises(error):
+            await partition.begun(first, last, epochs, [partition.inputs[each] for each in inputs])
+        assert await partition.states() == before, (first, last, epochs, inputs)
 
 
 async def test_inputs_with_a_gap_are_refused(partition):
