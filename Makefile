@@ -95,11 +95,11 @@ docs-check: setup ## Fail when a generated page is out of date or a requirement 
 check: lint types imports protos-check docs-check ## All checks
 
 ##@ Test
-test: setup ## Unit, property and contract tests, and the main job end to end (ARGS=PATH runs all tests there)
+test: setup ## Unit tests, and the main job end to end (ARGS=PATH runs all tests there)
 	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/quick.xml --quick $(ARGS)
 test-slow: setup ## The other tests of CI; some need Java, Node.js, MinIO or helm
 	$(call parallel_then_alone,slow,slow and not wide)
-test-wide: setup ## Repeats with other client libraries, back ends and Kafka releases; run it before a release
+test-wide: setup ## The tests that do not fit into CI; run it before a release
 	$(call parallel_then_alone,wide,wide)
 test-unit: setup ## Unit and property tests; a few start PostgreSQL
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)

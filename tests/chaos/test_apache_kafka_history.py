@@ -6,7 +6,7 @@ from history.apache.run import run_on_kafka
 from history.apache.schedule import random_steps
 
 # Its load is paced by the clock.
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.wide, pytest.mark.alone]
 
 KINDS = {
     "add_partition",

@@ -14,7 +14,7 @@ from fixtures.stack.tiered_topic import MakeTopic
 pytestmark = [pytest.mark.xdist_group(CHAOS_GROUP), pytest.mark.timeout(420)]
 
 PROCESSES = ("broker-1", "storage", "manager", "metadata", "postgres", "s3")
-VICTIMS = (*((process,) for process in PROCESSES), PROCESSES)
+VICTIMS = (*(pytest.param((each,), marks=pytest.mark.wide) for each in PROCESSES), PROCESSES)
 KILLS = 2
 
 

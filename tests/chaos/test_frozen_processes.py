@@ -11,7 +11,7 @@ from fixtures.polling import eventually
 from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic
 
-pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(CHAOS_GROUP)]
 
 
 async def is_alive(suite: RunningSuite) -> bool:

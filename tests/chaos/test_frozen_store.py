@@ -9,7 +9,7 @@ from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic
 from kio.schema.errors import ErrorCode
 
-pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(CHAOS_GROUP)]
 
 
 async def test_readers_of_a_store_that_hangs_get_a_storage_error(

@@ -8,7 +8,7 @@ from fixtures.clients.kafka_traffic import assert_same, consume, produce, record
 from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic
 
-pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(CHAOS_GROUP)]
 
 PROCESSES = ("broker-1", "manager", "metadata", "storage")
 

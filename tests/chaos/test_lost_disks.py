@@ -59,6 +59,7 @@ async def test_a_leader_with_an_empty_disk_resumes_after_the_last_remote_record(
     assert (await topic.offsets()).log_start == 0
 
 
+@pytest.mark.wide
 async def test_a_leader_with_an_empty_disk_waits_for_remote_storage(
     chaos_suite: RunningSuite, chaos_topics: MakeTopic
 ) -> None:

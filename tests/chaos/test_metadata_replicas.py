@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 
 import builders
+import pytest
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -14,6 +15,8 @@ from aquifer_core.state import RemoteLogSegmentState
 from contract.remote_log_metadata.steps import brought_to, listed
 from fixtures.metadata.process import Service, free_addresses, running
 from fixtures.polling import eventually
+
+pytestmark = pytest.mark.wide
 
 STARTED = RemoteLogSegmentState.COPY_SEGMENT_STARTED
 FINISHED = RemoteLogSegmentState.COPY_SEGMENT_FINISHED

@@ -6,7 +6,7 @@ from history.operations.run import run_operations
 from history.operations.schedule import Step, random_steps
 
 # Its load is paced by the clock.
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.wide, pytest.mark.alone]
 
 KINDS = {
     "add_broker",

@@ -25,7 +25,7 @@ from fixtures.stack.suite import CHAOS_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic, TieredTopic
 from kio.schema.errors import ErrorCode
 
-pytestmark = pytest.mark.xdist_group(CHAOS_GROUP)
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(CHAOS_GROUP)]
 
 FAILURES: Final = "__remote_segments_to_be_deleted"
 BEHIND_A_SERVICE: Final = {"s3": "object store", "postgres": "database"}

@@ -8,7 +8,7 @@ from history.run import run_history
 from history.workloads import Workload, standard_workloads
 
 # Its load is paced by the clock. Beside other tests it falls behind and takes three times as long.
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.wide, pytest.mark.alone]
 
 
 @pytest.mark.timeout(600)

@@ -42,6 +42,8 @@ from fixtures.clients.tokens import AUDIENCE
 from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 OAUTH = "org.apache.kafka.common.security.oauthbearer.OAuthBearer"
 ACL_TOOL, CONFIG_TOOL = (f"org.apache.kafka.tools.{each}Command" for each in ("Acl", "Config"))
 ALLOWED_URLS = "-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls"

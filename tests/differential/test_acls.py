@@ -26,6 +26,8 @@ from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from fixtures.tls_authority import Authority
 
+pytestmark = pytest.mark.wide
+
 SUBJECT = r"1.2.840.113549.1.9.1=a@example.org,CN=Zoë \+ x=\#1\, Jr.,OU=a+UID=b,O=\ c\ ,DC=org,C=DE"
 
 

@@ -4,7 +4,7 @@ import pytest
 from differential import test_records, test_transactions
 from fixtures.apache_kafka.sequences.log import CoordinatedLog
 
-pytestmark = pytest.mark.xdist_group("differential")
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group("differential")]
 
 
 @pytest.fixture(autouse=True)

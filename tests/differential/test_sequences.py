@@ -8,7 +8,7 @@ from fixtures.apache_kafka.sequences.lockstep import compare_sequences
 from fixtures.apache_kafka.sequences.log import ClassicLog, CoordinatedLog, DisklessLog, TieredLog
 from fixtures.apache_kafka.sequences.share_group import ShareGroup
 
-pytestmark = pytest.mark.xdist_group("differential")
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group("differential")]
 
 
 @pytest.mark.timeout(600)

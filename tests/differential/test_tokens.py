@@ -22,6 +22,8 @@ from fixtures.clients.tokens import SigningKey
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 
 async def sessions(port, provider):
     """How long a token's session lasts, and what ends it."""

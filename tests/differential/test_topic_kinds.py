@@ -9,7 +9,7 @@ from aquifer_core.config.declared import with_implied_mode
 from fixtures.apache_kafka.differential import assert_same, new_topic
 from fixtures.polling import eventually
 
-pytestmark = pytest.mark.xdist_group("differential")
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group("differential")]
 
 TIERING, OWN = "remote.storage.enable", 1
 KINDS = {

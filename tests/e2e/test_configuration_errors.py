@@ -157,6 +157,7 @@ async def test_a_manager_refuses_in_one_line(
         assert part in line
 
 
+@pytest.mark.wide
 async def test_plugin_receives_its_prefixed_properties_unchanged(
     suite: RunningSuite, tmp_path: Path
 ) -> None:

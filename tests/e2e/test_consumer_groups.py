@@ -78,6 +78,7 @@ async def fill(suite: RunningSuite, topic_name: str, partitions: int, count: int
         await asyncio.to_thread(produce, suite.bootstrap, topic_name, records, partition=partition)
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("restarted", ["client", "brokers", "metadata"])
 async def test_group_resumes_at_committed_remote_offset(
     suite: RunningSuite, topics: MakeTopic, restarted: str

@@ -133,6 +133,7 @@ async def test_a_batch_larger_than_every_limit_is_still_read(
         assert_same(await asyncio.to_thread(puller.pull, offsets.end), acked)
 
 
+@pytest.mark.wide
 async def test_many_cold_partitions_are_read_by_one_consumer(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:

@@ -11,7 +11,6 @@ from aquifer_standalone.stack import STATELESS
 from aquifer_standalone.supervisor import Supervisor
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.clients.kafka_traffic import Puller, produce, records_of
-from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.deployment.helm import (
     DOMAIN,
     HOST_ANNOTATION,
@@ -59,7 +58,9 @@ async def check_console(address, token):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    ("brokers", "secure"), [(2, True), (1, False)], ids=["default", "insecure"]
+    ("brokers", "secure"),
+    [(2, True), pytest.param(1, False, marks=pytest.mark.wide)],
+    ids=["default", "insecure"],
 )
 async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, secure):
     manifests = render(
@@ -129,6 +130,7 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
                 )
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(600)
 async def test_a_read_replica_with_credentials_of_its_own(tmp_path, database_dsn):
     settings = quick_settings(
@@ -145,7 +147,7 @@ async def test_a_read_replica_with_credentials_of_its_own(tmp_path, database_dsn
         broker={"enabled": True, "stateless": True, "replicas": 1},
         statelessBroker={"namedReplicas": 0},
         # In a pod, nothing listens at their defaults.
-        console={"env": {f"AQUIFER_ADMIN_{e}": CLOSED_ADDRESS for e in ("STORAGE", "MANAGER")}},
+        console={"env": {f"AQUIFER_ADMIN_{e}": "127.0.0.1:1" for e in ("STORAGE", "MANAGER")}},
         readReplica={
             "of": "auto",
             "existingSecret": "access",

@@ -14,7 +14,7 @@ from fixtures.deployment.members import ROOT, members
 from fixtures.deployment.reader import reader_in
 from packaging.requirements import Requirement
 
-pytestmark = [pytest.mark.xdist_group("wheel"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group("wheel"), pytest.mark.timeout(600)]
 
 
 def run(*argv, cwd, exit_code=0):

@@ -25,7 +25,7 @@ from fixtures.clients.kafka_traffic import produce, records_of
 from fixtures.stack.suite import E2E_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic
 
-pytestmark = pytest.mark.xdist_group(E2E_GROUP)
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(E2E_GROUP)]
 
 
 def check_log(data: bytes, base_offset: int) -> tuple[int, dict[int, int], int]:

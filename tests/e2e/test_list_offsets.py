@@ -14,7 +14,7 @@ from kafka import KafkaAdminClient  # type: ignore[import-untyped]
 from kafka import TopicPartition as PyTopicPartition
 from kafka.admin import OffsetSpec  # type: ignore[import-untyped]
 
-pytestmark = pytest.mark.xdist_group(E2E_GROUP)
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(E2E_GROUP)]
 
 LATEST: Final = -1
 EARLIEST: Final = -2

@@ -12,6 +12,7 @@ from fixtures.stack.tiered_topic import SMALL_SEGMENT_BYTES, MakeTopic, TieredTo
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 
 
+@pytest.mark.wide
 async def test_the_local_log_shrinks_and_the_log_start_stays(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
@@ -27,6 +28,7 @@ async def test_the_local_log_shrinks_and_the_log_start_stays(
     assert_same(await asyncio.to_thread(consume, suite.bootstrap, topic.name, offsets.end), acked)
 
 
+@pytest.mark.wide
 async def test_local_retention_by_size_keeps_that_much(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
@@ -41,6 +43,7 @@ async def test_local_retention_by_size_keeps_that_much(
     assert size_bytes >= kept_bytes
 
 
+@pytest.mark.wide
 async def test_local_retention_by_time_rolls_copies_and_drops_even_the_active_segment(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:

@@ -115,6 +115,7 @@ async def test_copy_cold_read_commands_retention_and_deletion(suite, topics):
     await assert_readable(topic, records[(await topic.offsets()).log_start :])
 
 
+@pytest.mark.wide
 async def test_reassignment_then_failover_of_both_leaders(suite, topics):
     """SR-24, SR-28, SR-29, SR-31."""
     topic = await topics()
@@ -139,6 +140,7 @@ async def test_reassignment_then_failover_of_both_leaders(suite, topics):
         await assert_readable(topic, records)
 
 
+@pytest.mark.wide
 async def test_a_diskless_topic_is_tiered_and_releases_its_wal_files(suite, topics):
     topic = await topics(diskless_enable="true", segment_ms="2000")
     records = await write(topic)

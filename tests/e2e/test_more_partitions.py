@@ -7,7 +7,7 @@ from fixtures.clients.kafka_traffic import assert_same, consume, produce, record
 from fixtures.stack.suite import E2E_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic
 
-pytestmark = pytest.mark.xdist_group(E2E_GROUP)
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(E2E_GROUP)]
 
 
 async def test_new_partitions_are_tiered_and_old_ones_continue(

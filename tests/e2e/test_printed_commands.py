@@ -11,7 +11,7 @@ from fixtures.deployment.reader import reader_in
 from fixtures.polling import eventually
 from fixtures.programs import require_program
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.wide, pytest.mark.timeout(600)]
 
 
 async def test_a_secure_cluster_on_other_ports_in_an_awkward_folder(tmp_path):

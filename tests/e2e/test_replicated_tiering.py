@@ -221,6 +221,7 @@ async def test_new_replica_copies_the_tail_and_then_serves_what_it_never_held(cl
     await cluster.scrub()
 
 
+@pytest.mark.wide
 async def test_new_partitions_are_tiered_and_deleted_with_the_topic(cluster):
     """PartitionsExpandTest and DeleteTopicTest."""
     await cluster.create(1, 2)
@@ -241,6 +242,7 @@ async def test_new_partitions_are_tiered_and_deleted_with_the_topic(cluster):
     await eventually(is_gone, timeout_s=120, interval_s=0.2)
 
 
+@pytest.mark.wide
 async def test_replicas_moved_to_other_directories_read_and_copy(cluster):
     """AlterLogDirTest (SR-28)."""
     await cluster.create(1, 2)
@@ -257,6 +259,7 @@ async def test_replicas_moved_to_other_directories_read_and_copy(cluster):
     await cluster.scrub()
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("lost", ["checkpoints", "disk"])
 async def test_leader_returns_damaged_and_leads_again(cluster, lost):
     """FetchFromLeaderWithCorruptedCheckpointTest."""
@@ -281,6 +284,7 @@ async def test_leader_returns_damaged_and_leads_again(cluster, lost):
     await cluster.scrub()
 
 
+@pytest.mark.wide
 async def test_followers_read_remotely_and_follow_the_log_start(cluster):
     """DeleteRecords, then remote retention while the follower is stopped (SR-17)."""
     await cluster.create(1, 2)
@@ -325,6 +329,7 @@ async def test_leadership_moves_during_a_copy(cluster):
     await cluster.assert_readable(range(4))
 
 
+@pytest.mark.wide
 async def test_replication_continues_while_postgresql_is_down(cluster):
     await cluster.create(1, 2)
     await cluster.write(1, 0)
@@ -344,6 +349,7 @@ async def complete(producer, *, commit):
     await producer.until_state("CompleteCommit" if commit else "CompleteAbort")
 
 
+@pytest.mark.wide
 @both_protocols
 async def test_transactions_span_topics_offsets_and_tiers(cluster, protocol):
     """This and the following tests cover TransactionsWithTieredStoreTest (SR-38)."""
@@ -371,6 +377,7 @@ async def test_transactions_span_topics_offsets_and_tiers(cluster, protocol):
     await cluster.metadata.delete_topics([other])
 
 
+@pytest.mark.wide
 async def test_open_transaction_is_neither_copied_nor_read_and_moves_with_the_leader(cluster):
     """SR-16, SR-26."""
     await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
@@ -402,6 +409,7 @@ async def test_open_transaction_is_neither_copied_nor_read_and_moves_with_the_le
     assert (committed, values_of(batches)) == ([b"1", b"3"], [b"1", b"2", b"3"])
 
 
+@pytest.mark.wide
 @both_protocols
 async def test_fenced_and_expired_transactions_stay_aborted_in_the_store(cluster, protocol):
     async def assert_fenced(producer):
@@ -432,6 +440,7 @@ async def test_fenced_and_expired_transactions_stay_aborted_in_the_store(cluster
     assert (committed, values_of(batches)) == ([b"kept"], [b"fenced", b"expired", b"kept"])
 
 
+@pytest.mark.wide
 @both_protocols
 async def test_transactions_continue_after_all_brokers_were_down(cluster, protocol):
     """One producer commits. The other lost a record, so it aborts and bumps its epoch, once despite a retry."""
@@ -458,6 +467,7 @@ async def test_transactions_continue_after_all_brokers_were_down(cluster, protoc
     assert batches[1].producer_epoch < batches[2].producer_epoch == retry.epoch
 
 
+@pytest.mark.wide
 @both_protocols
 async def test_fencing_that_the_database_refused_bumps_the_epoch_once(cluster, protocol):
     await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
@@ -498,6 +508,7 @@ async def java(java_process, cluster):
     await clients.close_all()
 
 
+@pytest.mark.wide
 async def test_java_offsets_of_former_members_are_rejected(cluster, java):
     await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
     await commit_as_former_members(java, "t")
@@ -508,6 +519,7 @@ async def test_java_offsets_of_former_members_are_rejected(cluster, java):
     assert (committed, len(batches)) == ([b"committed"], 4)
 
 
+@pytest.mark.wide
 async def test_java_copies_remote_records_exactly_once(cluster, java):
     await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
     values = [b"0", b"1", b"2", b"3"]

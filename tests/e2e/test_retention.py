@@ -71,6 +71,7 @@ async def test_retention_by_size_counts_both_tiers(suite: RunningSuite, topics: 
     assert remote + topic.local_bytes() - SMALL_SEGMENT_BYTES < limit
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize(
     "configs",
     [

@@ -18,8 +18,9 @@ from fixtures.programs import require_program
 from fixtures.stack.suite import quick_settings
 from fixtures.storage.emulators import EMULATORS, cloud_store, put_on_path
 
+pytestmark = pytest.mark.wide
 
-@pytest.mark.wide
+
 async def test_minio(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(Path(require_program("minio")).parent), prepend=":")
     multipart = {"AQUIFER_STORAGE_COPYING__SINGLE_PUT_MAX_BYTES": "0"}
@@ -30,7 +31,6 @@ async def test_minio(tmp_path, monkeypatch):
     assert (tmp_path / "minio" / BUCKET).is_dir()
 
 
-@pytest.mark.wide
 @pytest.mark.parametrize("kind", list(EMULATORS), ids=str)
 async def test_emulator(tmp_path, monkeypatch, kind):
     """Segments in parts, the WAL files of both kinds of diskless topics, and the cluster manifest."""

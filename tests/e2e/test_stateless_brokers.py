@@ -72,6 +72,7 @@ async def test_acknowledged_records_outlive_all_brokers_and_the_coordinator(tmp_
         assert_same(read[partition], acked)
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(600)
 async def test_a_unit_is_healthy_only_with_all_workers_and_replaces_a_killed_one(tmp_path):
     async with Stack(quick_settings(tmp_path, coordinators=1, broker=STATELESS)) as stack:

@@ -29,6 +29,7 @@ async def test_an_existing_topic_is_tiered_from_its_first_record(
     assert_same(await asyncio.to_thread(consume, suite.bootstrap, topic.name, offsets.end), acked)
 
 
+@pytest.mark.wide
 async def test_copying_is_paused_and_resumes_where_it_stopped(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
@@ -48,6 +49,7 @@ async def test_copying_is_paused_and_resumes_where_it_stopped(
     assert_same(await asyncio.to_thread(consume, suite.bootstrap, topic.name, 600), acked)
 
 
+@pytest.mark.wide
 async def test_tiering_ends_only_together_with_the_remote_data(
     suite: RunningSuite, topics: MakeTopic
 ) -> None:
@@ -110,6 +112,7 @@ async def test_reenabled_tiering_starts_at_log_start(
     assert_same(consumed, acked[after.log_start :])
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("policy", ["compact", "compact,delete"])
 async def test_compacted_topics_are_refused(
     suite: RunningSuite, topics: MakeTopic, policy: str

@@ -23,7 +23,7 @@ from fixtures.kafka_wire import KafkaWire
 from fixtures.stack.suite import E2E_GROUP, RunningSuite
 from kio.schema.errors import ErrorCode
 
-pytestmark = pytest.mark.xdist_group(E2E_GROUP)
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(E2E_GROUP)]
 
 BROKER_ID = 9
 TIERING_MODULES = (

@@ -36,23 +36,20 @@ def run(folder, *argv, **variables):
     )
 
 
-@pytest.mark.parametrize("failing", [None, "check", "test", "test-slow"])
+@pytest.mark.parametrize("failing", [None, "check", "test", "test-slow", "budget"])
 def test_every_step_runs_and_any_failure_fails_the_run(tmp_path, failing):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     for installer in ("install-programs", "build_jars.py"):
         (tmp_path / ".ci" / installer).write_text("")
+    (tmp_path / ".ci/budget.py").write_text(f"raise SystemExit({failing == 'budget'})")
     (tmp_path / ".venv").symlink_to(ROOT / ".venv")
     (tmp_path / "Makefile").write_text(
-        f"setup check test test-slow:\n\t@echo ran $@ $$AQUIFER_TEST_POSTGRES; test $@ != {failing}"
+        f"setup check test test-slow:\n\t@echo ran $@; test $@ != {failing}"
     )
-    ended = run(tmp_path, "bash", ".ci/run", MAKEFLAGS="", AQUIFER_TEST_POSTGRES="")
-    assert re.findall("^ran (.*)", ended.stdout, re.M) == [
-        "setup",
-        "check",
-        "test debian",
-        "test-slow",
-    ]
-    assert re.findall("FAILED  make (.*)", ended.stdout) == ([failing] if failing else [])
+    ended = run(tmp_path, "bash", ".ci/run", MAKEFLAGS="")
+    assert re.findall("^ran (.*)", ended.stdout, re.M) == ["setup", "check", "test", "test-slow"]
+    failed = re.findall(r"FAILED  (?:make |.*\.ci/)([\w-]+)", ended.stdout)
+    assert failed == ([failing] if failing else [])
     assert ended.returncode == bool(failing), ended.stderr
 
 
@@ -71,3 +68,23 @@ def test_a_failure_is_reported_with_its_own_frames_and_process_logs(tmp_path):
     assert " s  test_sample::test_passes\n" in summary
     assert re.search(r"^Time by folder.*\n +\d+ s +2 tests  test_sample$", summary, re.M)
     assert summary.endswith("1 of 2 tests failed\ntest_sample::test_fails\n")
+
+
+@pytest.mark.parametrize(
+    ("jvms", "verdict"),
+    [
+        ((1, 2), "slow tests started 3 of at most 3 jvms\n"),
+        ((2, 2), "4 of at most 3 jvms: make room, as .ci/budget.toml says\n     4  test_a\n"),
+        ((), "0 of at most 3 jvms: the tests did not run, or their starts were not counted\n"),
+    ],
+)
+def test_the_budget_holds_only_up_to_its_limit_and_with_evidence(tmp_path, jvms, verdict):
+    shutil.copy(ROOT / ".ci/budget.py", tmp_path)
+    (tmp_path / "budget.toml").write_text("[quick]\njvms = 0\n[slow]\njvms = 3")
+    for report, count in zip(("slow", "slow-alone"), jvms, strict=False):
+        starts = f'<properties><property name="jvms" value="{count}"/></properties>'
+        case = f'<testcase classname="test_a">{starts}</testcase>'
+        (tmp_path / f"{report}.xml").write_text(f"<testsuite>{case}</testsuite>")
+    ended = run(tmp_path, sys.executable, "budget.py", ".")
+    assert ended.stdout.endswith(verdict), ended.stderr
+    assert ended.returncode == (sum(jvms) != 3)

@@ -9,7 +9,9 @@ from fixtures.deployment.members import ROOT
 
 # One test of each kind, since collecting the whole suite five times takes minutes.
 SAMPLES = {
-    "unit/test_a.py": "def test_quick(): pass\ndef test_needs_a_program(minio_server): pass",
+    "unit/test_a.py": "from pytest import mark\ndef test_quick(): pass\n"
+    "@mark.slow\ndef test_needs_a_program(minio_server): pass",
+    "e2e/test_g.py": "import pytest\npytestmark = pytest.mark.wide\ndef test_wide_module(): pass",
     "unit/test_b.py": "import pytest\n@pytest.mark.alone\ndef test_alone(): pass",
     "e2e/test_main_job.py": "def test_main_job(): pass",
     "e2e/test_c.py": "def test_slow_folder(): pass",
@@ -38,4 +40,4 @@ def test_the_three_targets_partition_the_suite(tmp_path):
         (tmp_path / name).symlink_to(ROOT / name)
     assert collected(tmp_path, "test") == ["main_job", "quick"]
     assert collected(tmp_path, "test-slow") == ["alone", "needs_a_program", "slow_folder"]
-    assert collected(tmp_path, "test-wide") == ["on_a_cloud", "wide", "wide_alone"]
+    assert collected(tmp_path, "test-wide") == ["on_a_cloud", "wide", "wide_alone", "wide_module"]

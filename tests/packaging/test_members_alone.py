@@ -9,6 +9,8 @@ from fixtures.deployment.members import ROOT, Member, members
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+pytestmark = pytest.mark.wide
+
 # Hides what is installed besides; the modules to import come in as arguments after the allowed distributions.
 _SCRIPT = """
 import importlib, importlib.util, sys

@@ -131,6 +131,7 @@ def member(site, joined_cluster):
     return site
 
 
+@pytest.mark.wide
 @every("broker")
 async def test_a_broker_starts(member, example):
     specs, arguments = [], []
@@ -143,6 +144,7 @@ async def test_a_broker_starts(member, example):
         pass
 
 
+@pytest.mark.wide
 @every("aquifer-storage", "aquifer-metadata", "aquifer-manager", "aquifer-coordinator")
 async def test_a_service_starts(member, example):
     assert example.command == (example.kind,)
@@ -151,6 +153,7 @@ async def test_a_service_starts(member, example):
         pass
 
 
+@pytest.mark.wide
 @every("client", "aquifer")
 async def test_the_command_signs_in(cluster, example):
     """It asks the broker for quotas, in place of what the page goes on to do."""

@@ -114,6 +114,7 @@ async def test_a_command_for_broker_nodes_says_so(kafka_suite, line, code, text)
     assert text in said
 
 
+@pytest.mark.wide
 async def test_copies_that_fail_are_a_finding_whatever_the_cause(
     operator, kafka_suite, kafka_topics
 ):

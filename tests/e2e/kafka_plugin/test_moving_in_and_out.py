@@ -29,6 +29,8 @@ from fixtures.clients.kafka_traffic import Record, assert_same, consume, records
 from fixtures.polling import eventually
 from fixtures.stack.scrub import stored_objects
 
+pytestmark = pytest.mark.wide
+
 _IN: Final = "Move to Aquifer"
 _BACK: Final = "Move back"
 _EARLY: Final = "Leave before Aquifer's segments have expired"

@@ -31,7 +31,7 @@ from fixtures.stack.scrub import stored_objects
 from fixtures.supervised import running
 from kio.schema.errors import ErrorCode
 
-pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 _COMMANDS_S: Final = 180.0
 """Time for a few runs of the command on a busy machine."""

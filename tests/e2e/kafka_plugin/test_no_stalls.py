@@ -24,7 +24,7 @@ from fixtures.polling import eventually
 from fixtures.stack.scrub import stored_objects
 from fixtures.supervised import running
 
-pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 UNTIERED = {"remote_storage_enable": "false", "local_retention_bytes": "-2"}
 PATIENT = dict.fromkeys(

@@ -17,7 +17,7 @@ from fixtures.apache_kafka.cluster import (
 from fixtures.clients.kafka_traffic import Puller, assert_same, consume, records_of
 from fixtures.polling import eventually
 
-pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 RECORDS = 1500
 BATCHES = 20

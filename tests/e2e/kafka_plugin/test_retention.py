@@ -102,6 +102,7 @@ async def test_deleted_records_take_whole_segments_with_them(
         await reads.were({2: [6]})
 
 
+@pytest.mark.wide
 async def test_records_deleted_up_to_the_middle_of_a_segment_are_gone_and_the_others_are_read(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:
@@ -144,6 +145,7 @@ async def test_a_deleted_topic_leaves_nothing(
         await second.were({2: [0, 1]}, "delete")
 
 
+@pytest.mark.wide
 async def test_tiering_is_turned_on_for_a_topic_with_data(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:

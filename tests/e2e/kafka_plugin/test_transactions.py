@@ -16,6 +16,7 @@ from fixtures.clients.kafka_traffic import Record
 pytestmark = [pytest.mark.xdist_group(KAFKA_GROUP), pytest.mark.timeout(900)]
 
 
+@pytest.mark.wide
 async def test_aborted_records_are_visible_only_to_read_uncommitted(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:
@@ -76,6 +77,7 @@ async def test_undecided_records_are_neither_copied_nor_seen(
     assert await committed.read(until=6) == [(1, "2"), (2, "3"), (3, "4")]
 
 
+@pytest.mark.wide
 async def test_a_fetch_that_waits_knows_of_the_abort_that_ended_its_wait(
     kafka_topics: MakeKafkaTopic, java_clients: JavaClients
 ) -> None:

@@ -23,7 +23,7 @@ from fixtures.polling import eventually
 from fixtures.stack.console import Visitor
 from fixtures.supervised import skip_unless_ci
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.wide, pytest.mark.timeout(900)]
 
 _SERVICES_HOST = "127.0.0.2" if sys.platform == "linux" else LOOPBACK
 _JVM = ("-Xms128m", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
@@ -77,7 +77,7 @@ def installed(release, tmp_path_factory):
     return shell.variables
 
 
-@pytest.fixture(params=[pytest.param(VERSIONS[-1], marks=pytest.mark.wide), NEWEST])
+@pytest.fixture(params=[VERSIONS[-1], NEWEST])
 async def kafka(request, tmp_path):
     """One broker without the plugin."""
     try:

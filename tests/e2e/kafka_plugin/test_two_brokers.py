@@ -136,6 +136,7 @@ async def test_a_replica_in_another_directory_reads_and_copies(
     await assert_all_there(topic, acked)
 
 
+@pytest.mark.wide
 async def test_restarted_brokers_with_lost_checkpoints_find_their_remote_part(
     kafka_suite: KafkaSuite, kafka_topics: MakeKafkaTopic
 ) -> None:

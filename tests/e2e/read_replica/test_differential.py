@@ -29,7 +29,7 @@ from fixtures.stack.replica_source import SourceTopic
 from fixtures.stack.suite import assert_nothing_unforeseen, quick_settings, running_suite
 from kio.schema.errors import ErrorCode
 
-pytestmark = [pytest.mark.timeout(900), pytest.mark.slow]
+pytestmark = [pytest.mark.wide, pytest.mark.timeout(900), pytest.mark.slow]
 
 PAGE = ROOT / "docs/use/read-replicas.md"
 

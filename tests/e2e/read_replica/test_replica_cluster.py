@@ -151,6 +151,7 @@ async def test_a_source_without_authorization_confines_a_replica(suite, service,
     assert code is grpc.StatusCode.PERMISSION_DENIED
 
 
+@pytest.mark.wide
 async def test_go_node_and_python_clients_read_in_groups(topic, replica, client_drivers):
     expected = [each.value for each in topic.records]
     reads = [
@@ -179,6 +180,7 @@ async def test_a_consumer_waits_at_the_end_and_outlasts_its_broker(suite, topic,
             assert await asyncio.to_thread(consumer.pull, 250) == topic.records[190:] + more
 
 
+@pytest.mark.wide
 async def test_the_end_of_a_coordinated_log_and_a_deletion_during_a_pause_are_followed(
     suite, topic
 ):
@@ -200,6 +202,7 @@ async def test_a_new_topic_is_known_at_once_to_every_broker(suite, replica):
         assert await Served(address, topic.topic).exists()
 
 
+@pytest.mark.wide
 async def test_many_open_partitions_are_followed_by_their_changes(suite, replica):
     """Each of the two brokers has too many to ask for all their ranges."""
     topic, count = SourceTopic(suite.bootstrap, replica), 220
@@ -230,6 +233,7 @@ async def test_many_open_partitions_are_followed_by_their_changes(suite, replica
     await topic.delete()
 
 
+@pytest.mark.wide
 async def test_status_and_the_console_show_the_lag_and_an_outage_of_the_source(
     suite, topic, replica
 ):
@@ -260,6 +264,7 @@ async def test_status_and_the_console_show_the_lag_and_an_outage_of_the_source(
     assert (await command.json("groups", "describe", "kept"))["lag"] == 193
 
 
+@pytest.mark.wide
 async def test_a_replica_takes_tokens_and_status_reports_its_provider_and_a_wrong_storage_address(
     suite,
 ):
@@ -310,6 +315,7 @@ async def test_a_lost_newest_segment_costs_only_its_offsets_until_it_returns(sui
     await eventually(lambda: command.json("status"), SETTLE_S, 0.5)
 
 
+@pytest.mark.wide
 async def test_a_wrong_source_stops_the_start_and_lists_the_right_one(suite, replica):
     wrong = ReadReplica(suite.stack, ReplicaSettings(name="wrong", source="elsewhere"))
     source_id = (
@@ -320,6 +326,7 @@ async def test_a_wrong_source_stops_the_start_and_lists_the_right_one(suite, rep
     await asyncio.to_thread(suite.run, wrong.stop())
 
 
+@pytest.mark.wide
 async def test_compaction_at_the_source_is_followed(suite, replica):
     topic = await SourceTopic(suite.bootstrap, replica).create(
         diskless_enable="true",

@@ -39,6 +39,7 @@ def secure_broker(folder, metadata):
     return BrokerNode(BrokerConfig.parse(properties | secure_properties()))
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(400)
 async def test_kafka_configs_and_kafka_acls(kafka_installation, metadata_server, tmp_path):
     async with secure_broker(tmp_path, metadata_server) as node:
@@ -127,6 +128,7 @@ async def test_logins_and_acls_work_while_postgresql_is_down(metadata_dsn, tmp_p
             await carol.visible()
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("database", ["lost", "rolled back"])
 async def test_a_restored_database_grants_nothing_until_it_is_confirmed(
     tmp_path, metadata_dsn, database

@@ -28,7 +28,7 @@ from fixtures.stack.traces import (
 )
 from fixtures.supervised import running
 
-pytestmark = [pytest.mark.xdist_group("security"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group("security"), pytest.mark.timeout(600)]
 
 COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 

@@ -3,7 +3,7 @@
 import pytest
 from aquifer_rpc.auth.identities import Role
 
-pytestmark = pytest.mark.xdist_group("security")
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group("security")]
 
 
 async def test_only_an_operator_changes_a_replication_factor(secure_stack, piped_command):

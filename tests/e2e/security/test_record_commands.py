@@ -3,7 +3,7 @@
 import pytest
 from aquifer_rpc.auth.identities import Role
 
-pytestmark = pytest.mark.xdist_group("security")
+pytestmark = [pytest.mark.wide, pytest.mark.xdist_group("security")]
 
 
 async def test_an_operator_has_a_kafka_login_and_a_viewer_has_none(secure_stack, piped_command):

@@ -112,6 +112,7 @@ def test_deletions_and_operator_only_calls_are_audited():
             assert rule.audited, name
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("package", PORTS)
 async def test_every_rpc_with_no_wrong_and_right_identity(secure_stack, package):
     assert {name.split(".")[1] for name in METHODS} == {*PORTS, "health", "reflection"}

@@ -16,6 +16,8 @@ from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.console import running_console
 
+pytestmark = pytest.mark.wide
+
 KINDS = {
     "untiered": (),
     "tiered": ("--tiered", "--config=segment.bytes=64KiB", "--config=local.retention.ms=1h"),

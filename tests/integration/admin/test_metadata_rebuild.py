@@ -33,6 +33,8 @@ from fixtures.storage.object_store import S3Endpoint
 from psycopg import sql
 from pydantic import SecretStr
 
+pytestmark = pytest.mark.wide
+
 PARTITIONS = [
     builders.topic_id_partition(topic, number) for topic in ("a", "b") for number in (0, 1)
 ]

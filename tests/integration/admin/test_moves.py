@@ -28,6 +28,7 @@ async def refusal(admin, *arguments):
     return outcome.err
 
 
+@pytest.mark.wide
 async def test_a_broker_is_retired_and_every_record_stays(coordinated_cluster):
     cluster = coordinated_cluster
     admin = AdminCommand(**cluster.endpoints)

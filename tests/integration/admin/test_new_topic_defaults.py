@@ -3,6 +3,7 @@
 import re
 
 import psycopg
+import pytest
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
@@ -11,6 +12,8 @@ from fixtures.clients.kafka_clients import in_thread, produce
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
+
+pytestmark = pytest.mark.wide
 
 
 async def test_a_low_override_costs_kafka_clients_no_replica(tmp_path, metadata_dsn):

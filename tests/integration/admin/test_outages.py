@@ -16,6 +16,8 @@ from aquifer_storage.settings import StorageSettings
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 
+pytestmark = pytest.mark.wide
+
 QUICK = GrpcServerSettings(drain_grace_s=0, probe_interval_s=0.05, probe_deadline_s=0.3)
 
 

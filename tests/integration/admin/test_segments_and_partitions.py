@@ -2,9 +2,12 @@
 
 from typing import Any
 
+import pytest
 from aquifer_admin.output.values import as_time
 from fixtures.polling import eventually
 from fixtures.stack.admin_suite import AdminSuite
+
+pytestmark = pytest.mark.wide
 
 
 async def copied(suite: AdminSuite, topic: str, count: int) -> list[dict[str, Any]]:

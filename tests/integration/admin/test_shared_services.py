@@ -9,6 +9,8 @@ from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.storage.key_rings import new_key_ring
 from fixtures.storage.linked_storage import linked_services
 
+pytestmark = pytest.mark.wide
+
 
 @pytest.fixture
 async def services(metadata_server, tmp_path):

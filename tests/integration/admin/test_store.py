@@ -10,6 +10,8 @@ from fixtures.stack.admin_command import AdminCommand
 from fixtures.storage.object_store import S3Endpoint
 from pydantic import SecretStr
 
+pytestmark = pytest.mark.wide
+
 
 @pytest.fixture
 def settings(s3_server: S3Endpoint, bucket: str, faulty_s3: FaultyS3) -> StorageSettings:

@@ -9,6 +9,8 @@ from fixtures.manager.service import manager_bench
 from fixtures.manager.world import Fault, SimulatedLog, partition
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 TIPS = [partition(number=number) for number in range(3)]
 
 

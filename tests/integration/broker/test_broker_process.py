@@ -100,6 +100,7 @@ async def test_an_override_replaces_a_property(tmp_path: Path) -> None:
     assert "node.id='-1' is not valid" in lines[0]
 
 
+@pytest.mark.wide
 async def test_a_broker_that_waits_for_the_metadata_service_can_be_stopped(tmp_path: Path) -> None:
     properties = write_properties(tmp_path / "server.properties")
     async with running(properties) as broker:
@@ -107,6 +108,7 @@ async def test_a_broker_that_waits_for_the_metadata_service_can_be_stopped(tmp_p
         assert await broker.stop() == 0
 
 
+@pytest.mark.wide
 async def test_a_clean_stop_leaves_everything_for_the_next_start(
     tmp_path: Path, metadata_server: GrpcServer
 ) -> None:
@@ -184,6 +186,7 @@ def bring_back(log_dir: Path) -> None:
     log_dir.with_name("away").rename(log_dir)
 
 
+@pytest.mark.wide
 async def test_partitions_of_unusable_log_dir_are_unavailable_until_it_returns(
     tmp_path: Path, metadata_address: str
 ) -> None:
@@ -221,6 +224,7 @@ async def test_partitions_of_unusable_log_dir_are_unavailable_until_it_returns(
         assert await broker.stop() == 0
 
 
+@pytest.mark.wide
 async def test_serving_continues_while_the_metadata_service_cannot_be_reached(
     tmp_path: Path, metadata_server: GrpcServer
 ) -> None:
@@ -241,6 +245,7 @@ async def test_serving_continues_while_the_metadata_service_cannot_be_reached(
             assert await broker.stop() == 0
 
 
+@pytest.mark.wide
 async def test_a_lost_lease_is_taken_again_with_a_higher_leader_epoch(
     tmp_path: Path, database_dsn: str
 ) -> None:
@@ -263,6 +268,7 @@ async def test_a_lost_lease_is_taken_again_with_a_higher_leader_epoch(
             assert await broker.stop() == 0
 
 
+@pytest.mark.wide
 async def test_a_broker_that_lost_its_lease_and_then_its_id_stops_serving(
     tmp_path: Path, metadata_server: GrpcServer, cluster_stub: ClusterMetadataServiceStub
 ) -> None:
@@ -290,6 +296,7 @@ def test_the_command_is_installed() -> None:
     assert os.access(Path(sys.executable).parent / "aquifer-broker", os.X_OK)
 
 
+@pytest.mark.wide
 async def test_more_replicas_than_brokers_are_rejected(
     metadata_server: GrpcServer, tmp_path: Path
 ) -> None:

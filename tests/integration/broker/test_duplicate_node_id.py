@@ -19,6 +19,8 @@ from fixtures.metadata.cluster_calls import fence, register
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 
 def node(log_dir, metadata):
     endpoint = f"127.0.0.1:{metadata.port}"

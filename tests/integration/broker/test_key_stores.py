@@ -15,6 +15,8 @@ from fixtures.kafka_wire import KafkaWire
 from fixtures.programs import require_program
 from fixtures.tls_authority import Authority, TlsFolder
 
+pytestmark = pytest.mark.wide
+
 OURS, OTHER = Authority("ours"), Authority("other")
 STORE_PASSWORD, KEY_PASSWORD = "s3cret-of-store", "s3cret-of-key"
 

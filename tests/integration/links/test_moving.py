@@ -121,6 +121,7 @@ async def test_changes_follow_and_deleting_the_link_leaves_all_as_it_was(linked_
     await pair.until_copied(2)
 
 
+@pytest.mark.wide
 async def test_a_reset_at_the_source_moves_a_group_back_unless_it_has_read_here(linked_pair):
     pair, groups = linked_pair, ("reset", "moved")
     offsets = WireProducer(pair.ours().port, "")
@@ -151,6 +152,7 @@ async def test_a_reset_at_the_source_moves_a_group_back_unless_it_has_read_here(
     await until_committed(1, 3, 1)
 
 
+@pytest.mark.wide
 async def test_the_retention_of_copied_offsets_starts_at_the_promotion(linked_pair, metadata_dsn):
     """The link has run for longer than offsets are retained, and its groups have not committed at the source."""
     pair, groups = linked_pair, ("expired", "nearly-expired")

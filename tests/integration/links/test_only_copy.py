@@ -10,6 +10,8 @@ from fixtures.clients.kafka_clients import CLIENT_DEADLINE_S, in_thread
 from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 DELETE = "aquifer link delete old --yes"
 
 
@@ -70,7 +72,6 @@ async def test_another_history_moves_no_group_and_deletes_no_record(linked_pair)
     assert await read_committed(pair.bootstrap, "t") == [b"old 0", b"old 1"]
 
 
-@pytest.mark.wide
 async def test_a_source_that_was_restored_and_has_reused_its_epoch_is_not_continued(linked_pair):
     pair = linked_pair
     await copied_pair(pair)
@@ -87,7 +88,6 @@ async def test_a_source_that_was_restored_and_has_reused_its_epoch_is_not_contin
     assert await read_committed(pair.bootstrap, "t") == [b"old 0", b"old 1"]
 
 
-@pytest.mark.wide
 async def test_deleting_a_link_whose_source_is_gone_needs_force(linked_pair):
     pair, target = linked_pair, linked_pair.target
     await copied_pair(pair)
@@ -100,7 +100,6 @@ async def test_deleting_a_link_whose_source_is_gone_needs_force(linked_pair):
     assert (await target.json(f"{DELETE} --force"))["deleted_topics"] == ["t"]
 
 
-@pytest.mark.wide
 @pytest.mark.parametrize("obstacle", ["none", "forced promotion", "lost records"])
 async def test_an_outdated_copy_is_replaced_only_by_a_whole_one(linked_pair, obstacle):
     pair, target = linked_pair, linked_pair.target
@@ -139,7 +138,6 @@ async def test_an_outdated_copy_is_replaced_only_by_a_whole_one(linked_pair, obs
     assert ((await target.topics())["t"].topic_id == before) == (obstacle != "none")
 
 
-@pytest.mark.wide
 async def test_offsets_from_a_leader_of_another_cluster_do_not_count(linked_pair):
     """As when a source advertises an address that leads elsewhere. ListOffsets names a topic only by name."""
     pair, target = linked_pair, linked_pair.target

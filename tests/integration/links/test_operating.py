@@ -28,6 +28,8 @@ from fixtures.stack.browser import browser_page, check_forms
 from fixtures.stack.console import MARKUP, running_console
 from fixtures.tls_authority import Authority
 
+pytestmark = pytest.mark.wide
+
 ON_TOPIC = ("read topic t", "describe_configs topic t")
 ON_CLUSTER = ("describe cluster", "describe_configs cluster")
 
@@ -97,7 +99,6 @@ async def test_every_missing_right_is_named_and_holds_up_the_promotion(linked_pa
     assert "link" not in topic
 
 
-@pytest.mark.wide
 @pytest.mark.timeout(600)
 async def test_with_a_secured_apache_kafka(linked_pair, kafka_installation, tmp_path, capfd):
     """SCRAM over mutual TLS, from stores that are gone when a manager needs them."""
@@ -198,7 +199,6 @@ async def look_at_the_console(target):
         return await page.content()
 
 
-@pytest.mark.wide
 async def test_mistakes_get_one_error_and_a_pattern_without_topics_a_warning(linked_pair):
     pair, target = linked_pair, linked_pair.target
     await pair.create()
@@ -222,7 +222,6 @@ async def test_mistakes_get_one_error_and_a_pattern_without_topics_a_warning(lin
     await pair.until_copied(0)
 
 
-@pytest.mark.wide
 async def test_the_small_segments_of_a_slow_topic_are_merged(linked_pair, monkeypatch):
     """The manager has looked at the first segments, and then notices all the others at once."""
     pair, waits = linked_pair, Mock(wraps=rewrite_task.RewriteWait)

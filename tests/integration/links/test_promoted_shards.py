@@ -1,9 +1,12 @@
 """A linked topic gets its shards when it is promoted."""
 
 import psycopg
+import pytest
 from aquifer_client.journal.store import GrpcJournalStore
 from fixtures.clients.wire_transactions import read_committed
 from fixtures.coordinator.candidates import counted_coordinators
+
+pytestmark = pytest.mark.wide
 
 FURTHER = ("second", "third")
 

@@ -5,6 +5,8 @@ from fixtures.clients.kafka_clients import consume, in_thread
 from fixtures.clients.wire_transactions import read_committed
 from fixtures.stack.read_replica import EARLIEST
 
+pytestmark = pytest.mark.wide
+
 
 async def rebuild(target, backup=None):
     await target.stop_all()
@@ -14,7 +16,7 @@ async def rebuild(target, backup=None):
     await target.start(1)
 
 
-@pytest.mark.parametrize("database", ["lost", pytest.param("rolled back", marks=pytest.mark.wide)])
+@pytest.mark.parametrize("database", ["lost", "rolled back"])
 async def test_a_copy_continues_and_a_promotion_stays(linked_pair, database):
     pair, target = linked_pair, linked_pair.target
     await pair.create()
@@ -42,7 +44,6 @@ async def test_a_copy_continues_and_a_promotion_stays(linked_pair, database):
     assert first.offset() == 1
 
 
-@pytest.mark.wide
 async def test_an_empty_log_keeps_its_offset_through_a_rebuild_after_its_promotion(linked_pair):
     pair, target = linked_pair, linked_pair.target
     await pair.create()

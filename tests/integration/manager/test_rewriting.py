@@ -123,6 +123,7 @@ async def test_merged_segments_read_the_same(tmp_path, metadata_dsn, monkeypatch
         assert await cluster.everything() == before[0][-1:]
 
 
+@pytest.mark.wide
 async def test_a_merge_without_transactions_reads_only_the_outer_snapshots(
     tmp_path, metadata_dsn, monkeypatch
 ):
@@ -142,6 +143,7 @@ async def test_a_merge_without_transactions_reads_only_the_outer_snapshots(
         assert len(await cluster.everything()) == 8
 
 
+@pytest.mark.wide
 async def test_a_leader_based_topic_is_merged_and_refuses_compaction(
     tmp_path, metadata_dsn, monkeypatch
 ):
@@ -210,6 +212,7 @@ async def test_compaction_leaves_the_last_committed_value_of_each_key(
         assert (await cluster.everything())[:-2] == compacted(committed)
 
 
+@pytest.mark.wide
 async def test_an_idle_partition_erases_a_key_and_keeps_its_tombstone_for_delete_retention(
     tmp_path, metadata_dsn, monkeypatch
 ):
@@ -232,6 +235,7 @@ async def test_an_idle_partition_erases_a_key_and_keeps_its_tombstone_for_delete
         await eventually(lambda: not cluster.stored_ids())
 
 
+@pytest.mark.wide
 async def test_the_last_committed_record_outlasts_its_horizon_until_another_follows(
     tmp_path, metadata_dsn, monkeypatch
 ):
@@ -283,6 +287,7 @@ async def nothing(*_):
     pass
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize(
     ("step", "database"),
     [
@@ -339,6 +344,7 @@ async def unavailable(*_):
     raise UnavailableError("injected")
 
 
+@pytest.mark.wide
 async def test_work_that_is_stuck_is_a_finding_and_a_damaged_segment_stops_only_its_own_merge(
     tmp_path, metadata_dsn, monkeypatch
 ):

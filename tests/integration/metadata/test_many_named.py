@@ -37,6 +37,7 @@ async def test_offsets_of_many_partitions_are_read_and_deleted(metadata_database
     assert list(await groups.fetch("mirror", [])) == []
 
 
+@pytest.mark.wide
 async def test_a_change_of_many_topics_reaches_the_watches(metadata_database: Database) -> None:
     """A broker that has registered again leads everything of it under another leader epoch."""
     await cluster_log.initialize_cluster(metadata_database)

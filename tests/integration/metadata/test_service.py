@@ -17,6 +17,7 @@ from fixtures.otlp import OtlpCollector, SpanNode
 from psycopg import sql
 
 
+@pytest.mark.wide
 async def test_migrate_brings_the_schema_up_to_date_and_ends(database_dsn: str) -> None:
     for _ in range(2):
         command = await process("migrate", DATABASE__DSN=database_dsn)
@@ -33,6 +34,7 @@ async def test_without_automatic_migration_an_old_schema_ends_the_start(database
     assert b"aquifer-metadata migrate" in errors
 
 
+@pytest.mark.wide
 async def test_a_misspelt_setting_ends_the_start_and_the_password_is_not_shown(
     database_dsn: str,
 ) -> None:
@@ -46,6 +48,7 @@ async def test_a_misspelt_setting_ends_the_start_and_the_password_is_not_shown(
     assert b"hunter2" not in errors
 
 
+@pytest.mark.wide
 async def test_a_password_may_come_from_the_environment_of_libpq_whatever_is_in_it(
     postgres_dsn: str, database_dsn: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -74,6 +77,7 @@ async def test_a_password_may_come_from_the_environment_of_libpq_whatever_is_in_
                 connection.execute(sql.SQL(statement).format(sql.Identifier(user)))
 
 
+@pytest.mark.wide
 async def test_statements_are_spans_of_their_rpc_and_history_names_the_trace(
     metadata_dsn: str, otlp_collector: OtlpCollector
 ) -> None:
@@ -110,6 +114,7 @@ async def test_a_killed_service_leaves_nothing_behind_that_a_new_one_does_not_kn
         assert await listed(service.client, partition) == [segment]
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_a_signal_drains_and_ends_the_process_though_watches_are_open(
     metadata_dsn: str, number: signal.Signals

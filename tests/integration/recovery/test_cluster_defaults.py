@@ -2,9 +2,12 @@
 
 from datetime import timedelta
 
+import pytest
 from aquifer_metadata.adapters.postgres.cluster import defaults
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
+
+pytestmark = pytest.mark.wide
 
 HOUR, FOR_EVER = {"log.retention.hours": "1"}, {"log.retention.hours": "-1"}
 

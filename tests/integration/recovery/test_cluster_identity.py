@@ -23,6 +23,8 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 
+pytestmark = pytest.mark.wide
+
 CREATE = "aquifer topics create t --diskless-mode coordinator"
 REBUILD = "aquifer metadata rebuild --apply"
 

@@ -18,6 +18,8 @@ from fixtures.conversion import hold_phase
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 
+pytestmark = pytest.mark.wide
+
 CONVERT = "aquifer topics alter t --set diskless.enable=true --set diskless.mode=coordinator"
 APPLY = "aquifer metadata rebuild --apply"
 CONFIRM = "aquifer metadata confirm --apply"

@@ -84,6 +84,7 @@ async def test_acknowledged_records_outlive_the_database_the_coordinator_and_eve
         assert await cluster.records(41) == list(enumerate([*VALUES[:30], b"v", *VALUES[30:]]))
 
 
+@pytest.mark.wide
 async def test_stateless_brokers_are_not_awaited_and_the_coordinator_need_not_stop(
     tmp_path, metadata_dsn
 ):
@@ -104,6 +105,7 @@ async def test_stateless_brokers_are_not_awaited_and_the_coordinator_need_not_st
         assert await cluster.records(20) == list(enumerate(VALUES[:20]))
 
 
+@pytest.mark.wide
 async def test_a_rehearsal_serves_the_records_around_gaps_and_none_that_may_be_aborted(
     tmp_path, metadata_dsn
 ):

@@ -102,6 +102,7 @@ async def test_database_lost_under_a_running_broker(cluster):
     assert await cluster.read("plain", 50) == await cluster.read("unsaved", 50) == RECORDS
 
 
+@pytest.mark.wide
 async def test_only_the_bucket_survives_and_the_brokers_are_new(cluster):
     await cluster.start(2)
     await fill(cluster, "orders", COLD)
@@ -138,6 +139,7 @@ async def test_only_the_bucket_survives_and_the_brokers_are_new(cluster):
     await cluster.wait_for_manifest(lambda found: found["brokers"] == [1, 4])
 
 
+@pytest.mark.wide
 async def test_without_a_manifest_nothing_expires_until_confirmed(cluster):
     await cluster.start(1)
     for topic, configs in {"orders": COLD, "expiring": COLD, "plain": KEPT}.items():
@@ -209,6 +211,7 @@ async def test_database_restored_from_an_old_backup(cluster):
     assert await cluster.read("recreated", 50) == RECORDS
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("missing", [0, 1])
 async def test_a_segment_whose_upload_was_overtaken_is_copied_again(cluster, missing):
     await cluster.start(1)
@@ -228,6 +231,7 @@ async def test_a_segment_whose_upload_was_overtaken_is_copied_again(cluster, mis
     assert await cluster.read("orders", 50) == RECORDS
 
 
+@pytest.mark.wide
 async def test_segments_only_leaves_topics_to_the_brokers(cluster):
     await cluster.start(1)
     await fill(cluster, "orders", COLD)
@@ -257,6 +261,7 @@ async def wait_for_isr(cluster, members):
     await eventually(reached, interval_s=0.1)
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("complete_replica_survives", [True, False])
 async def test_the_most_complete_replica_leads(cluster, complete_replica_survives):
     """Broker 1, the preferred leader, falls behind; broker 2 loses its disk; broker 3 starts last."""
@@ -297,6 +302,7 @@ async def test_the_most_complete_replica_leads(cluster, complete_replica_survive
         assert await cluster.read(topic, len(records) + 1) == [*records, b"new"]
 
 
+@pytest.mark.wide
 async def test_a_broker_copies_again_what_the_store_has_only_a_manifest_of(cluster):
     await cluster.start(1)
     await fill(cluster, "whole", COLD)  # A store that has no newest segment counts as a wrong one.

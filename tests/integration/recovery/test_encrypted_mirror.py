@@ -10,6 +10,8 @@ from fixtures.stack.recoverable_cluster import ClusterWithCoordinator, Recoverab
 from fixtures.storage.key_rings import new_key_ring
 from fixtures.stored_journal import LostCluster, client_batch, key_of, placed
 
+pytestmark = pytest.mark.wide
+
 TOPIC = "confidential"
 CREATE = f"aquifer topics create {TOPIC} --config diskless.enable=true --config diskless.mode=coordinator"
 APPLY = "aquifer metadata rebuild --apply"

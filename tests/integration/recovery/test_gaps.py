@@ -15,6 +15,8 @@ from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 from fixtures.stored_journal import LostCluster, client_batch, placed
 
+pytestmark = pytest.mark.wide
+
 KINDS = {
     "tiered": "--tiered",
     "diskless": "--diskless",

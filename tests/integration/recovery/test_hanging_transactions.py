@@ -8,6 +8,8 @@ from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import RecoverableCluster
 from kio.schema.errors import ErrorCode
 
+pytestmark = pytest.mark.wide
+
 
 @pytest.mark.parametrize("database", ["lost", "outdated"])
 async def test_an_open_transaction_is_reported_until_it_is_aborted(

@@ -35,6 +35,8 @@ from fixtures.stored_journal import (
     producers_after,
 )
 
+pytestmark = pytest.mark.wide
+
 T = builders.topic_id_partition("t")
 NEW_EPOCH = 2 * EPOCH_GAP
 APPLY = "aquifer metadata rebuild --apply"

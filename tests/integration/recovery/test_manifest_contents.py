@@ -6,6 +6,7 @@ import random
 import uuid
 from types import SimpleNamespace
 
+import pytest
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import CommitOffsetsRequest
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
@@ -15,6 +16,8 @@ from fixtures.kafka_wire import KafkaWire
 from fixtures.metadata.cluster_calls import create, register
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import RecoverableCluster
+
+pytestmark = pytest.mark.wide
 
 
 async def test_quotas_are_in_force_after_a_rebuild(tmp_path, metadata_dsn):

@@ -46,6 +46,8 @@ from fixtures.metadata.metadata_topic import CLASS_NAME, GRPC_MANAGER, TopicClus
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
 
+pytestmark = pytest.mark.wide
+
 VALUES = [b"%0500d" % number for number in range(40)]
 PREFIX = "remote.log.metadata.topic."
 

@@ -10,6 +10,8 @@ from fixtures.clients.kafka_clients import in_thread
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 
+pytestmark = pytest.mark.wide
+
 KINDS = {
     "classic": "",
     "tiered": "--tiered",

@@ -12,6 +12,8 @@ from fixtures.metadata.cluster_calls import create
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
 
+pytestmark = pytest.mark.wide
+
 COORDINATED = "--diskless-mode coordinator"
 REBUILD = "aquifer metadata rebuild --apply"
 

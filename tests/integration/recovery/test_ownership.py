@@ -8,6 +8,8 @@ from fixtures.metadata.cluster_calls import create
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import RecoverableCluster, documented
 
+pytestmark = pytest.mark.wide
+
 (REBUILD,) = documented("Rehearse a recovery")
 COLD = {
     "retention.ms": "-1",

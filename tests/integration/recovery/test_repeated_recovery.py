@@ -3,6 +3,8 @@
 import pytest
 from fixtures.stack.recoverable_cluster import RecoverableCluster
 
+pytestmark = pytest.mark.wide
+
 
 @pytest.mark.parametrize("was_rebuilt_before", [False, True])
 async def test_a_new_producer_is_not_taken_for_one_of_the_previous_recovery(

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from aquifer_client.journal.mirror import GrpcJournalMirror
 from aquifer_coordinator.domain.shard import Shard
 from aquifer_core.config.topic import is_coordinated
@@ -14,6 +15,8 @@ from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.coordinator.candidates import counted_coordinators
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
+
+pytestmark = pytest.mark.wide
 
 COORDINATORS = ("coordinator", "second", "third")
 TOPICS = "abc"

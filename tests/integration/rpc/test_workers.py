@@ -21,6 +21,8 @@ from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_standalone.ports import hold_port
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 SCRIPT = """
 import asyncio, os, sys
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb

@@ -19,6 +19,8 @@ from aquifer_standalone.readiness import postgres_ready, tcp_open
 from fixtures.metadata.postgres import debian_programs
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 
 def _server(root: Path, *, fsync: bool = False) -> EmbeddedPostgres:
     return EmbeddedPostgres(root, hold_port(), fsync=fsync)

@@ -16,6 +16,8 @@ from fixtures.polling import eventually
 from minio import Minio
 from minio.error import S3Error
 
+pytestmark = pytest.mark.wide
+
 _MIB = 1024 * 1024
 _PART = bytes(range(256)) * 4096
 

@@ -173,6 +173,7 @@ class PeakMemory:
         self._thread.join()
 
 
+@pytest.mark.wide
 async def test_memory_is_bounded_whatever_the_size_of_a_segment(
     s3_server: S3Endpoint, bucket: str
 ) -> None:

@@ -36,6 +36,8 @@ from fixtures.manager.telemetry import NoTelemetry
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 SEGMENTS = 40
 GRPC = GrpcServerSettings(drain_grace_s=0, probe_deadline_s=30)
 

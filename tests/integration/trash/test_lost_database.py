@@ -19,6 +19,8 @@ from fixtures.polling import eventually
 from fixtures.stack.read_replica import LATEST
 from fixtures.stack.trash_cluster import KINDS, REBUILD, TIERED, Cluster
 
+pytestmark = pytest.mark.wide
+
 
 @pytest.fixture
 async def cluster(tmp_path, metadata_dsn, monkeypatch):
@@ -169,7 +171,6 @@ async def test_a_deleted_coordinated_topic_stays_beside_its_successor_until_it_i
     await eventually(has_one_log)
 
 
-@pytest.mark.wide
 async def test_a_restored_topic_keeps_what_only_a_later_leader_has(cluster):
     await cluster.start(2)
     await cluster.create("replicated", "--replication-factor 2 --config min.insync.replicas=1")
@@ -186,7 +187,6 @@ async def test_a_restored_topic_keeps_what_only_a_later_leader_has(cluster):
     await cluster.assert_serves("replicated", range(20))
 
 
-@pytest.mark.wide
 async def test_topics_that_were_erased_since_do_not_fail_a_rebuild(cluster):
     for topic in (*TIERED, "other"):
         await cluster.create(topic, KINDS.get(topic, "--diskless-mode coordinator"))
@@ -203,7 +203,6 @@ async def test_topics_that_were_erased_since_do_not_fail_a_rebuild(cluster):
     assert list(await cluster.topics()) == ["other"]
 
 
-@pytest.mark.wide
 @pytest.mark.parametrize("lost", ["data", "all"])
 async def test_a_restore_reports_a_segment_that_the_rebuild_did_not_find(cluster, lost):
     await cluster.create("tiered", "--tiered --config local.retention.ms=1")

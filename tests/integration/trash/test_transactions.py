@@ -110,6 +110,7 @@ def lagging(node):
         del view.apply, view.can_apply
 
 
+@pytest.mark.wide
 @pytest.mark.usefixtures("slow_leader")
 @pytest.mark.parametrize(
     ("kind", "protocol", "commit", "ends_in_trash"),
@@ -137,6 +138,7 @@ async def test_the_next_transaction_does_not_decide_it(site, kind, protocol, com
     assert await site.visible() == [b"first" if commit else b"second", b"third"]
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("end", ["commit", "abort", "fence"])
 async def test_it_gets_its_marker_although_the_producer_is_gone(site, end):
     topic_id, producer = await site.add_topic(), await site.producer()
@@ -153,6 +155,7 @@ async def test_it_gets_its_marker_although_the_producer_is_gone(site, end):
     await site.until_errors()
 
 
+@pytest.mark.wide
 async def test_it_gets_its_marker_although_the_producer_has_a_new_id(site, monkeypatch):
     monkeypatch.setattr(transitions, "LAST_EPOCH", 2)
     topic_id, producer = await site.add_topic(), await site.producer(protocol=2)
@@ -170,6 +173,7 @@ async def test_it_gets_its_marker_although_the_producer_has_a_new_id(site, monke
     assert await site.visible() == [b"committed"]
 
 
+@pytest.mark.wide
 @pytest.mark.usefixtures("slow_leader")
 async def test_the_marker_outlasts_other_partitions_a_restart_and_a_second_deletion(
     site, monkeypatch
@@ -196,6 +200,7 @@ async def test_the_marker_outlasts_other_partitions_a_restart_and_a_second_delet
     assert [await site.visible(topic) for topic in "ab"] == [[b"second"], [b"first", b"second"]]
 
 
+@pytest.mark.wide
 @pytest.mark.usefixtures("slow_leader")
 async def test_an_attempt_that_arrives_late_does_not_end_the_next_transaction(site, monkeypatch):
     topic_id, producer = await site.add_topic(), await site.producer()
@@ -218,6 +223,7 @@ async def test_an_attempt_that_arrives_late_does_not_end_the_next_transaction(si
     assert await site.visible() == [b"committed"]
 
 
+@pytest.mark.wide
 @pytest.mark.usefixtures("slow_leader")
 @pytest.mark.parametrize("namesake", ["classic", "coordinated"])
 async def test_a_later_topic_of_the_same_name_does_not_take_the_marker(site, monkeypatch, namesake):
@@ -260,6 +266,7 @@ async def test_the_coordinator_sees_the_deletion_after_the_restore(site):
     assert await site.visible() == [b"committed"]
 
 
+@pytest.mark.wide
 @pytest.mark.usefixtures("slow_leader")
 async def test_the_leader_sees_the_deletion_after_the_restore(site):
     topic_id, producer = await site.add_topic(), await site.producer(coordinated_by=2)
@@ -277,6 +284,7 @@ async def test_the_leader_sees_the_deletion_after_the_restore(site):
     assert await site.visible() == [b"committed"]
 
 
+@pytest.mark.wide
 async def test_a_batch_is_not_verified_for_another_topic_of_its_name(site):
     older_id = await site.add_topic()
     await site.trash()
@@ -299,6 +307,7 @@ async def test_a_batch_is_not_verified_for_another_topic_of_its_name(site):
     assert await site.visible() == [b"committed"]
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("protocol", [1, 2])
 async def test_brokers_of_an_earlier_release_get_requests_by_name(site, monkeypatch, protocol):
     for module in (coordinator_client, markers):
@@ -312,6 +321,7 @@ async def test_brokers_of_an_earlier_release_get_requests_by_name(site, monkeypa
     assert await site.visible() == [b"committed"]
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize(("kind", "commit"), [("classic", False), ("coordinated", True)])
 async def test_outcomes_in_an_erased_topic_do_not_apply_to_a_new_one_with_its_id(
     site, kind, commit
@@ -336,6 +346,7 @@ async def test_outcomes_in_an_erased_topic_do_not_apply_to_a_new_one_with_its_id
     assert await site.visible() == [b"new"] * commit
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("has_decision", [False, True])
 async def test_it_hangs_after_a_rebuild(site, has_decision):
     """A decision in the manifest carries the record of missed markers, which may be outdated."""

@@ -57,6 +57,7 @@ async def test_a_deleted_topic_of_each_kind_returns_whole_by_name(cluster):
     await cluster.until_errors()
 
 
+@pytest.mark.wide
 async def test_replicas_return_even_if_their_broker_was_down_or_has_lost_them(cluster):
     await cluster.start(2, 3)
     await cluster.create("lost", "--replication-factor 3")
@@ -77,6 +78,7 @@ async def test_replicas_return_even_if_their_broker_was_down_or_has_lost_them(cl
         await cluster.assert_serves(topic, range(10))
 
 
+@pytest.mark.wide
 async def test_a_deleted_topic_is_found_by_name_and_can_replace_its_successor(cluster):
     await cluster.create("tiered")
     await cluster.tier("tiered")
@@ -104,6 +106,7 @@ async def test_a_deleted_topic_is_found_by_name_and_can_replace_its_successor(cl
     await cluster.assert_serves("tiered", range(10))
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("topic", TIERED)
 async def test_expired_segments_return_as_a_topic_of_their_own(cluster, topic):
     await cluster.create(topic)
@@ -150,6 +153,7 @@ async def test_expired_segments_return_as_a_topic_of_their_own(cluster, topic):
     await eventually(lambda: not cluster.stored(restored) and not cluster.stored(topic))
 
 
+@pytest.mark.wide
 async def test_a_restored_topic_skips_what_the_trash_lacks(cluster):
     await cluster.create("tiered")
     for _ in range(3):
@@ -174,6 +178,7 @@ async def test_a_restored_topic_skips_what_the_trash_lacks(cluster):
     await cluster.until_errors()
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("has_expired", [False, True])
 async def test_what_an_interrupted_restore_has_taken_can_be_erased(
     cluster, monkeypatch, has_expired
@@ -205,6 +210,7 @@ async def test_what_an_interrupted_restore_has_taken_can_be_erased(
     await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"))
 
 
+@pytest.mark.wide
 async def test_the_trash_outlives_the_database_and_is_then_erased_everywhere(cluster):
     for topic in ("tiered", "coordinated", "classic", "other"):
         await cluster.create(topic, KINDS.get(topic, "--tiered"))
@@ -231,6 +237,7 @@ async def test_the_trash_outlives_the_database_and_is_then_erased_everywhere(clu
         await cluster.json("aquifer trash restore other")
 
 
+@pytest.mark.wide
 async def test_a_topic_can_opt_out_and_the_rest_shows_in_cost_and_console(cluster):
     await cluster.create("final", "--tiered --config aquifer.trash.enable=false")
     await cluster.create("tiered")
@@ -254,6 +261,7 @@ async def test_a_topic_can_opt_out_and_the_rest_shows_in_cost_and_console(cluste
     assert (await cluster.run("aquifer trash empty")).code == 2
 
 
+@pytest.mark.wide
 async def test_a_terminal_is_asked_first(cluster):
     await cluster.create("classic")
     await cluster.write("classic")
@@ -280,6 +288,7 @@ async def test_a_terminal_is_asked_first(cluster):
     assert re.search(r"all 10 records.*can bring them back for 1d", " ".join(deleted.err.split()))
 
 
+@pytest.mark.wide
 async def test_a_full_disk_gives_up_its_trash_and_a_restore_says_what_is_lost(cluster, monkeypatch):
     await cluster.create("classic")
     await cluster.write("classic")
@@ -295,6 +304,7 @@ async def test_a_full_disk_gives_up_its_trash_and_a_restore_says_what_is_lost(cl
     await cluster.until_errors("log_end_fell")
 
 
+@pytest.mark.wide
 async def test_a_topic_leaves_the_trash_when_its_time_is_up(tmp_path, metadata_dsn, monkeypatch):
     monkeypatch.setattr(trash_keeper, "_INTERVAL_S", 0.2)
     async with Cluster(tmp_path, metadata_dsn, linked=True, undelete_grace_s=2) as cluster:
@@ -310,6 +320,7 @@ async def test_a_topic_leaves_the_trash_when_its_time_is_up(tmp_path, metadata_d
         await eventually(lambda: not cluster.stored("tiered") and not cluster.on_disks("tiered"))
 
 
+@pytest.mark.wide
 async def test_a_store_that_is_older_than_the_trash_keeps_deletions_final(tmp_path, metadata_dsn):
     """As after the loss of an upgraded cluster's database, which leaves one that looks new."""
     marker = tmp_path / "store/_aquifer/store.json"
@@ -324,6 +335,7 @@ async def test_a_store_that_is_older_than_the_trash_keeps_deletions_final(tmp_pa
     assert "older than the trash" in trash["notice"]
 
 
+@pytest.mark.wide
 async def test_a_broker_that_missed_tiering_going_off_and_on_copies_its_log_again(cluster):
     await cluster.create("tiered")
     await cluster.tier("tiered")

@@ -19,6 +19,8 @@ from fixtures.broker.diskless_simulation import (
 from fixtures.broker.logs import client_batch
 from fixtures.broker.replication_simulation import METADATA
 
+pytestmark = pytest.mark.wide
+
 # Broker 1 can neither replicate nor change the ISR, and broker 2 cannot remove it.
 ISOLATED = {(1, 2), (1, 3), (1, METADATA), (2, METADATA)}
 

@@ -4,6 +4,8 @@ import pytest
 from fixtures.coordinator import shards_model
 from fixtures.journal_model import Bounds, Model, Mutant
 
+pytestmark = pytest.mark.wide
+
 
 def test_the_rules_keep_every_acknowledged_entry_and_let_its_file_go():
     reached, violation = Model(Bounds(takeovers=1, database_faults=1)).explore()

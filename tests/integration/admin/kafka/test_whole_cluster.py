@@ -2,12 +2,15 @@
 
 import json
 
+import pytest
 from aquifer_admin.cluster.lookup import find_topic
 from aquifer_admin.kafka.positions import topic_positions
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from fixtures.clients.kafka_clients import create_topic, in_thread
 from fixtures.clients.wire_transactions import WireProducer
 from fixtures.polling import eventually
+
+pytestmark = pytest.mark.wide
 
 KINDS = {
     "classic": {},

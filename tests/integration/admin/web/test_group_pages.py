@@ -3,6 +3,7 @@
 import re
 from dataclasses import replace
 
+import pytest
 from aquifer_admin.kafka import positions
 from aquifer_admin.web import group_rows
 from aquifer_admin.web.pages import groups as pages
@@ -13,6 +14,8 @@ from fixtures.clients.kafka_clients import create_topic, in_thread, produce
 from fixtures.kafka_wire import KafkaWire
 from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.console import MARKUP, SHOWN_MARKUP, group_member, running_console
+
+pytestmark = pytest.mark.wide
 
 AWKWARD = {"..": "..", "a/b?c#d%2F": "a/b?c#d%2F", "50%25 {é}": "50%25 {é}", MARKUP: SHOWN_MARKUP}
 

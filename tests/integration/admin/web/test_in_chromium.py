@@ -14,6 +14,8 @@ from fixtures.stack.console import (
     running_console,
 )
 
+pytestmark = pytest.mark.wide
+
 
 @pytest.fixture
 async def page():

@@ -30,6 +30,7 @@ def closed():
         yield f"127.0.0.1:{port.number}"
 
 
+@pytest.mark.wide
 async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster, closed):
     await fill(coordinated_cluster)
     async with running_console(coordinated_cluster._endpoints) as visitor:

@@ -168,6 +168,7 @@ async def traffic(cluster, *places):
     assert sorted(running.read) == expected
 
 
+@pytest.mark.wide
 async def test_every_kind_is_converted_under_load_and_the_last_disk_is_removed(cluster, command):
     kinds = {
         "classic": {},
@@ -231,6 +232,7 @@ async def test_a_sealed_topic_outlives_its_leader_and_the_coordinator(cluster):
     assert not cluster.nodes[leader].services.logs.logs()
 
 
+@pytest.mark.wide
 async def test_the_journal_knows_the_producers_and_the_log_start(cluster):
     await create(cluster, partitions=2, retention_ms="-1")
     send = partial(send_old_batch, cluster)
@@ -260,6 +262,7 @@ async def test_the_journal_knows_the_producers_and_the_log_start(cluster):
     ]
 
 
+@pytest.mark.wide
 async def test_open_transactions_end_normally_and_new_ones_wait(cluster, command):
     await create(cluster, partitions=2)
     early, late = (
@@ -317,6 +320,7 @@ async def test_open_transactions_end_normally_and_new_ones_wait(cluster, command
     ]
 
 
+@pytest.mark.wide
 async def test_an_attempt_that_cannot_tier_reopens_the_topic_and_is_a_finding(
     cluster, command, monkeypatch
 ):
@@ -353,6 +357,7 @@ async def findings_of(command, code):
     return [each for each in findings if each["code"] == code]
 
 
+@pytest.mark.wide
 async def test_a_sealed_conversion_can_be_cancelled_and_tools_see_the_requested_mode(cluster):
     await create(cluster)
     client = kafka_admin.AdminClient({"bootstrap.servers": cluster.bootstrap})
@@ -456,6 +461,7 @@ async def table(cluster):
     return Table(cluster)
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("policy", ["compact", "delete"])
 async def test_no_erased_key_returns_if_the_leader_changes_during_the_upload(
     cluster, table, policy
@@ -482,6 +488,7 @@ async def test_no_erased_key_returns_if_the_leader_changes_during_the_upload(
     assert await table.values(last=b"6") == {"kept": b"3", "last": b"6"}
 
 
+@pytest.mark.wide
 async def test_a_conversion_copies_again_what_the_store_has_lost(cluster, table):
     for name in "abc":
         await table.write(**{name: b"x"})
@@ -497,6 +504,7 @@ async def test_a_conversion_copies_again_what_the_store_has_lost(cluster, table)
     assert len(list(cluster.root.glob("store/t-*/**/*.manifest"))) == len(table.objects())
 
 
+@pytest.mark.wide
 async def test_a_conversion_waits_for_records_that_only_the_store_had(cluster, command):
     await create(cluster, remote_storage_enable="true", local_retention_ms="1")
     table = Table(cluster)
@@ -523,6 +531,7 @@ async def test_a_conversion_waits_for_records_that_only_the_store_had(cluster, c
     assert await table.read(2) == [(0, "a", b"x"), (1, "b", b"x")]
 
 
+@pytest.mark.wide
 async def test_no_replica_goes_before_the_store_has_the_hand_over(cluster, table, monkeypatch):
     async def refuse(*_):
         raise RemoteStorageUnavailableError("the store is down")
@@ -539,6 +548,7 @@ async def test_no_replica_goes_before_the_store_has_the_hand_over(cluster, table
     assert HandOver.decode(stored.read_bytes()).logs == [SealedLog(0, 0, 0, 1)]
 
 
+@pytest.mark.wide
 async def test_a_compacted_log_that_is_only_in_the_bucket_is_converted_and_not_cancelled(
     cluster, table
 ):
@@ -557,6 +567,7 @@ async def test_a_compacted_log_that_is_only_in_the_bucket_is_converted_and_not_c
     assert await table.values(last=b"2") == {"a": b"0", "b": b"1", "last": b"2"}
 
 
+@pytest.mark.wide
 async def test_a_compacted_topic_is_as_before_once_its_conversion_is_cancelled(cluster, table):
     before = await cluster.stored_configs("t")
     await table.write(a=b"0", gone=None)

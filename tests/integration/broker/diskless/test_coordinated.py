@@ -34,6 +34,7 @@ async def test_records_outlive_every_broker_and_their_coordinator(coordinated_cl
     assert await read(cluster, 60) == list(enumerate(VALUES))
 
 
+@pytest.mark.wide
 @pytest.mark.short_wal_epochs
 async def test_tiering_frees_files_and_journal_and_a_new_home_continues(coordinated_cluster):
     cluster = coordinated_cluster

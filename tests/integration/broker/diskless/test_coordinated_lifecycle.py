@@ -13,6 +13,8 @@ from fixtures.clients.kafka_clients import consume, in_thread
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 
+pytestmark = pytest.mark.wide
+
 COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 
 

@@ -419,6 +419,7 @@ async def test_delete_records_is_not_answered_before_the_journal_has_it(
     assert (await answered(deletion)).low_watermark == 1
 
 
+@pytest.mark.wide
 async def test_a_new_copy_of_tiered_records_answers_every_kind_of_offset(topic):
     """DL-63."""
     home, guest = await topic.create(segment_ms="300")
@@ -438,6 +439,7 @@ async def test_a_new_copy_of_tiered_records_answers_every_kind_of_offset(topic):
     assert await base_offsets(guest, 6) == [6]
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("limit", [{"retention_ms": "1"}, {"retention_bytes": "1"}], ids=str)
 async def test_retention_moves_the_log_start_of_every_copy(topic, limit):
     """DL-63."""
@@ -455,6 +457,7 @@ async def test_retention_moves_the_log_start_of_every_copy(topic, limit):
     assert (await fetch(new, start - 1)).error_code is ErrorCode.offset_out_of_range
 
 
+@pytest.mark.wide
 async def test_read_committed_across_the_tiered_boundary_and_a_new_home(cluster, topic):
     """DL-60, DL-61, DL-63: the aborted transaction begins in a tiered segment, and its marker is not tiered."""
     home, _ = await topic.create(segment_ms="300")
@@ -485,6 +488,7 @@ async def test_read_committed_across_the_tiered_boundary_and_a_new_home(cluster,
     assert await read_committed(cluster.bootstrap, topic.name) == [b"committed", b"open"]
 
 
+@pytest.mark.wide
 async def test_a_log_start_inside_a_transaction_and_a_lone_marker_is_tiered(topic):
     """DL-61, DL-63."""
     home, guest = await topic.create()
@@ -569,6 +573,7 @@ async def test_metadata_spreads_a_zones_clients_over_its_brokers(topic):
     assert replicas["app"] == [{1, each} for each in leaders["diskless_az=b"]]
 
 
+@pytest.mark.wide
 async def test_the_declared_replication_factor_reads_back_and_decides_where_consumers_go(
     cluster, topic, monkeypatch
 ):
@@ -676,6 +681,7 @@ async def test_a_copy_that_leaves_during_a_download_is_no_failure_of_the_store(
     assert not errors
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize(
     ("setting", "factor"), [("client_id", 3), ("client_rack", 3), ("client_rack", 1)]
 )
@@ -720,6 +726,7 @@ async def test_copies_have_no_files_and_idle_ones_go(cluster, topic, monkeypatch
     assert await base_offsets(guest, 0) == [0]
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("is_checkpointed", [False, True])
 async def test_a_tail_past_its_bound_reads_the_journal_again(
     cluster, topic, monkeypatch, is_checkpointed
@@ -766,6 +773,7 @@ async def test_a_tail_past_its_bound_reads_the_journal_again(
     assert [(await base_offsets(third, each))[0] for each in range(3, 12, 2)] == [2, 4, 6, 8, 10]
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("journal_grows", [False, True])
 async def test_a_copy_with_records_that_the_journal_lacks_is_discarded(
     cluster, topic, journal_grows
@@ -793,6 +801,7 @@ async def test_a_copy_with_records_that_the_journal_lacks_is_discarded(
     assert not any(each.is_control for each in batches)
 
 
+@pytest.mark.wide
 async def test_a_home_keeps_its_tail_when_a_log_dir_fails(cluster, topic):
     """DL-66. Last, because the broker keeps the failure."""
     home, _ = await topic.create()

@@ -141,6 +141,7 @@ async def test_a_producer_keeps_its_order_and_epoch_across_brokers(cluster, monk
     assert await committed(cluster) == [b"a", b"b", b"c", b"d"]
 
 
+@pytest.mark.wide
 async def test_acks_timestamps_quotas_metrics_and_traces(cluster, monkeypatch):
     exporter, counted = trace_brokers(monkeypatch), Counter()
     monkeypatch.setattr(committer, "produced", lambda topic, size: counted.update({topic: size}))
@@ -214,6 +215,7 @@ async def test_a_transaction_spans_all_kinds_of_topics_and_refuses_late_batches(
     assert await committed(cluster) == [b"1", b"2", b"3", b"4"]
 
 
+@pytest.mark.wide
 async def test_no_batch_overtakes_one_that_failed_verification(cluster, monkeypatch):
     """DL-58, DL-59"""
     producer = await new_producer(cluster, "v1")
@@ -255,6 +257,7 @@ async def test_no_batch_overtakes_one_that_failed_verification(cluster, monkeypa
     assert await committed(cluster) == [b"a", b"b", b"c", b"d"]
 
 
+@pytest.mark.wide
 async def test_a_delayed_marker_does_not_end_the_next_transaction(cluster, monkeypatch):
     """DL-60: in protocol version 1 both have the same producer epoch."""
     delayed = []
@@ -325,6 +328,7 @@ async def test_an_outage_causes_retriable_errors_and_neither_uploads_nor_duplica
     assert await committed(cluster) == [b"once", b"held"]
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(300)
 async def test_only_a_transaction_without_a_coordinator_hangs_and_kafkas_tool_aborts_it(
     cluster, kafka_installation
@@ -356,6 +360,7 @@ async def test_only_a_transaction_without_a_coordinator_hangs_and_kafkas_tool_ab
     assert await hanging() == []
 
 
+@pytest.mark.wide
 async def test_the_buffer_gauge_counts_both_kinds_of_topics(cluster, monkeypatch):
     values, services = [], cluster.any.services
     monkeypatch.setattr(telemetry, "BUFFER_BYTES", SimpleNamespace(set=values.append))

@@ -12,6 +12,8 @@ from fixtures.broker.replicated_brokers import produce
 from fixtures.faults.small_disk import DISK_BYTES
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 # The mount is private to the command, and ends with it.
 _ON_SMALL_DISK = 'mount -t tmpfs -o size="$1" tmpfs "$2" && shift 2 && exec "$@"'
 

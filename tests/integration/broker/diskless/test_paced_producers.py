@@ -16,6 +16,8 @@ from fixtures.clients.wire_topic import WireTopic
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 KINDS = {"leader": {}, "coordinated": {"diskless.mode": "coordinator"}}
 PACING = "diskless.producer.pacing.enable"
 

@@ -5,6 +5,7 @@ import uuid
 from contextlib import suppress
 from datetime import timedelta
 
+import pytest
 from aquifer_broker.diskless import windows
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_coordinator.domain.sequencer import Sequencer
@@ -17,6 +18,8 @@ from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
 from kio.schema.errors import ErrorCode
+
+pytestmark = pytest.mark.wide
 
 USUAL, CAP = "diskless.wal.puts.per.second", "diskless.wal.max.puts.per.second"
 KINDS = {"leader": {}, "coordinated": {"diskless.mode": "coordinator"}}

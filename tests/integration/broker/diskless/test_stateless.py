@@ -11,6 +11,8 @@ from fixtures.clients.kafka_clients import consume, create_topic, in_thread, pro
 from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 STATELESS = {"broker_stateless": "true"}
 VALUES = [b"%d" % each for each in range(30)]
 

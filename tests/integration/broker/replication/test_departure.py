@@ -13,6 +13,8 @@ from fixtures.broker.process import running, write_properties
 from fixtures.polling import eventually
 from structlog.testing import capture_logs
 
+pytestmark = pytest.mark.wide
+
 PATIENT = {"aquifer_shutdown_isr_wait_ms": "3600000"}
 CONFIGS = {"min.insync.replicas": "2", "follower.replication.throttled.replicas": "*"}
 WAITS = "shutdown_waits_for_replicas"

@@ -3,6 +3,7 @@
 import shutil
 from contextlib import suppress
 
+import pytest
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.topology import NO_LEADER, LogEnd, NewTopic
@@ -49,6 +50,7 @@ async def test_controlled_shutdown_hands_over_and_the_preferred_leader_returns(n
     assert await cluster.values(1) == [b"a"]
 
 
+@pytest.mark.wide
 async def test_a_last_leader_that_lost_records_waits_for_the_complete_replica(node_cluster):
     cluster = node_cluster
 
@@ -103,6 +105,7 @@ async def test_a_stale_replica_leads_only_after_an_unclean_election(node_cluster
     assert await cluster.produce(b"c") == [1]
 
 
+@pytest.mark.wide
 async def test_a_failed_disk_gives_up_leadership(node_cluster):
     cluster = node_cluster
     await cluster.create(1, 2, 3)
@@ -166,6 +169,7 @@ async def test_topic_partitions_are_described_in_pages(broker, cluster_metadata)
     assert response.next_cursor is None
 
 
+@pytest.mark.wide
 async def test_only_a_stopped_broker_without_replicas_is_unregistered(node_cluster):
     cluster = node_cluster
 

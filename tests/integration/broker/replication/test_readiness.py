@@ -1,8 +1,11 @@
 """The health check that rollouts and node drains go by."""
 
+import pytest
 from aquifer_core.cluster_metadata.topology import NO_LEADER, NewTopic
 from aquifer_rpc.health_check import check
 from fixtures.polling import eventually
+
+pytestmark = pytest.mark.wide
 
 LOG_SERVICE = "aquifer.broker.v1.BrokerLogService"
 

@@ -97,6 +97,7 @@ async def test_a_new_leader_restores_the_outcome_that_the_coordinator_recorded(d
     assert not await hanging(disk.node)
 
 
+@pytest.mark.wide
 @pytest.mark.usefixtures("no_background_check")
 @pytest.mark.parametrize(
     ("protocol", "restarts", "commit"), [(1, False, False), (1, True, True), (2, False, True)]
@@ -125,6 +126,7 @@ async def test_the_next_marker_follows_the_restored_marker(disk):
     assert await disk.read() == []
 
 
+@pytest.mark.wide
 @both_protocols
 async def test_an_unknown_outcome_hangs_until_an_operator_aborts(disk, protocol):
     producer = await disk.begin(protocol)
@@ -153,6 +155,7 @@ async def test_an_unknown_outcome_hangs_until_an_operator_aborts(disk, protocol)
     assert await disk.read() == [b"next"]
 
 
+@pytest.mark.wide
 async def test_producer_epochs_protect_a_transaction_that_no_coordinator_recorded(disk):
     """As after an upgrade. The abort's epoch is the one that would fence the first transaction."""
     producer = await disk.begin(1)
@@ -169,6 +172,7 @@ async def test_producer_epochs_protect_a_transaction_that_no_coordinator_recorde
     assert await hanging(disk.node) == [0]
 
 
+@pytest.mark.wide
 @both_protocols
 async def test_a_transaction_continues_across_leader_changes(disk, protocol):
     producer = await disk.begin(protocol)
@@ -183,6 +187,7 @@ async def test_a_transaction_continues_across_leader_changes(disk, protocol):
     assert await disk.read() == [b"before", b"after"]
 
 
+@pytest.mark.wide
 @pytest.mark.usefixtures("no_background_check")
 async def test_an_unclean_leader_gets_the_outcome_from_another_brokers_coordinator(node_cluster):
     cluster = node_cluster
@@ -230,6 +235,7 @@ async def test_a_diskless_batch_follows_the_restored_marker(tmp_path, no_backgro
         assert await read_committed(bootstrap(restarted), "t") == [b"committed"]
 
 
+@pytest.mark.wide
 async def test_tiered_records_keep_their_outcome_when_the_disk_is_lost(tmp_path, metadata_dsn):
     """The coordinator has moved on to later transactions, so only the segment knows."""
     async with RecoverableCluster(tmp_path, metadata_dsn) as cluster:
@@ -257,6 +263,7 @@ async def test_tiered_records_keep_their_outcome_when_the_disk_is_lost(tmp_path,
         assert await read_committed(bootstrap(node), "t") == [b"commits"]
 
 
+@pytest.mark.wide
 async def test_a_cold_read_stops_at_a_transaction_whose_marker_is_not_restored_yet(
     tmp_path, metadata_dsn, monkeypatch
 ):
@@ -290,6 +297,7 @@ async def test_a_cold_read_stops_at_a_transaction_whose_marker_is_not_restored_y
         assert await read_committed(bootstrap(cluster.nodes[1]), "t") == [b"before", b"after"]
 
 
+@pytest.mark.wide
 async def test_a_leader_that_is_not_upgraded_gets_kafkas_request(node_cluster, monkeypatch):
     await node_cluster.create(1)
     monkeypatch.setattr("aquifer_broker.transactions.markers.CHECKED_MARKERS_FEATURE", "later")

@@ -6,6 +6,8 @@ from fixtures.apache_kafka.differential import Probe
 from fixtures.broker.node import bootstrap
 from fixtures.clients.wire_transactions import WireProducer
 
+pytestmark = pytest.mark.wide
+
 
 @pytest.mark.timeout(300)
 async def test_list_describe_and_abort(kafka_installation, broker):

@@ -12,6 +12,8 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.client.calls import call_unary
 from fixtures.metadata.cluster_calls import Stub, create, register, snapshot
 
+pytestmark = pytest.mark.wide
+
 TOPIC, BROKER = pb.CONFIG_RESOURCE_TYPE_TOPIC, pb.CONFIG_RESOURCE_TYPE_BROKER
 RESOURCES = [(TOPIC, "t"), (BROKER, "1"), (BROKER, ""), (BROKER, "group/g")]
 

@@ -50,6 +50,7 @@ async def test_invalid_requests_are_refused(metadata):
             await metadata.summarize_lag(LagKind.CONSUMER, 1, {topic_id: {0: end_offset}}, limit)
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("kind", LagKind)
 @pytest.mark.parametrize("statistics", ["none", "empty", "one group", "emptied", "current"])
 async def test_ten_brokers_read_as_much_as_one(metadata_dsn, kind, statistics):

@@ -27,6 +27,8 @@ from fixtures.broker.cluster_steps import STATELESS_FEATURES, broker_epochs, new
 from fixtures.metadata.metadata_service import metadata_settings, set_lease_ends
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 WAITING = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 IDLE_SINCE = (
     "SELECT state_change FROM pg_stat_activity WHERE backend_xid = (SELECT xmax FROM cluster)"

@@ -17,6 +17,8 @@ from aquifer_metadata.adapters.postgres.schema import head_revision, migrate
 from contract.remote_log_metadata.steps import DELETED, brought_to, found, listed
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 WAIT_S = 90
 WRITERS = 4
 LOCK_TIMEOUT_MS = 300

@@ -43,6 +43,7 @@ async def findings(store, checks=STORE_CHECKS):
     return {each.name: each async for each in check.run() if each.outcome is not Outcome.OK}
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("habit", RELATIVES)
 async def test_the_check_finds_the_store_usable(store, faulty_s3, habit):
     faulty_s3.habit = habit

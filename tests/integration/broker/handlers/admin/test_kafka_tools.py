@@ -8,6 +8,8 @@ from aquifer_standalone.kafka.tools import KafkaTools
 from fixtures.broker.node import bootstrap
 from fixtures.polling import eventually
 
+pytestmark = pytest.mark.wide
+
 
 @pytest.mark.timeout(600)
 async def test_reassign_partitions_leader_election_topics_and_log_dirs(

@@ -14,6 +14,8 @@ from fixtures.stack.admin_command import AdminCommand
 from kio.schema.errors import ErrorCode
 from psycopg.types.json import Jsonb
 
+pytestmark = pytest.mark.wide
+
 TIMEOUT = datetime.timedelta(seconds=30)
 THROTTLED = "leader.replication.throttled.replicas"
 OVERSIZED = {

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.wide
+
 _FRAME = """
 import asyncio, os, resource, sys
 from dataclasses import replace
@@ -163,7 +165,7 @@ def test_broker_recovers_from_descriptor_exhaustion(tmp_path: Path, what: str) -
         text=True,
         timeout=180,
         check=False,
-        env={"PYTHONPATH": str(Path(__file__).parents[4])},
+        env={"PYTHONPATH": str(Path(__file__).parents[2])},
     )
 
     assert done.stdout.splitlines()[-1:] == ["well"], done.stdout[-5000:] + done.stderr
