@@ -30,7 +30,7 @@ TARGETS := requests batches wal manifests
 JOBS ?= 3
 # Reproducible, with the long groups before the unit tests. Plain `pytest` shuffles.
 FIXED_ORDER := --no-loadscope-reorder --randomly-dont-reorganize --randomly-seed=1
-PARALLEL := -n $(JOBS) --dist loadgroup $(FIXED_ORDER) -rfERs
+PARALLEL = -n $(JOBS) --dist loadgroup $(FIXED_ORDER) -rfERs
 REPORT := --junitxml=build/reports
 # pytest exits with 5 if it selects no test, which ARGS may cause in one of two runs.
 MAY_BE_EMPTY := $(if $(ARGS),|| test $$? = 5)
@@ -54,7 +54,7 @@ setup: .venv/installed ## Create .venv with all packages (editable) and tools
 	$(BIN)/python -m pip install -q --disable-pip-version-check $(PINS) hatchling editables
 	$(BIN)/python -m pip install -q --disable-pip-version-check --no-compile --no-build-isolation $(PINS) -r requirements-dev.txt
 	@# Unlike pip, this uses every core. Like pip, it passes over files that are not meant for this Python.
-	@$(BIN)/python -W ignore -m compileall -qq -j0 .venv/lib || true
+	@$(BIN)/python -W ignore -m compileall -qq -j0 .venv/lib $(MEMBERS) || true
 	@touch $@
 lock: setup ## Refresh constraints.txt from what is installed
 	{ echo '# Every third-party version the project is built and tested with. Refresh with `make lock`.'; \
@@ -95,6 +95,8 @@ docs-check: setup ## Fail when a generated page is out of date or a requirement 
 check: lint types imports protos-check docs-check ## All checks
 
 ##@ Test
+# Unit tests seldom wait, and every further worker would collect all of them again.
+test: JOBS = 2
 test: setup ## Unit tests, and the main job end to end (ARGS=PATH runs all tests there)
 	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/quick.xml --quick $(ARGS)
 test-slow: setup ## The other tests of CI; some need Java, Node.js, MinIO or helm
