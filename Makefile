@@ -34,12 +34,6 @@ PARALLEL = -n $(JOBS) --dist loadgroup $(FIXED_ORDER) -rfERs
 REPORT := --junitxml=build/reports
 # pytest exits with 5 if it selects no test, which ARGS may cause in one of two runs.
 MAY_BE_EMPTY := $(if $(ARGS),|| test $$? = 5)
-# Runs the tests that match the marker expression $(2), and names their reports after $(1).
-define parallel_then_alone
-$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/$(1).xml -m '$(2) and not alone' $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
-$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/$(1)-alone.xml -n 0 -m 'alone and $(2)' $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
-test -z "$$failed"
-endef
 
 help: ## Print this help
 	@awk 'BEGIN {FS = ":.*## "} /^##@/ {printf "\n%s\n", substr($$0, 5)} /^[a-z0-9-]+:.*## / {printf "  %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -100,9 +94,11 @@ test: JOBS = 2
 test: setup ## Unit tests, and the main job end to end (ARGS=PATH runs all tests there)
 	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/quick.xml --quick $(ARGS)
 test-slow: setup ## The other tests of CI; some need Java, Node.js, MinIO or helm
-	$(call parallel_then_alone,slow,slow and not wide)
+	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/slow.xml -m 'slow and not wide' $(ARGS)
 test-wide: setup ## The tests that do not fit into CI; run it before a release
-	$(call parallel_then_alone,wide,wide)
+	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/wide.xml -m 'wide and not alone' $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
+	$(RUN) $(BIN)/pytest $(PARALLEL) $(REPORT)/wide-alone.xml -n 0 -m alone $(ARGS) $(MAY_BE_EMPTY) || failed=1; \
+	test -z "$$failed"
 test-unit: setup ## Unit and property tests; a few start PostgreSQL
 	$(RUN) $(BIN)/pytest tests/unit tests/property $(ARGS)
 test-e2e: setup ## End-to-end tests with real processes and Kafka clients

@@ -13,7 +13,7 @@ _LIMITS = Path(__file__).with_name("budget.toml")
 def starts_by_module(folder: Path, report: str) -> defaultdict[str, Counter[str]]:
     """For each kind of start, the count of each test module."""
     found: defaultdict[str, Counter[str]] = defaultdict(Counter)
-    for file in folder.glob(f"{report}*.xml"):
+    for file in folder.glob(f"{report}.xml"):
         for case in ElementTree.parse(file).iter("testcase"):
             for each in case.iter("property"):
                 found[each.attrib["name"]][case.attrib["classname"]] += int(each.attrib["value"])

@@ -61,6 +61,7 @@ async def rlmm(cluster, dsn):
         yield manager
 
 
+@pytest.mark.wide
 class TestContract(RemoteLogMetadataManagerContract):
     pass
 

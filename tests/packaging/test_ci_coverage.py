@@ -49,4 +49,6 @@ def test_a_capability_has_a_test_that_is_not_wide(capability):
     marks = [ast.unparse(each) for each in test.decorator_list]
     marks += [text for each in body if (text := ast.unparse(each)).startswith("pytestmark")]
     # A parametrized test may have wide cases.
-    assert not [each for each in marks if "mark.wide" in each and "parametrize" not in each]
+    whole = " ".join(each for each in marks if "parametrize" not in each)
+    assert "mark.wide" not in whole
+    assert "mark.alone" not in whole

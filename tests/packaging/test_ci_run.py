@@ -81,10 +81,8 @@ def test_a_failure_is_reported_with_its_own_frames_and_process_logs(tmp_path):
 def test_the_budget_holds_only_up_to_its_limit_and_with_evidence(tmp_path, jvms, verdict):
     shutil.copy(ROOT / ".ci/budget.py", tmp_path)
     (tmp_path / "budget.toml").write_text("[quick]\njvms = 0\n[slow]\njvms = 3")
-    for report, count in zip(("slow", "slow-alone"), jvms, strict=False):
-        starts = f'<properties><property name="jvms" value="{count}"/></properties>'
-        case = f'<testcase classname="test_a">{starts}</testcase>'
-        (tmp_path / f"{report}.xml").write_text(f"<testsuite>{case}</testsuite>")
+    case = '<testcase classname="test_a"><property name="jvms" value="{}"/></testcase>'
+    (tmp_path / "slow.xml").write_text(f"<testsuite>{''.join(map(case.format, jvms))}</testsuite>")
     ended = run(tmp_path, sys.executable, "budget.py", ".")
     assert ended.stdout.endswith(verdict), ended.stderr
     assert ended.returncode == (sum(jvms) != 3)

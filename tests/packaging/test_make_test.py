@@ -39,5 +39,11 @@ def test_the_three_targets_partition_the_suite(tmp_path):
     for name in ("Makefile", "pyproject.toml", ".venv"):
         (tmp_path / name).symlink_to(ROOT / name)
     assert collected(tmp_path, "test") == ["main_job", "quick"]
-    assert collected(tmp_path, "test-slow") == ["alone", "needs_a_program", "slow_folder"]
-    assert collected(tmp_path, "test-wide") == ["on_a_cloud", "wide", "wide_alone", "wide_module"]
+    assert collected(tmp_path, "test-slow") == ["needs_a_program", "slow_folder"]
+    assert collected(tmp_path, "test-wide") == [
+        "alone",
+        "on_a_cloud",
+        "wide",
+        "wide_alone",
+        "wide_module",
+    ]

@@ -29,6 +29,8 @@ from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import RecoverableCluster, documented
 
+pytestmark = pytest.mark.wide
+
 SCRAM = "SCRAM-SHA-256"
 
 
@@ -39,7 +41,6 @@ def secure_broker(folder, metadata):
     return BrokerNode(BrokerConfig.parse(properties | secure_properties()))
 
 
-@pytest.mark.wide
 @pytest.mark.timeout(400)
 async def test_kafka_configs_and_kafka_acls(kafka_installation, metadata_server, tmp_path):
     async with secure_broker(tmp_path, metadata_server) as node:
@@ -128,7 +129,6 @@ async def test_logins_and_acls_work_while_postgresql_is_down(metadata_dsn, tmp_p
             await carol.visible()
 
 
-@pytest.mark.wide
 @pytest.mark.parametrize("database", ["lost", "rolled back"])
 async def test_a_restored_database_grants_nothing_until_it_is_confirmed(
     tmp_path, metadata_dsn, database

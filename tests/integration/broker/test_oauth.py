@@ -144,6 +144,7 @@ async def test_a_replaced_file_adds_and_withdraws_keys(start, keys_file):
     assert await verdict(port, KEY.sign()) == REFUSED
 
 
+@pytest.mark.wide
 async def test_an_outage_of_the_provider_stops_only_tokens_with_unknown_keys(
     openid_provider, start_broker
 ):

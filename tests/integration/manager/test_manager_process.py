@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
+import pytest
 from aquifer.broker.v1 import broker_log_service_pb2_grpc as broker_grpc
 from aquifer.common.v1 import partition_pb2 as common
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
@@ -60,6 +61,7 @@ async def manager_process(
         await process.communicate()
 
 
+@pytest.mark.wide
 async def test_it_serves_while_metadata_and_storage_are_down_and_stops_cleanly(
     tmp_path: Path,
 ) -> None:

@@ -162,6 +162,7 @@ async def test_a_leader_based_topic_is_merged_and_refuses_compaction(
         assert "diskless.mode=coordinator" in refused.err + refused.out
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("buffer_bytes", [None, 128])
 async def test_compaction_leaves_the_last_committed_value_of_each_key(
     tmp_path, metadata_dsn, monkeypatch, buffer_bytes

@@ -172,6 +172,7 @@ async def test_without_a_manifest_nothing_expires_until_confirmed(cluster):
     assert await cluster.read("orders", 50) == RECORDS
 
 
+@pytest.mark.wide
 async def test_database_restored_from_an_old_backup(cluster):
     await cluster.start(1)
     await fill(cluster, "orders", COLD)

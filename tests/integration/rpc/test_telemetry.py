@@ -72,6 +72,7 @@ async def everything_arrives(collector: OtlpCollector) -> None:
     await eventually(lambda: collector.spans and collector.points, timeout_s=120)
 
 
+@pytest.mark.wide
 async def test_a_collector_with_a_new_authority_is_reached_without_a_restart(
     tmp_path: Path,
 ) -> None:
@@ -87,6 +88,7 @@ async def test_a_collector_with_a_new_authority_is_reached_without_a_restart(
             await everything_arrives(collector)
 
 
+@pytest.mark.wide
 async def test_more_series_than_a_message_holds_arrive(otlp_collector: OtlpCollector) -> None:
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", _MANY, otlp_collector.endpoint, str(_SERIES)

@@ -7,6 +7,8 @@ import pytest
 from fixtures.broker.logs import NOW_MS
 from fixtures.broker.producer_models import Producer, with_uploader
 
+pytestmark = pytest.mark.wide
+
 OFF = {"diskless.producer.pacing.enable": "false"}
 KEYED = {"rates": [17 + n / 30 for n in range(30)]}
 

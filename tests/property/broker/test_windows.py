@@ -13,6 +13,8 @@ from fixtures.broker.producer_models import Producer, diskless_settings, with_up
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
+pytestmark = pytest.mark.wide
+
 USUAL, CAP = "diskless.wal.puts.per.second", "diskless.wal.max.puts.per.second"
 LIBRDKAFKA = {"batches_per_request": 1, "batch_bytes": 1_000_000, "obeys": False}
 TIMESTAMPS = {

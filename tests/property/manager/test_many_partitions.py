@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
+import pytest
 from aquifer_core.fakes.remote_log_metadata import InMemoryRemoteLogMetadataManager
 from aquifer_core.fakes.remote_storage import InMemoryRemoteStorageManager
 from aquifer_core.ids import TopicIdPartition
@@ -28,6 +29,8 @@ from fixtures.manager.world import (
     partition,
     settle,
 )
+
+pytestmark = pytest.mark.wide
 
 COUNT = 1000
 INTERVAL_S = 30.0

@@ -35,6 +35,8 @@ from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
 
+pytestmark = pytest.mark.wide
+
 OK, MOVED = ErrorCode.none, ErrorCode.not_leader_or_follower
 
 
@@ -102,7 +104,6 @@ def cut_from_coordinator(monkeypatch, node):
     monkeypatch.setattr(CoordinatorClient, "_call", fail_there)
 
 
-@pytest.mark.wide
 @pytest.mark.parametrize("fault", ["refused", "silent", "coordinator"])
 async def test_a_broker_that_is_cut_off_withdraws_and_returns(cluster, monkeypatch, fault):
     a, b = cluster.nodes.values()
@@ -152,7 +153,6 @@ async def test_an_outage_of_storage_removes_no_broker_and_is_waited_out(cluster,
     assert await writes == [OK, OK]
 
 
-@pytest.mark.wide
 async def test_a_broker_without_metadata_refuses_clients_once_the_others_have_gone_on(
     cluster, monkeypatch
 ):
@@ -211,7 +211,6 @@ async def test_a_stopping_broker_sends_every_kind_of_client_away(cluster, monkey
     await stopping
 
 
-@pytest.mark.wide
 async def test_a_consumer_that_would_not_leave_its_read_replica_gets_none(cluster):
     home = cluster.any.view.topic("t").partition(0).leader
     zone = cluster.any.view.brokers[home].rack
@@ -233,7 +232,6 @@ async def test_a_consumer_that_would_not_leave_its_read_replica_gets_none(cluste
     assert await is_redirected()
 
 
-@pytest.mark.wide
 async def test_a_producer_is_told_once_its_zone_has_a_broker(cluster):
     home = cluster.any.view.topic("t").partition(0).leader
     zone = cluster.any.view.brokers[home].rack
@@ -257,7 +255,6 @@ async def test_a_producer_is_told_once_its_zone_has_a_broker(cluster):
     await until_written(topic)
 
 
-@pytest.mark.wide
 async def test_only_a_dead_stateless_broker_at_the_same_address_is_replaced(cluster):
     a, b = cluster.nodes.values()
     metadata, living = a.services.metadata, a.view.brokers[b.config.node_id]

@@ -211,6 +211,7 @@ async def test_every_kind_is_converted_under_load_and_the_last_disk_is_removed(c
     await eventually(is_tidy)
 
 
+@pytest.mark.wide
 async def test_a_sealed_topic_outlives_its_leader_and_the_coordinator(cluster):
     await create(cluster)
     async with traffic(cluster, ("t", 0)):

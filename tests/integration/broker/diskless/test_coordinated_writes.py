@@ -178,6 +178,7 @@ async def test_acks_timestamps_quotas_metrics_and_traces(cluster, monkeypatch):
     await eventually(is_throttled)
 
 
+@pytest.mark.wide
 async def test_a_transaction_spans_all_kinds_of_topics_and_refuses_late_batches(cluster):
     """DL-59, DL-60"""
     await create(cluster, "classic", {})
@@ -287,6 +288,7 @@ async def test_a_delayed_marker_does_not_end_the_next_transaction(cluster, monke
     assert await committed(cluster) == [b"committed"]
 
 
+@pytest.mark.wide
 async def test_an_outage_causes_retriable_errors_and_neither_uploads_nor_duplicates(
     cluster, monkeypatch
 ):

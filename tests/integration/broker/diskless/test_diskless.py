@@ -281,6 +281,7 @@ async def test_one_trace_covers_produce_put_commit_and_replication(cluster, monk
     )
 
 
+@pytest.mark.wide
 @with_brokers(1)
 async def test_kafka_dump_log_accepts_a_materialised_segment(kafka_installation, cluster):
     """DL-33."""

@@ -10,6 +10,8 @@ from aquifer_core.cluster_metadata.access import AccessChange, Acl
 from aquifer_core.cluster_metadata.quotas import QuotaKey
 from aquifer_core.errors import InvalidRequestError
 
+pytestmark = pytest.mark.wide
+
 RATE = "producer_byte_rate"
 
 

@@ -200,6 +200,7 @@ async def add_gaps(connection):
     await changes.finish()
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("seed", range(2))
 async def test_following_deltas_always_gives_the_stored_state(
     metadata, metadata_channel, metadata_dsn, metadata_database, monkeypatch, *, seed

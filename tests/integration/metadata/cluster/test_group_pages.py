@@ -26,6 +26,8 @@ from aquifer_rpc import group_pages
 from aquifer_rpc.channel import connect
 from fixtures.broker.cluster_steps import coordinated_by, create, register
 
+pytestmark = pytest.mark.wide
+
 PRODUCER = ProducerIdentity(1, 0)
 
 

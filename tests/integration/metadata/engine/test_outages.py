@@ -134,6 +134,7 @@ async def test_an_unreachable_database_is_unavailable_with_a_delay_and_comes_bac
         assert (await create(one.cluster, "x")).error_reason == "INVALID_REPLICATION_FACTOR"
 
 
+@pytest.mark.wide
 async def test_a_database_that_falls_silent_costs_callers_no_more_than_their_deadline(
     metadata_dsn: str,
 ) -> None:
@@ -152,6 +153,7 @@ async def test_a_database_that_falls_silent_costs_callers_no_more_than_their_dea
         )
 
 
+@pytest.mark.wide
 async def test_brokers_keep_their_leadership_through_an_outage_longer_than_their_lease(
     metadata_dsn: str,
 ) -> None:

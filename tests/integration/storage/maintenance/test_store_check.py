@@ -79,6 +79,7 @@ def outcomes(results: Sequence[CheckResult], outcome: Outcome) -> list[str]:
     return [result.name for result in results if result.outcome is outcome]
 
 
+@pytest.mark.wide
 async def test_a_store_that_does_everything_passes_and_is_left_as_it_was(
     store: S3ObjectStore | FilesystemObjectStore, clock: SkewedClock
 ) -> None:

@@ -55,6 +55,7 @@ def storage(store: S3ObjectStore) -> RemoteStorage:
     return RemoteStorage(store, options=OPTIONS, writer_version="1")
 
 
+@pytest.mark.wide
 @pytest.mark.parametrize("fault", TRANSIENT.values(), ids=TRANSIENT.keys())
 @pytest.mark.parametrize(
     "operation",

@@ -11,6 +11,8 @@ from aquifer_storage.domain.options import MIB
 from fixtures.network import TcpProxy
 from fixtures.storage.object_store import S3Endpoint
 
+pytestmark = pytest.mark.wide
+
 PART = bytes(range(256)) * (48 * MIB // 256)
 
 

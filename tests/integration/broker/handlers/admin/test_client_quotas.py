@@ -66,6 +66,7 @@ async def test_quotas_stay_in_force_without_metadata_and_follow_it_back_in_time(
     await eventually(lambda: not broker.services.quotas.produce.quotas)
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(400)
 async def test_kafka_configs(kafka_installation, broker, wire):
     async def run(line):

@@ -98,6 +98,7 @@ async def test_a_member_commits_offsets_in_a_transaction(broker):
     assert await in_thread(run) == 0
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(300)
 async def test_java_consumer_and_kafka_configs(kafka_installation, broker):
     address = bootstrap(broker)

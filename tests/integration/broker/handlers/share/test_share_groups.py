@@ -224,6 +224,7 @@ async def test_librdkafka_reads_tiered_classic_and_diskless_records(mixed_log):
     assert seen == values
 
 
+@pytest.mark.wide
 @pytest.mark.timeout(400)
 async def test_java_share_consumer_and_kafka_share_groups(kafka_installation, mixed_log):
     """DL-49."""
