@@ -19,6 +19,8 @@ _PROPERTIES = {
     "offsets.topic.num.partitions": "6",
     "transaction.state.log.replication.factor": "3",
     "transaction.state.log.num.partitions": "3",
+    # Clients try a killed broker until it is fenced, so this gives their races more chances.
+    "broker.session.timeout.ms": "30000",
 }
 _JVM = ("-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 

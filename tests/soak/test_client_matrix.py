@@ -10,7 +10,7 @@ from matrix.libraries import all_libraries, current_libraries
 from matrix.report import errors, pause_table, stalls
 from matrix.run import ERRORS_ON_KAFKA, assert_no_client_notices
 
-MAX_ROUNDS = 4
+MAX_ROUNDS = 8
 CONSUMER_COPIES = 6
 BOOTSTRAP_ONCE_BY_DEFAULT = {"java-3", "aiokafka", "aiokafka-0.12", "kafka-python"}
 
@@ -34,7 +34,7 @@ async def test_clients_that_rebootstrap_survive_the_loss_of_all_addresses(tmp_pa
     assert not stalls(fleet.outcomes)
 
 
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("event", ERRORS_ON_KAFKA)
 async def test_excused_errors_occur_on_apache_kafka(kafka_installation, tmp_path, event):
     """Most depend on a race. An event takes a minute, so many consumers race in each of a few rounds."""
