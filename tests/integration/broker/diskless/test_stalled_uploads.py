@@ -2,8 +2,10 @@
 
 import asyncio
 import re
+import socket
+import struct
 import uuid
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import asdict
 from functools import partial
 
@@ -90,6 +92,24 @@ async def check_every_stall(backend, values, **settings):
 def s3_values(server, bucket):
     keys = {"access_key": server.access_key, "secret_key": server.secret_key}
     return {"endpoint": server.endpoint, "bucket": bucket, **keys}
+
+
+async def test_the_link_ends_a_connection_that_the_store_resets():
+    async def reset(reader, writer):
+        await reader.read(1)
+        no_linger = struct.pack("ii", 1, 0)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_linger)
+        writer.close()
+
+    async with (
+        await asyncio.start_server(reset, "127.0.0.1") as store,
+        stalling_link(store.sockets[0].getsockname()[1]) as link,
+        asyncio.timeout(TIMEOUT_S),
+    ):
+        reader, writer = await asyncio.open_connection(*link.address.split(":"))
+        with closing(writer):
+            writer.write(b"GET")
+            assert await reader.read() == b""
 
 
 async def test_stalls_on_the_embedded_store(s3_server, bucket):
