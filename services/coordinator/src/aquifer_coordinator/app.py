@@ -38,8 +38,13 @@ async def serve(settings: CoordinatorSettings) -> None:
 
 
 @asynccontextmanager
-async def running_server(settings: CoordinatorSettings) -> AsyncIterator[GrpcServer]:
-    """Starts a coordinator that listens and claims shards, and yields its server. A standby reports itself ready too."""
+async def running_server(
+    settings: CoordinatorSettings, *, has_lease_keeper: bool = True
+) -> AsyncIterator[GrpcServer]:
+    """Starts a coordinator that listens and claims shards, and yields its server. A standby reports itself ready too.
+
+    The `LeaseKeeper` is a thread, and helps only while the event loop is busy.
+    """
     async with AsyncExitStack() as running:
         enter = running.enter_async_context
         witness, identity = await enter(DatabaseWitness([])), ClusterIdentity()
@@ -78,7 +83,9 @@ async def running_server(settings: CoordinatorSettings) -> AsyncIterator[GrpcSer
             lambda: _address(settings, server.port),
             options,
             lambda: probe.problem,
-            keeper=LeaseKeeper(lambda claim: store.claim_blocking(*claim)),
+            keeper=LeaseKeeper(lambda claim: store.claim_blocking(*claim))
+            if has_lease_keeper
+            else None,
         )
         server: GrpcServer = GrpcServer(
             settings.grpc,

@@ -104,10 +104,12 @@ async def serve(settings: StorageSettings) -> None:
 
 
 @asynccontextmanager
-async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]:
-    """Starts the whole service and yields its server."""
+async def running_server(
+    settings: StorageSettings, *, open_store: Callable[[], Store] | None = None
+) -> AsyncIterator[GrpcServer]:
+    """Starts the whole service and yields its server. `open_store` replaces the configured store."""
     async with AsyncExitStack() as stack:
-        backend = object_store(settings)
+        backend = open_store() if open_store else object_store(settings)
         objects = (
             ReadOnlyObjectStore(backend, settings.key_prefix) if settings.read_only else backend
         )
@@ -196,7 +198,7 @@ async def running_server(settings: StorageSettings) -> AsyncIterator[GrpcServer]
                 backend=settings.backend,
                 location=store_location(settings),
                 bulk_listing=BulkListing(
-                    objects, ObjectKeys(settings.key_prefix), partial(_bulk_store, settings)
+                    objects, keys, open_store or partial(_bulk_store, settings)
                 ),
                 read_only=settings.read_only,
                 store_check=StoreCheck(

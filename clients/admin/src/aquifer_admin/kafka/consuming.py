@@ -16,11 +16,12 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.text.escaping import shell_arguments
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
+from confluent_kafka import KafkaError, KafkaException, Message, TopicPartition
 
 from aquifer_admin.kafka.clients import IDLE_S, PATIENCE, create_client
 from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, Topic
 from aquifer_admin.kafka.failures import client_failure, whole
+from aquifer_admin.kafka.library import LIBRARY
 from aquifer_admin.services.blocking import in_thread
 
 _RECORDS_AT_ONCE: Final = 1_000
@@ -154,7 +155,7 @@ class Reader:
             # librdkafka offers an expired token until it has the next. `_watch` notices a real refusal.
             self._ignored += (KafkaError._AUTHENTICATION,)
         self._consumer = create_client(
-            Consumer,
+            LIBRARY.get().consumer,
             defaults=properties
             | {
                 "check.crcs": True,

@@ -8,11 +8,12 @@ from functools import partial
 from typing import Final
 
 from aquifer_core.errors import AquiferError, DeadlineExceededError
-from confluent_kafka import KafkaError, KafkaException, Message, Producer
+from confluent_kafka import KafkaError, KafkaException, Message
 
 from aquifer_admin.kafka.clients import IDLE_S, PATIENCE, create_client
 from aquifer_admin.kafka.cluster import KafkaCluster
 from aquifer_admin.kafka.failures import client_failure
+from aquifer_admin.kafka.library import LIBRARY
 from aquifer_admin.kafka.lines import Line
 
 DEFAULT_BATCH_BYTES: Final = 1_048_588
@@ -70,7 +71,7 @@ class Sender:
         self._failure: AquiferError | None = None
         self._last_error = ""
         self._producer = create_client(
-            Producer,
+            LIBRARY.get().producer,
             defaults=cluster.client_properties()
             | {
                 "enable.idempotence": True,
