@@ -15,6 +15,7 @@ from aquifer_admin.services.broker import Broker
 from aquifer_admin.services.manager import Manager
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.peer import Peer, Role
+from aquifer_admin.services.sent_changes import SentChanges
 from aquifer_admin.services.storage import Storage
 
 _CLIENTS: dict[Role | None, type[Peer]] = {
@@ -63,6 +64,7 @@ class Session:
         self.refuses_read_replica = False
         self._stack = AsyncExitStack()
         self._identity = ClusterIdentity()
+        self._changes = SentChanges()
         self._peers: dict[tuple[Role | None, tuple[str, ...]], Peer] = {}
 
     async def __aenter__(self) -> Self:
@@ -136,6 +138,7 @@ class Session:
             )
             self._stack.push_async_callback(channel.close)
             peer = _CLIENTS[role](role, addresses, channel, self.options.timeout_s)
+            peer.changes = self._changes
             if isinstance(peer, Metadata):
                 peer.refuses_read_replica = self.refuses_read_replica
             self._peers[key] = peer

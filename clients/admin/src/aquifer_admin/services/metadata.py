@@ -445,6 +445,7 @@ class Metadata(Peer):
     ) -> recovery_pb.RestoreClusterResponse:
         """Uploads the options of a restore, and then the parts of a manifest."""
         method = ClusterRecoveryServiceStub(self.channel).RestoreCluster
+        self.note_call(method)
         try:
             response: recovery_pb.RestoreClusterResponse = await call_upload(
                 method, requests, deadline_s=timeout_s

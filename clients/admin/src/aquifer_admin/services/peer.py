@@ -13,6 +13,8 @@ from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from aquifer_admin.services.sent_changes import SentChanges
+
 Req = TypeVar("Req")
 Res = TypeVar("Res")
 
@@ -52,6 +54,7 @@ class Peer:
         self.channel: grpc.aio.Channel = channel
         self.connection = channel
         self.timeout_s = timeout_s
+        self.changes = SentChanges()
         self._bind()
 
     def _bind(self) -> None:
@@ -77,11 +80,16 @@ class Peer:
         try:
             if once:
                 await self.connection.until_connected()
-            return await call_unary(
+            response = await call_unary(
                 method, request, deadline_s=timeout_s or self.timeout_s, retry=not once
             )
         except AquiferError as error:
+            # Of a retried call, an earlier attempt may have got through.
+            if not (once and error.message.startswith("failed to connect")):
+                self.note_call(method, request)
             raise self.located(error) from error
+        self.note_call(method, request)
+        return response
 
     async def read(
         self,
@@ -96,6 +104,7 @@ class Peer:
             AquiferError: as `ask`.
         """
         deadline_s = timeout_s or self.timeout_s
+        self.note_call(method, request)
         try:
             async with aclosing(call_stream(method, request, deadline_s=deadline_s)) as messages:
                 async for message in messages:
@@ -116,6 +125,10 @@ class Peer:
         )
         return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
 
+    def note_call(self, method: Any, request: Any = None) -> None:
+        """Notes a call that may have reached the service, so that errors can say that it may have changed something."""
+        self.changes.note(method.name, request)
+
     def located(self, error: AquiferError) -> AquiferError:
         """The same error with service, address and remedy in its text."""
         text = cause(error)
@@ -124,7 +137,7 @@ class Peer:
             remedy = "if it is running, check --tls-ca, --tls-certificate and --tls-key"
         where = f"{self.name} at {self.address}"
         return type(error)(
-            f"{where}: {text}" + (f"; {remedy}" if remedy else ""),
+            "; ".join(filter(None, (f"{where}: {text}", remedy, self.changes.caveat(error)))),
             reason=error.reason,
             metadata=error.metadata,
             retry_after_ms=error.retry_after_ms,
