@@ -107,8 +107,10 @@ test-chaos: setup ## Kills, outages and corruption
 	$(RUN) $(BIN)/pytest tests/chaos $(ARGS)
 test-images: setup ## Build the Python images with docker or buildah and tier a topic with them
 	$(RUN) $(BIN)/pytest tests/images --timeout 3600 -rfEs $(ARGS)
-soak: setup ## Long runs under load and faults, and the rolling upgrade
+soak: setup ## The simulation's enumeration, long runs under load, and the rolling upgrade
 	$(RUN) $(BIN)/pytest tests/soak --timeout 3600 -rfEs $(ARGS)
+simulate: setup ## Run the simulation (ARGS='sample', 'enumeration', or what a failure prints)
+	$(RUN) PYTHONPATH=tests $(BIN)/python -m simulation --output build/simulation $(or $(ARGS),sample)
 fuzz: setup ## Fuzz four parsers with atheris, ten minutes each (TARGETS=wal, ARGS='--seconds 60')
 	test -d build/atheris || $(BIN)/python -m pip install -q --disable-pip-version-check --target build/atheris atheris
 	for target in $(TARGETS); do PYTHONPATH=tests:build/atheris $(BIN)/python -m fuzz $$target $(ARGS) || exit; done
@@ -131,4 +133,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
-.PHONY: help setup lock clean java dist fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-images soak fuzz bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java dist fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-images soak simulate fuzz bench demo demo-kafka demo-diskless up down status

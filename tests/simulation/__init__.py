@@ -1,0 +1,1 @@
+"""A deterministic simulation of whole clusters, with their users and operators. See docs/internals/simulation.md."""

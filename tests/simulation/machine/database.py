@@ -1,0 +1,236 @@
+"""A real PostgreSQL that tells simulated time, and runs one statement at a time.
+
+A statement runs to its end while the simulation waits. One that waits for a lock is parked, and is looked at again after
+each later statement. Every cluster gets a fresh copy of a server, because transaction ids reach the product's messages.
+"""
+
+import asyncio
+import mmap
+import os
+import select
+import shutil
+import signal
+import subprocess
+
+import psycopg
+from aquifer_metadata.adapters.postgres.engine.database import DatabaseOptions
+from aquifer_metadata.adapters.postgres.schema import migrate
+from aquifer_standalone.life import launcher_argv
+from aquifer_standalone.postgres_programs import wheel_programs
+from aquifer_standalone.unprivileged import unprivileged_user
+from psycopg import pq, waiting
+
+from simulation.machine.world import real_sleep, world
+
+_PROGRAMS = wheel_programs()
+_LOCK_TIMEOUT_S = 5.0
+# Nothing writes in the background, so a copy of the files between two statements is a backup.
+_SETTINGS = """
+listen_addresses = ''
+unix_socket_directories = '.'
+autovacuum = off
+bgwriter_lru_maxpages = 0
+checkpoint_timeout = 1d
+dynamic_shared_memory_type = mmap
+jit = off
+shared_buffers = 32MB
+deadlock_timeout = 1h
+search_path = 'public, pg_catalog'
+"""
+# With `pg_catalog` last in the search path, such a function hides the built-in one. The product's SQL stays as it is.
+_CLOCK = """
+CREATE FUNCTION public.{}() RETURNS timestamptz {} LANGUAGE plpgsql AS
+$$ BEGIN RETURN timestamptz 'epoch' + pg_read_file('clock', {}, 16)::bigint * interval '1 microsecond'; END $$
+"""
+_CLOCKS = (
+    ("clock_timestamp", "VOLATILE", 0),
+    ("now", "STABLE", 16),
+    ("pg_postmaster_start_time", "STABLE", 32),
+    ("pg_stat_get_bgwriter_stat_reset_time", "STABLE", 32),
+)
+_NO_TIMEOUTS = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
+
+servers = {}
+"""By folder."""
+_parked = []
+
+
+class Server:
+    """A PostgreSQL server, stopped at first."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.dsn = f"host={folder} user=aquifer dbname=postgres options='{_NO_TIMEOUTS}'"
+        self.process = self.observer = self.clock = None
+        servers[str(folder)] = self
+
+    def start(self):
+        (self.folder / "clock").write_bytes(b"%016d" % int(world.wall_s() * 1e6) * 3)
+        with (self.folder / "clock").open("r+b") as file:
+            self.clock = mmap.mmap(file.fileno(), 32)
+        self.process = self.run("postgres", "-D", self.folder)
+        while pq.PGconn.ping(self.dsn.encode()) != pq.Ping.OK:
+            assert self.process.poll() is None, f"see {self.folder}.log"
+            real_sleep(0.005)
+        self.observer = psycopg.connect(self.dsn, autocommit=True)
+
+    def stop(self):
+        if self.process:
+            self.observer.close()
+            self.process.send_signal(signal.SIGINT)
+            self.process.wait()
+            self.process = self.observer = None
+            _look_at_parked()
+
+    def back_up(self, copy):
+        shutil.rmtree(copy, ignore_errors=True)
+        subprocess.run(["cp", "-a", self.folder, copy], check=True)
+        (copy / "postmaster.pid").unlink()
+        for lock in copy.glob(".s.PGSQL.*"):
+            lock.unlink()
+
+    def restore(self, copy):
+        """Starts it on a backup, or on the template's empty tables."""
+        self.stop()
+        shutil.rmtree(self.folder, ignore_errors=True)
+        subprocess.run(["cp", "-a", copy, self.folder], check=True)
+        self.start()
+
+    def run(self, program, *arguments):
+        user = unprivileged_user(self.folder, [_PROGRAMS / program])
+        if user:
+            os.chown(self.folder, user.uid, user.gid)
+        argv = launcher_argv([str(each) for each in (_PROGRAMS / program, *arguments)], user)
+        with open(f"{self.folder}.log", "a") as log:
+            return subprocess.Popen(argv, cwd="/", stdout=log, stderr=log)
+
+
+def make_template(folder):
+    """Creates a server's files with the product's schema. Call it before any run."""
+    folder.mkdir(mode=0o700)
+    server = Server(folder)
+    options = ("-A", "trust", "-U", "aquifer", "-E", "UTF8", "--locale=C", "--wal-segsize=1")
+    assert not server.run("initdb", *options, "--no-sync", folder).wait(), f"see {folder}.log"
+    with (folder / "postgresql.conf").open("a") as settings:
+        settings.write(_SETTINGS)
+    server.start()
+    for clock in _CLOCKS:
+        server.observer.execute(_CLOCK.format(*clock))
+    asyncio.run(migrate(DatabaseOptions(dsn=server.dsn)))
+    server.stop()
+    for unused in ("1", "4"):
+        shutil.rmtree(folder / "base" / unused)
+
+
+class _Statement:
+    """One of psycopg's generators, which yield whenever they would block."""
+
+    def __init__(self, connection, steps):
+        self.connection, self.steps = connection, steps
+        self.wanted = self.result = self.error = self.waiter = None
+        self.was_sent = False
+
+    def advance(self, patience_ms=5):
+        """Runs it until it ends (True) or waits for a lock (False)."""
+        try:
+            wanted = self.wanted or next(self.steps)
+            self.was_sent = True
+            while True:
+                poll, is_writing = select.poll(), wanted & waiting.WAIT_W
+                poll.register(
+                    self.connection.pgconn.socket, select.POLLOUT if is_writing else select.POLLIN
+                )
+                if poll.poll(patience_ms):
+                    wanted = self.steps.send(waiting.READY_W if is_writing else waiting.READY_R)
+                elif _ask("cardinality(pg_blocking_pids(%s)) > 0", self.connection):
+                    self.wanted = wanted
+                    return False
+                patience_ms = 10
+        except StopIteration as end:
+            self.result = end.value
+        except psycopg.Error as error:
+            self.error = error
+        return True
+
+    async def park(self):
+        world.record(f"lock wait {world.running.name}")
+        self.waiter = asyncio.get_running_loop().create_future()
+        _parked.append(self)
+        try:
+            await asyncio.wait([self.waiter], timeout=_LOCK_TIMEOUT_S)
+        finally:
+            if self in _parked:  # The lock timeout has passed, or the task was cancelled.
+                _parked.remove(self)
+                _ask("pg_cancel_backend(%s)", self.connection)
+                while not self.advance():
+                    pass
+                _look_at_parked()
+
+
+def _ask(expression, connection):
+    """Evaluates an expression about a session. A server that has stopped since knows nothing of it."""
+    if connection.observer.closed:
+        return False
+    return connection.observer.execute(f"SELECT {expression}", [connection.pid]).fetchone()[0]
+
+
+def _look_at_parked():
+    while done := next((each for each in _parked if each.advance(0)), None):
+        _parked.remove(done)
+        done.waiter.set_result(None)
+
+
+async def _wait(connection, steps, **_):
+    now_us = int(world.wall_s() * 1e6)
+    if connection.pgconn.transaction_status == pq.TransactionStatus.IDLE:
+        connection.began_us = now_us
+    connection.clock[:] = b"%016d%016d" % (now_us, connection.began_us)
+    statement = _Statement(connection, steps)
+    if not statement.advance():
+        await statement.park()
+    elif _parked:
+        _look_at_parked()
+    # In a pipeline, statements that were sent may still be running, so nobody else may start one.
+    if statement.was_sent and (connection.closed or not connection.pgconn.pipeline_status):
+        await asyncio.sleep(world.latency_s())
+    if statement.error:
+        raise statement.error
+    return statement.result
+
+
+async def _connect(steps, interval=0.0, timeout=None):
+    connection = waiting.wait_conn(steps, interval=1.0)
+    server = servers[connection.info.host]
+    connection.observer, connection.clock = server.observer, server.clock
+    connection.pid, connection.began_us = connection.pgconn.backend_pid, 0
+    world.running.resources[connection] = lambda: _disconnect(connection)
+    return connection
+
+
+def _disconnect(connection):
+    """Returns when the server has ended the session, and so has released its locks."""
+    if not connection.closed:
+        _ask("pg_terminate_backend(%s)", connection)
+        connection.pgconn.finish()
+        while _ask("EXISTS (SELECT FROM pg_stat_get_activity(%s))", connection):
+            pass
+        _look_at_parked()
+
+
+async def _no_notifications(_connection):
+    """PostgreSQL delivers them at a moment of its own choice. They only tell other replicas to poll sooner."""
+    yield await asyncio.Event().wait()
+
+
+def install():
+    real_close = psycopg.AsyncConnection.close
+
+    async def close(connection):
+        world.running.resources.pop(connection, None)
+        _disconnect(connection)
+        await real_close(connection)
+
+    waiting.wait_conn_async = _connect
+    psycopg.AsyncConnection.close = close
+    psycopg.AsyncConnection.wait = _wait
+    psycopg.AsyncConnection.notifies = _no_notifications

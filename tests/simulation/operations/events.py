@@ -1,0 +1,172 @@
+"""What happens to the whole cluster. A process that an event leaves down or stalled returns after the round's operations."""
+
+import asyncio
+import time
+
+from simulation.ledger import GRACE_S, HOUR_S
+from simulation.machine import disks
+from simulation.machine.world import world
+from simulation.operations.registry import event
+from simulation.places import tokens_in
+
+_MIRROR_LAG_S = 3
+
+
+def _victim(site):
+    """Chooses a running broker. Outside random histories, the first two have the replicas."""
+    names = site.cluster.healthy_brokers()
+    first = [each for each in site.cluster.brokers[:2] if each in names and not site.is_random]
+    return world.chance.choice(first or names or site.cluster.brokers)
+
+
+@event
+async def crash_broker(site):
+    site.cluster.kill(name := _victim(site))
+    await site.cluster.start(name, patience_s=0)
+
+
+@event
+async def stop_broker(site):
+    await site.cluster.stop(_victim(site))
+
+
+@event
+async def cut_power(site):
+    site.cluster.cut_power(name := _victim(site))
+    site.harm_disk(name)
+
+
+@event
+async def replace_disk(site):
+    site.cluster.replace_disk(name := _victim(site))
+    site.harm_disk(name)
+    await site.cluster.start(name, patience_s=0)
+
+
+@event
+async def replace_broker(site):
+    """Follows "Removing a broker". Then a new machine takes its id."""
+    cluster, name = site.cluster, _victim(site)
+    if name in cluster.disks:
+        if (await site.insist("brokers", "drain", name[-1], "--apply")).code:
+            await site.aquifer("brokers", "drain", name[-1], "--cancel", "--apply")
+            return
+        await cluster.stop(name)
+        if (await site.insist("brokers", "remove", name[-1])).code:
+            return
+    await cluster.stop(name)
+    cluster.replace_disk(name)
+    await cluster.start(name, patience_s=15)
+
+
+@event
+async def rebalance(site):
+    await site.insist("rebalance", "--apply", "--no-wait")
+
+
+@event
+async def crash_services(site):
+    """Some services crash and start again, perhaps with PostgreSQL."""
+    cluster = site.cluster
+    running = [each for each in cluster.services if each in cluster.processes]
+    names = world.chance.sample(running, min(len(running), world.chance.randint(1, 3)))
+    cluster.kill(*names)
+    if world.chance.random() < 0.3:
+        cluster.database.stop()
+        cluster.database.start()
+    await cluster.start(*names, patience_s=0)
+
+
+@event
+async def stop_storage(site):
+    site.cluster.kill("storage")
+
+
+@event
+async def stop_metadata(site):
+    site.cluster.kill("metadata")
+
+
+@event
+async def stop_coordinators(site):
+    """The manager stops too, so nothing orders, tiers or copies records."""
+    site.cluster.kill("manager", *site.cluster.coordinators)
+
+
+@event
+async def stall(site):
+    """A process is frozen, or is cut off from some others. The operations begin at once, or when its lease has expired."""
+    cluster = site.cluster
+    name = world.chance.choice([*cluster.brokers, *cluster.coordinators, "manager"])
+    cluster.stall(name, world.chance.sample(cluster.names, world.chance.choice([0, 1, 3])))
+    await asyncio.sleep(world.chance.choice([0, 11]))
+
+
+@event
+async def lose_wal_file(site):
+    objects = site.cluster.bucket.objects
+    if keys := [key for key in objects if key.startswith("wal/") and tokens_in(objects[key][0])]:
+        site.lose_object(world.chance.choice(keys))
+
+
+@event
+async def hours_pass(_site):
+    disks.skip(4 * HOUR_S)
+    await asyncio.sleep(6)
+
+
+@event
+async def day_passes(_site):
+    disks.skip(GRACE_S + HOUR_S)
+    await asyncio.sleep(6)
+
+
+@event
+async def lose_database(site):
+    """Half the time every process crashes with it."""
+    cluster = site.cluster
+    cluster.kill(*(cluster.names if world.chance.random() < 0.5 else ["metadata"]))
+    await _rebuild(site, cluster.empty_database)
+
+
+@event
+async def roll_back_database(site):
+    """The database returns to the backup from before the first round, under the running cluster."""
+    await _rebuild(site, lambda: site.cluster.database.restore(site.backup))
+
+
+@event
+async def lose_region(site):
+    """Only a replica of the bucket is left, which has missed some of the last writes and deletions. Whole segments count."""
+    cluster, objects = site.cluster, site.cluster.bucket.objects
+    before = dict(objects)
+    await asyncio.sleep(3)
+    cluster.kill(*cluster.names)
+    for key in sorted(objects.keys() ^ before.keys()):
+        if world.chance.random() < 0.35 and not objects.pop(key, None):
+            objects[key] = before[key]
+    for name in ("manager", *cluster.brokers):
+        cluster.replace_disk(name)
+    await site.operations_done()
+    site.lose_region()
+    await _rebuild(site, cluster.empty_database)
+
+
+async def _rebuild(site, replace_database):
+    """Follows "Restore a lost or outdated database", up to the step that resumes expiration."""
+    cluster, lost_s = site.cluster, min(site.impaired_s, time.time())
+    site.is_rebuilding = True
+    replace_database()
+    await asyncio.sleep(2)
+    await site.operations_done()
+    cluster.end_stalls()
+    await cluster.stop("manager", *cluster.brokers)
+    cluster.kill("metadata", "storage")
+    await cluster.start("metadata")
+    await cluster.start("storage")
+    await site.insist("metadata", "rebuild", "--apply", patience_s=120)
+    for life in site.lives:
+        life.lose_database(lost_s - _MIRROR_LAG_S)
+    await cluster.start(*cluster.names)
+    await site.aquifer("access", "confirm", "--apply")
+    site.is_rebuilding = False

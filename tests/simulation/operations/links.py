@@ -1,0 +1,82 @@
+"""Operations on a link, and on the old cluster."""
+
+from aquifer_core.config._linked import LINKED
+
+from simulation import checks, rules
+from simulation.operations.records import PATIENCE_S, reset
+from simulation.operations.registry import operation
+from simulation.users.client import failure_of
+from simulation.users.producer import Producer
+
+
+async def _promote(life, *options):
+    def is_promoted():
+        return life.log.is_live and LINKED not in life.log.configs
+
+    def move_clients(outcome):
+        if outcome.code == 0 and life.is_linked:
+            for record in life.log.records if "--force" in options else ():
+                if (
+                    record.token not in life.log.found
+                ):  # The command has said that it gives up the rest.
+                    record.give_up()
+            life.move_clients()
+
+    words = "link", "promote", life.name, "--wait=20s", *options
+    return (
+        await life.command(*words, done=is_promoted, is_final=True, then=move_clients)
+    ).code == 0
+
+
+@operation("linked", needs_link=True)
+async def promote(life):
+    return await _promote(life)
+
+
+@operation("linked", needs_link=True)
+async def promote_with_fence(life):
+    return await _promote(life, "--fence")
+
+
+@operation("linked", needs_link=True)
+async def promote_by_force(life):
+    return await _promote(life, "--force")
+
+
+@operation("linked", needs_link=True)
+async def alter_link(life):
+    return (await life.command("link", "alter", life.name, "--rate=1MiB/s")).code == 0
+
+
+@operation("link", needs_link=True)
+async def delete_link(life):
+    def forget(outcome):
+        life.has_link &= not (outcome.code == 0 or rules.admits_change(outcome))
+
+    done = (lambda: not life.log.is_live) if life.is_linked else None
+    return (await life.command("link", "delete", life.name, done=done, then=forget)).code == 0
+
+
+@operation("promoted", needs_link=True, is_interrupted=False)
+async def write_to_source(life):
+    """A forgotten producer writes to the old cluster."""
+    if life.is_linked:
+        return not await failure_of(life.write(), PATIENCE_S)
+    client = life.site.source_client
+    topic = await client.topic(life.name)
+    failure = await failure_of(
+        Producer(client).send(topic, 0, [(b"late", b"late", ())]), PATIENCE_S
+    )
+    life.is_stranded |= life.has_link and not failure
+    return not failure
+
+
+@operation("promoted", needs_link=True, is_interrupted=False)
+async def skip_group_at_source(life):
+    """Someone quiets the group's lag alert on the old cluster. After the move, that tells the group nothing."""
+    if life.is_linked:
+        life.readers.take(each.token for each in life.log.records)
+    source = life.site.source.address("broker-1")
+    outcome = await life.command(*reset(life, "--to-latest"), "--bootstrap", source)
+    await checks.verify(life)
+    return outcome.code == 0

@@ -1,0 +1,246 @@
+"""The runs of the enumeration, of the random histories and of CI's sample. A name and a seed say all about a run."""
+
+import functools
+import itertools
+import random
+from dataclasses import dataclass
+
+from simulation.machine.terminal import INTERRUPTIONS
+from simulation.operations import events, links, records, settings, trash  # noqa: F401
+from simulation.operations.registry import EVENTS, OPERATIONS
+from simulation.states import STATES
+
+ANY = "?"
+"""A step that is chosen when it is due."""
+_LIVES_PER_RUN = 60
+_ROUNDS_PER_RUN = 8
+_DRASTIC = ("delete_topic", "delete_link", "shorten_retention")
+"""After these, a life has little left to lose, so it takes only one more step."""
+_UNLINKED = [name for name, each in STATES.items() if not each.has("link")]
+_WITH_COMMANDS = ("replace_broker", "rebalance", "lose_database")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Plan:
+    """A run.
+
+    Attributes:
+        scripts: For each life, its state and then its operation in each round, or None.
+        events: Those of each round. They come before its operations, or among them if `overlaps`.
+        features: The operations from which `ANY` chooses; by default all.
+        interrupted: States and operations whose command is interrupted at each call, up to `max_interruptions` in all.
+        interruption: How the commands of events are interrupted.
+    """
+
+    layout: str
+    scripts: tuple = ()
+    events: tuple = ()
+    overlaps: bool = False
+    features: tuple = ()
+    store_faults: float = 0
+    interrupted: tuple = ()
+    max_interruptions: int = 1000
+    interruption: str | None = None
+
+
+def can_try(name, state):
+    return name in EVENTS or STATES[state].has("link") or not OPERATIONS[name].needs_link
+
+
+@functools.cache
+def _best_states(*names):
+    """Returns the states that suit most of some operations, the first one above all."""
+    suits = [OPERATIONS[each].suits for each in names]
+    possible = [state for state in STATES if all(can_try(each, state) for each in names)]
+    scores = {state: [STATES[state].has(each) for each in suits] for state in possible}
+    best = max((sum(score), score) for score in scores.values())
+    return [state for state, score in scores.items() if (sum(score), score) == best]
+
+
+def _layout(states, chance):
+    needs_disks = any(STATES[each].has("disks") for each in states)
+    return chance.choice(["disks" if needs_disks else "stateless"] * 4 + ["mixed"])
+
+
+def _scripts(chance):
+    """Returns scripts that begin with each operation in each state, and have each ordered pair in a state that suits it."""
+    pairs = list(itertools.product(OPERATIONS, repeat=2))
+    untried = dict.fromkeys(chance.sample(pairs, len(pairs)))
+
+    def extend(script, length):
+        state, *names = script
+        if len(names) < length and set(names[:-1]).isdisjoint(_DRASTIC):
+            for pair in untried:
+                if pair[0] == names[-1] and state in _best_states(*pair):
+                    del untried[pair]
+                    return extend((*script, pair[1]), length)
+        return script
+
+    scripts = [each for each in itertools.product(STATES, OPERATIONS) if can_try(each[1], each[0])]
+    for length in (2, 3, 4):
+        scripts = [extend(each, length) for each in chance.sample(scripts, len(scripts))]
+    while untried:
+        pair, _ = untried.popitem()
+        scripts.append(extend((chance.choice(_best_states(*pair)), *pair), 4))
+    return scripts
+
+
+def _operations(chance):
+    """Yields the runs of those scripts. Each has lives that need the same cluster and the same number of rounds."""
+    scripts = sorted(_scripts(chance), key=len)
+    for needs in itertools.product((False, True), repeat=2):
+        alike = [
+            e for e in scripts if (STATES[e[0]].has("disks"), STATES[e[0]].has("link")) == needs
+        ]
+        size = _LIVES_PER_RUN // 2 if needs[1] else _LIVES_PER_RUN
+        for some in (alike[at : at + size] for at in range(0, len(alike), size)):
+            rounds = [()] * (len(some[-1]) - 1)
+            yield Plan(layout=_layout([e[0] for e in some], chance), scripts=some, events=rounds)
+
+
+def _events(chance):
+    """Yields a run for each event, in which it meets each state, and comes before and after each operation."""
+    for name in EVENTS:
+        scripts = []
+        for operation in sorted(OPERATIONS, key=lambda each: len(_best_states(each))):
+            suited, used = _best_states(operation), {state for state, *_ in scripts}
+            scripts.append(
+                (chance.choice([e for e in suited if e not in used] or suited), operation)
+            )
+        scripts += ((each,) for each in STATES if all(each != state for state, *_ in scripts))
+        yield Plan(layout=_layout(STATES, chance), scripts=scripts, events=[(name,)] * 2)
+
+
+def _event_pairs(chance):
+    """Yields runs whose rounds have three events, which makes two of the ordered pairs."""
+    pairs = list(itertools.product(EVENTS, repeat=2))
+    untried, rounds = dict.fromkeys(chance.sample(pairs, len(pairs))), []
+    while untried:
+        pair, _ = untried.popitem()
+        following = next((each for each in untried if each[0] == pair[1]), ())
+        untried.pop(following, None)
+        rounds.append((*pair, *following[1:]))
+    for at in range(0, len(rounds), _ROUNDS_PER_RUN):
+        some, states = rounds[at : at + _ROUNDS_PER_RUN], chance.sample(_UNLINKED, 5)
+        scripts = [(state, *[ANY] * len(some)) for state in states]
+        yield Plan(layout=_layout(states, chance), scripts=scripts, events=some)
+
+
+def _interruptions(chance):
+    cases = [
+        (chance.choice(_best_states(e)), e) for e, op in OPERATIONS.items() if op.is_interrupted
+    ]
+    cases.sort(key=lambda each: (STATES[each[0]].has("link"), STATES[each[0]].has("disks")))
+    for some in (cases[at : at + 2] for at in range(0, len(cases), 2)):
+        yield Plan(layout=_layout([state for state, _ in some], chance), interrupted=some)
+    for kind in INTERRUPTIONS:
+        scripts, rounds = (
+            [(e,) for e in chance.sample(_UNLINKED, 6)],
+            [(e,) for e in _WITH_COMMANDS],
+        )
+        yield Plan(layout="disks", scripts=scripts, events=rounds, interruption=kind)
+
+
+def _history(chance, states, rounds=10):
+    """Returns a random history. It has only a few operations and events, so that those meet often."""
+    layout = chance.choice(["disks", "stateless", "mixed"])
+    states = [e for e in states if layout != "stateless" or not STATES[e].has("disks")]
+    faults = chance.sample(list(EVENTS), 4)
+    return Plan(
+        layout=layout,
+        scripts=[
+            (state, *[ANY] * rounds) for state in chance.choices(chance.sample(states, 5), k=10)
+        ],
+        events=[chance.sample(faults, chance.choice([0, 0, 1, 1, 2])) for _ in range(rounds)],
+        overlaps=True,
+        features=("restore", *chance.sample(list(OPERATIONS), 8)),
+        store_faults=chance.choice([0, 0, 0.01]),
+    )
+
+
+def scenario(text):
+    """Reads `LAYOUT/STATE+STATE/STEP,STEP`. Every life takes each operation, and events precede the next one or a `-`."""
+    layout, states, steps = text.split("/")
+    rounds, operations = [[]], []
+    for name in filter(None, steps.split(",")):
+        if name in EVENTS:
+            rounds[-1].append(name)
+        else:
+            assert name in OPERATIONS or name == "-", f"there is no step {name}"
+            operations.append(name.strip("-"))
+            rounds.append([])
+    scripts = [(state, *operations) for state in states.split("+")]
+    return Plan(layout=layout, scripts=scripts, events=rounds if rounds[-1] else rounds[:-1])
+
+
+def _sample(chance):
+    """Yields CI's runs. They have every operation and event, and some steps of the enumeration that show each known fault."""
+    plain = [name for name, each in OPERATIONS.items() if not each.needs_link]
+    scripts = [
+        ("merged", "delete_records"),
+        ("in_wal_files", "delete_records"),
+        ("compacted", "shorten_retention"),
+        ("compacted",),
+        ("deleted_in_wal_files",),
+        ("deleted_classic", "create_again", "restore"),
+        ("deleted_tiered",),
+        *((chance.choice(_best_states(each)), each, *[ANY] * 12) for each in plain),
+    ]
+    quick = [each for each in plain if each != "lose_segment"]
+    yield Plan(layout="disks", scripts=scripts, events=[()] * 13, features=quick)
+    others = [each for each in chance.sample(list(EVENTS), len(EVENTS)) if each != "replace_broker"]
+    rounds = [("replace_broker",), *(others[at::6] for at in range(6))]
+    scripts = [(state, *[ANY] * 7) for state in chance.sample(_UNLINKED, 15)]
+    scripts.append(("deleted_single_replica", "restore"))
+    yield Plan(layout="disks", scripts=scripts, events=rounds, features=quick)
+    scripts = [
+        ("promoted", "skip_group_at_source", "write_to_source", "delete_link"),
+        ("linked", "delete_group", "promote_with_fence"),
+        ("linked", "alter_link", "promote_by_force"),
+        ("linked", None, None, "promote"),
+    ]
+    rounds, cases = [(), (), ("stop_storage",)], [("linked", "promote_with_fence")]
+    yield Plan(
+        layout="stateless", scripts=scripts, events=rounds, interrupted=cases, max_interruptions=8
+    )
+    yield scenario(f"disks/{'+'.join(['deleted_classic'] * 16)}/stop_broker,cut_power,restore")
+
+
+_ENUMERATION = {
+    "interruptions": _interruptions,
+    "operations": _operations,
+    "events": _events,
+    "event-pairs": _event_pairs,
+}
+_KINDS = _ENUMERATION | {
+    "random": lambda chance: (_history(chance, STATES) for _ in range(6)),
+    "sample": _sample,
+}
+
+
+def chosen(names, seed):
+    """Returns names and plans. A given name is that of a run, a kind of runs, `enumeration` or a scenario."""
+    found = []
+    for name in itertools.chain(
+        *(_ENUMERATION if each == "enumeration" else [each] for each in names)
+    ):
+        if (kind := name.rstrip("0123456789").removesuffix("-")) in _KINDS:
+            runs = enumerate(_KINDS[kind](random.Random(f"{kind} {seed}")))
+            named = {f"{kind}-{number}": plan for number, plan in runs}
+            found += named.items() if name == kind else [(name, named[name])]
+        else:
+            found.append((name, scenario(name)))
+    return found
+
+
+def combinations():
+    """Returns all that the enumeration is meant to reach."""
+    steps = [*OPERATIONS, *EVENTS]
+    interrupted = [name for name, each in OPERATIONS.items() if each.is_interrupted]
+    interrupted += ["brokers drain", "brokers remove", "rebalance --apply", "metadata rebuild"]
+    return [
+        *(f"accepted {name}" for name in OPERATIONS),
+        *(f"{name} after {state}" for state in STATES for name in steps if can_try(name, state)),
+        *(f"{second} after {first}" for first in steps for second in steps),
+        *(f"interrupted {name} by {kind}" for name in interrupted for kind in INTERRUPTIONS),
+    ]

@@ -1,0 +1,179 @@
+"""Plays each run in a fork of its own, and prints what the runs have found."""
+
+import argparse
+import gc
+import json
+import logging
+import os
+import re
+import resource
+import shutil
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections import Counter
+from pathlib import Path
+
+import structlog
+from aquifer_admin import cli
+
+from simulation import plans, rounds
+from simulation.known_faults import KNOWN_FAULTS
+from simulation.machine import database, disks, network, rpc, terminal
+from simulation.machine.world import world
+from simulation.report import Report, Violation
+from simulation.site import Site
+from simulation.users.client import used_apis
+
+# ruff: noqa: T201
+
+_MAX_RUN_S = 1200
+_MEMORY = Path("/dev/shm")
+
+
+def _log_to(file, unexpected):
+    """Collects the tracebacks that processes log, by their last line."""
+
+    def write(_logger, level, fields):
+        event, failure = fields.pop("event"), fields.pop("exc_info", None)
+        world.note(f"{level} {event} {fields}")
+        if failure:
+            text = "".join(
+                traceback.format_exception(sys.exception() if failure is True else failure)
+            )
+            world.note(text)
+            unexpected.setdefault(
+                text.splitlines()[-1][:60], f"{world.running.name} {event} {text[-1500:]}"
+            )
+        raise structlog.DropEvent
+
+    level = logging.INFO if file else logging.WARNING
+    structlog.configure([write], wrapper_class=structlog.make_filtering_bound_logger(level))
+    logging.basicConfig(
+        stream=file, level=logging.WARNING if file else logging.CRITICAL, force=True
+    )
+    world.log_file = file
+
+
+def _play(name, plan, arguments, root):
+    """Plays a run in this process, which is of no use afterwards, and returns its result."""
+    signal.alarm(_MAX_RUN_S)
+    prefix = arguments.output and arguments.output / re.sub(r"\W+", "-", name)[:100]
+    _log_to(prefix and open(f"{prefix}.log", "w", buffering=1), unexpected := {})  # noqa: SIM115
+    world.trace_file = prefix and arguments.trace and open(f"{prefix}.trace", "w", buffering=1)  # noqa: SIM115
+    for part in (database, disks, network, rpc, terminal):
+        part.install()
+    sites = []
+
+    async def main():
+        sites.append(Site(plan))
+        await rounds.play(sites[0], plan)
+
+    try:
+        world.run(main(), f"{name} {arguments.seed}", root)
+    except Exception:
+        sites[0].violations.append(Violation(0, "the run has failed", traceback.format_exc(), []))
+    unexpected.pop("TimeoutError", None)  # A loop logs a missed deadline in this way.
+    for text in unexpected.values():
+        sites[0].violations.append(Violation(0, "a process logs an exception", text, []))
+    reached = sites[0].reached + Counter(f"request {each}" for each in used_apis)
+    found = {"violations": sites[0].violations, "reached": reached, "digest": world.digest}
+    for server in database.servers.values():
+        server.stop()
+    return found | {"simulated_s": round(world.now_s - 1000)}
+
+
+def _fork(name, plan, arguments, root, core):
+    root.mkdir(mode=0o755)
+    sys.stdout.flush()
+    if child := os.fork():
+        return child
+    try:
+        # A run and its PostgreSQL take turns, which is quicker on one core.
+        os.sched_setaffinity(0, {core})
+        (root / "result.json").write_text(json.dumps(_play(name, plan, arguments, root)))
+    except BaseException:
+        traceback.print_exc()
+    finally:
+        os._exit(0)
+
+
+def _results(chosen, arguments, folder):
+    """Yields the result of each run as it ends."""
+    waiting, running, cores = list(enumerate(chosen)), {}, sorted(os.sched_getaffinity(0))
+    while waiting or running:
+        while waiting and cores:
+            number, (name, plan) = waiting.pop(0)
+            root, core = folder / f"{number:04}", cores.pop()
+            running[_fork(name, plan, arguments, root, core)] = name, root, core, time.monotonic()
+        child, status = os.wait()
+        name, root, core, began_s = running.pop(child)
+        cores.append(core)
+        died = Violation(0, "the run has died", f"its wait status is {status}", [])
+        result = {"violations": [died], "reached": {}, "digest": "", "simulated_s": 0}
+        if (root / "result.json").exists():
+            result = json.loads((root / "result.json").read_text())
+        shutil.rmtree(root)
+        yield result | {
+            "name": name,
+            "seed": arguments.seed,
+            "real_s": round(time.monotonic() - began_s),
+        }
+
+
+def _print(run):
+    report = Report([run], [])
+    known = sum(bool(report.violations(each)) for each in KNOWN_FAULTS)
+    cost = f"{run['simulated_s']} simulated seconds in {run['real_s']}"
+    summary = f"{report.reached['operations']} operations, {cost}, digest {run['digest']}"
+    print(
+        f"{run['name']}: {summary}, {known} known faults",
+        *report.violations(),
+        sep="\n",
+        flush=True,
+    )
+
+
+def _arguments():
+    parser = argparse.ArgumentParser(prog="make simulate", description=__doc__)
+    parser.add_argument(
+        "runs", nargs="+", help="a run, a kind of runs, or LAYOUT/STATE+STATE/STEP,STEP"
+    )
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--output", type=Path, help="a folder for the log of each run")
+    parser.add_argument("--trace", action="store_true", help="also write every message there")
+    parser.add_argument("--report", type=Path, help="a file for the results as JSON")
+    return parser.parse_args()
+
+
+def main():
+    arguments, began_s = _arguments(), time.monotonic()
+    chosen, results = plans.chosen(arguments.runs, arguments.seed), []
+    if arguments.output:
+        arguments.output.mkdir(parents=True, exist_ok=True)
+    # The files of a killed process stay open.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    with tempfile.TemporaryDirectory(dir=_MEMORY if _MEMORY.is_dir() else None) as temporary:
+        (folder := Path(temporary)).chmod(0o755)
+        _log_to(None, {})
+        database.make_template(folder / "template")
+        assert cli.app  # Each run would otherwise import the commands.
+        gc.freeze()
+        for result in _results(chosen, arguments, folder):
+            results.append(result)
+            _print(result)
+    report = Report(results, plans.combinations())
+    if arguments.report:
+        arguments.report.write_text(json.dumps({"runs": results, "possible": report.possible}))
+    if "enumeration" in arguments.runs:
+        never = report.never_reached
+        print(
+            f"{len(never)} of {len(report.possible)} combinations were never reached",
+            *never,
+            sep="\n  ",
+        )
+    took = f"{report.reached['operations']} operations took {time.monotonic() - began_s:.0f} s"
+    print(f"{took}; {len(report.violations())} violations show no known fault")
+    return bool(report.violations())

@@ -1,0 +1,167 @@
+"""One run: a cluster with its lives and its operator, and what was found there."""
+
+import asyncio
+import math
+import time
+from collections import Counter
+
+from aquifer_broker.protocol.versions import ApiKey
+
+from simulation import rules, states
+from simulation.cluster import LAYOUTS, SOURCE, Cluster
+from simulation.life import Life
+from simulation.machine.terminal import CRASHED, run_command
+from simulation.machine.world import world
+from simulation.operations.settings import COORDINATED
+from simulation.places import Places, tokens_in
+from simulation.report import Violation
+from simulation.users.application import RESULTS
+from simulation.users.client import Client, used_apis
+from simulation.users.library import library_of
+from simulation.users.operator import Operator
+
+
+class Site:
+    """A run's clusters.
+
+    Attributes:
+        impaired_s: When the round's first event came; infinite while the cluster is whole.
+        damaged: The names of topics that may have lost an object. A cache can hide that until a scrub.
+        interruption: How the commands of events are interrupted, if at all.
+        reached: Counts what has been tried. `report.py` compares that with what can be.
+    """
+
+    def __init__(self, plan):
+        self.cluster, self.source = (
+            Cluster(LAYOUTS[plan.layout], plan.store_faults),
+            Cluster(SOURCE),
+        )
+        self.client, self.source_client = Client(self.cluster), Client(self.source)
+        self.places, self.operator = Places(self.cluster), Operator(self)
+        self.backup, self.interruption = world.root / "backup", plan.interruption
+        self.lives, self.violations, self.reached = [], [], Counter()
+        self.impaired_s, self.is_rebuilding, self.operations = math.inf, False, None
+        self._harmed, self.damaged, self.is_random = set(), {}, plan.overlaps
+
+    @property
+    def is_impaired(self):
+        return self.impaired_s < math.inf
+
+    async def begin(self):
+        await self.cluster.begin()
+        await states.create(self.client, RESULTS, COORDINATED, [None])
+
+    async def add_lives(self, names):
+        """Returns new lives, each in its state."""
+        if not self.source.processes and any(states.STATES[each].has("link") for each in names):
+            await self.source.begin()
+        lives = [Life(self, f"t{n}", each) for n, each in enumerate(names, len(self.lives))]
+        self.lives += lives
+
+        async def prepare(life):
+            try:
+                await asyncio.wait_for(states.prepare(life), 180)
+            except TimeoutError:
+                raise AssertionError(f"{life.name} does not get {life.history}") from None
+
+        await asyncio.gather(*map(prepare, lives))
+        await self.operator.attend()
+        return lives
+
+    async def aquifer(self, *words, life=None, interruption=None, is_chosen=None):
+        """Runs a command. An `interruption` is a kind, and the number of a call unless `is_chosen` chooses that."""
+        kind, number = interruption or (None, 0)
+        options = [
+            f"--{each}={self.cluster.address(each)}" for each in ("metadata", "storage", "manager")
+        ]
+        library = library_of(self.source if life and life.is_linked else self.cluster)
+        is_chosen = is_chosen or (lambda calls: len(calls) == number)
+        outcome = await run_command(words, options, library, kind, is_chosen)
+        if words[0] != "status":
+            world.note(str(outcome))
+        self.reached[f"command {' '.join(words[:2])}"] += 1
+        used_apis.update(ApiKey(name).name for name, _ in outcome.calls if isinstance(name, int))
+        if outcome.code == CRASHED:
+            (life or self).report(
+                rules.Problem(rules.TRUTH, "a command crashes", detail=outcome.err)
+            )
+        return outcome
+
+    async def insist(self, *words, patience_s=0):
+        """Runs a command for the whole cluster, and repeats it for a while if it ends without a report.
+
+        With an interruption, it is first interrupted at each of its calls in turn.
+        """
+        tried, deadline_s = set(), world.now_s + patience_s
+        while True:
+            outcome = await self.aquifer(
+                *words,
+                interruption=(self.interruption, 0),
+                is_chosen=lambda calls: (
+                    self.interruption and calls[-1][1] < 4 and calls[-1] not in tried
+                ),
+            )
+            if outcome.interrupted:
+                self.reached[f"interrupted {' '.join(words[:2])} by {self.interruption}"] += 1
+                self.reached["operations"] += 1
+                tried.add(outcome.interrupted)
+                deadline_s = world.now_s + patience_s
+            if outcome.code == 0 or (
+                not outcome.interrupted and (outcome.out or world.now_s >= deadline_s)
+            ):
+                return outcome
+            await asyncio.sleep(0.1 if outcome.interrupted else 3)
+
+    def impair(self):
+        self.impaired_s = min(self.impaired_s, time.time())
+
+    async def operations_done(self):
+        if self.operations:
+            await asyncio.wait([self.operations])
+
+    async def recover(self):
+        """Ends what the round's events have left. The broker that went down last returns first."""
+        cluster = self.cluster
+        cluster.end_stalls()
+        await cluster.start(*cluster.services, patience_s=5)
+        for number, name in enumerate(cluster.down[::-1]):
+            await asyncio.sleep(3 * bool(number))
+            await cluster.start(name, patience_s=10)
+        await cluster.start(*cluster.names)
+        self.impaired_s = math.inf
+
+    async def until_healthy(self):
+        await self.operator.until_healthy()
+        self._harmed.clear()
+
+    def harm_disk(self, name):
+        """Notes that a broker has lost some or all of its disk, before the cluster has recovered from the others."""
+        if name in self.cluster.disks:
+            self._harmed.add(int(name[-1]))
+            for life in self.lives:
+                life.lose_disks(self._harmed)
+
+    def lose_object(self, key):
+        world.note(f"{key} is lost")
+        self.damaged[RESULTS] = None
+        tokens = tokens_in(self.cluster.bucket.objects.pop(key)[0])
+        for log in (log for life in self.lives for log in life.logs):
+            for record in (each for each in log.records if each.token in tokens):
+                record.disaster = "object"
+                self.damaged[log.name] = None
+
+    def lose_region(self):
+        """Excuses the records that are in no whole segment, and the topics that have only such records."""
+        self.damaged[RESULTS] = None
+        for log in (log for life in self.lives for log in life.logs):
+            unsafe = [each for each in log.records if not self.places.segments(each.token)]
+            for record in unsafe:
+                record.disaster, record.may_move = "object", True
+            if len(unsafe) == len(log.records):
+                log.may_be_deleted, log.keep_s = True, 0
+            self.damaged[log.name] = None
+
+    def report(self, problem, subject="the cluster", facts=()):
+        detail = f"{subject} {problem.detail}"
+        self.violations.append(Violation(problem.rule, problem.symptom, detail, sorted(facts)))
+        world.note(str(self.violations[-1]))

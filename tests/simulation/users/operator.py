@@ -1,0 +1,127 @@
+"""An operator who runs `aquifer status`, and then whatever commands its errors print. No remedy excuses a record."""
+
+import asyncio
+import json
+import re
+import shlex
+
+from simulation import rules
+from simulation.checks import RECOVERY_S
+from simulation.ledger import Fate
+from simulation.machine.world import world
+
+_COMMAND = re.compile(r"`aquifer ([^`]+)`")
+_PLACEHOLDER = re.compile(r"\b[A-Z_]{3,}\b(?![\w-])")
+_LIFE = re.compile(r"\bt\d+\b")
+_AT_THE_SOURCE = ("link_", "source_")
+"""Findings whose remedy is not a command."""
+
+
+def commands_in(text):
+    """Returns the commands of a remedy that can be run as they are printed."""
+    printed = _COMMAND.findall(text or "")
+    return [shlex.split(each) for each in printed if not _PLACEHOLDER.search(each)]
+
+
+def _topics_of(finding):
+    return sorted(
+        {*(each["topic"] for each in finding["partitions"]), *_LIFE.findall(finding["cause"])}
+    )
+
+
+class Operator:
+    """`accepted` has the names of the lives whose loss the operator has accepted."""
+
+    def __init__(self, site):
+        self.accepted = set()
+        self._site, self._visit = site, None
+        self._errors, self._named, self._ignored = [], set(), set()
+
+    async def attend(self):
+        """Looks once, and returns the errors. Callers that come together share a visit."""
+        if self._visit is None or self._visit.done():
+            self._visit = asyncio.create_task(self._attend())
+        return await asyncio.shield(self._visit)
+
+    async def fails_for(self, life, *, attempts):
+        """Whether `status` fails for the whole cluster, or has failed for a life's topics in this round."""
+        for attempt in range(attempts):
+            await asyncio.sleep(attempt)
+            errors = await self.attend()
+            named = self._named if attempts > 1 else (t for e in errors for t in _topics_of(e))
+            if any(map(life.is_named_in, named)) or not all(map(_topics_of, errors)):
+                return True
+        return False
+
+    async def until_healthy(self):
+        """Attends until `status` passes and every replica is back in sync."""
+        deadline_s = world.now_s + RECOVERY_S
+        while True:
+            errors = [each for each in await self.attend() if self._is_open(each)]
+            if not (errors or self._is_catching_up) or world.now_s > deadline_s:
+                break
+            await asyncio.sleep(2)
+        for finding in errors:
+            self._ignored.add((finding["code"], *_topics_of(finding)))
+            problem = rules.Problem(rules.TRUTH, f"{finding['code']} stays", detail=str(finding))
+            lives = [e for e in self._site.lives if any(map(e.is_named_in, _topics_of(finding)))]
+            if lives:
+                lives[0].report(problem)
+            else:
+                self._site.report(problem)
+        self._named = set()
+
+    def _is_open(self, finding):
+        is_ignored = (finding["code"], *_topics_of(finding)) in self._ignored
+        return not (is_ignored or finding["code"].startswith(_AT_THE_SOURCE))
+
+    async def _attend(self):
+        await asyncio.sleep(0.5)
+        logs = [log for life in self._site.lives for log in life.logs if log.is_live]
+        stored = [each for log in logs if not log.may_be_deleted for each in log.stored]
+        outcome = await self._site.aquifer("status", "--json")
+        for record in stored if not self._site.is_impaired else ():
+            record.is_audited = True
+        findings = json.loads(outcome.out)["findings"]
+        world.note(
+            f"status finds {[(each['code'], each['cause'], each['remedy']) for each in findings]}"
+        )
+        self._is_catching_up = any(e["code"] == "partition_under_replicated" for e in findings)
+        before, self._errors = self._errors, [e for e in findings if e["severity"] == "error"]
+        assert outcome.code == bool(self._errors), outcome
+        self._named.update(topic for each in self._errors for topic in _topics_of(each))
+        lasting = {(each["code"], *_topics_of(each)) for each in before}
+        for finding in self._errors if not self._site.is_impaired else ():
+            key = (finding["code"], *_topics_of(finding))
+            if key[1:] and key in lasting and self._is_open(finding):
+                await self._follow(finding)
+        return self._errors
+
+    async def _follow(self, finding):
+        commands = commands_in(finding["remedy"])
+        if finding["code"] == "transaction_hanging":
+            [where] = finding["partitions"]
+            place = f"--topic={where['topic']}", f"--partition={where['partition']}"
+            verb = "commit" if self._was_committed(finding, where) else "abort"
+            commands = [[*each, *place] for each in commands if verb in each]
+        await self.run(commands)
+
+    async def run(self, commands):
+        """Runs commands, and the further scrubs that a scrub prints."""
+        for words in commands:
+            outcome = await self._site.aquifer(*words)
+            if "--accept-loss" in words:
+                self.accepted.update(_LIFE.findall(" ".join(words)))
+            elif words[0] == "scrub":
+                commands += (
+                    e for e in commands_in(outcome.text) if "scrub" in e and e not in commands
+                )
+
+    def _was_committed(self, finding, where):
+        """Asks the application, whose commit was acknowledged or was not."""
+        offset = int(re.search(r"at offset (\d+)", finding["cause"])[1])
+        logs = (log for life in self._site.lives for log in life.logs if log.is_live)
+        records = (each for log in logs if log.name == where["topic"] for each in log.records)
+        place = True, where["partition"], offset
+        fates = [e.fate for e in records if (e.is_transactional, e.partition, e.offset) == place]
+        return fates[-1:] == [Fate.STORED]
