@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG, THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import TopicPartition
@@ -15,6 +16,7 @@ _PARTITIONS_PER_CALL = 1_000
 _POLL_S = 1.0
 _PATIENCE_S = 60.0
 """How long moves may be blocked, or the metadata service away: enough for a restart."""
+_STALLED = "it has come no closer for a minute; check `aquifer status` and the throttle"
 
 
 async def set_throttle(metadata: Metadata, bytes_per_s: int) -> None:
@@ -54,13 +56,14 @@ async def await_moves(
     awaited: Container[TopicPartition],
     on_progress: Callable[[Sequence[MoveInProgress]], None],
 ) -> list[MoveInProgress]:
-    """Waits until the moves have ended, or all that are left have been blocked for a while; returns those.
+    """Waits until the moves have ended, or all that are left have been blocked or have come no closer for a while; returns those.
 
     Raises:
         UnavailableError, DeadlineExceededError: the metadata service has been away for as long.
     """
     now_s = asyncio.get_running_loop().time
     unblocked_at_s = now_s()
+    before: list[MoveInProgress] = []
     while True:
         try:
             snapshot = await session.metadata.snapshot()
@@ -70,11 +73,21 @@ async def await_moves(
         else:
             left = [move for move in await read_moves(session, snapshot) if move.name in awaited]
             on_progress(left)
-            if any(move.blocked_by is None for move in left):
+            if left and _has_advanced(before, left):
                 unblocked_at_s = now_s()
             elif not left or now_s() - unblocked_at_s > _PATIENCE_S:
-                return left
+                return [replace(move, blocked_by=move.blocked_by or _STALLED) for move in left]
+            before = left
         await asyncio.sleep(_POLL_S)
+
+
+def _has_advanced(before: Sequence[MoveInProgress], left: Sequence[MoveInProgress]) -> bool:
+    """Whether a move has ended or has less to copy. One whose size is unknown counts as advancing, unless it is blocked."""
+    earlier = {move.name: move.remaining_bytes for move in before}
+    sizes = ((move.remaining_bytes, earlier.get(move.name)) for move in left if not move.blocked_by)
+    return len(left) < len(before) or any(
+        now is None or then is None or now < then for now, then in sizes
+    )
 
 
 async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartition]) -> int:
