@@ -9,9 +9,12 @@ from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_broker.log import trash_keeper
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewTopic
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
 from aquifer_metadata.domain.conversion import phases
+from confluent_kafka import Producer
+from fixtures.clients.kafka_clients import in_thread
 from fixtures.polling import eventually
 from fixtures.stack.read_replica import LATEST
 from fixtures.stack.trash_cluster import KINDS, REBUILD, TIERED, Cluster
@@ -88,6 +91,43 @@ async def test_topics_that_were_restored_since_keep_all_their_records(cluster, d
     await cluster.until_errors()
 
 
+async def test_a_restored_topic_keeps_its_new_kind_and_partitions(cluster):
+    topics = ("converted", "tiered-later", "grown")
+    for topic in topics:
+        await cluster.create(topic, "")
+        await cluster.write(topic)
+    await trash(cluster, *topics)
+
+    def write_to_new_partition():
+        producer = Producer(cluster._client())
+        producer.produce("grown", b"new", partition=1)
+        assert producer.flush(30) == 0
+
+    async with then_rebuilt(cluster):
+        await restore(cluster, *topics)
+        await cluster.json(
+            "aquifer topics alter converted --set diskless.enable=true --set diskless.mode=coordinator"
+        )
+        await cluster.json("aquifer topics alter tiered-later --set remote.storage.enable=true")
+        await cluster.json("aquifer topics alter tiered-later --set local.retention.ms=1")
+        await cluster.json("aquifer topics alter grown --partitions 2")
+        node = cluster.nodes[1]
+        await eventually(lambda: is_coordinated(node.view.topic("converted").configs))
+        await cluster.write("converted")
+        await cluster.tier("tiered-later")
+        await eventually(
+            lambda: node.services.logs.find("tiered-later", 0).local_log_start_offset == 20
+        )
+        await in_thread(write_to_new_partition)
+
+    await restore(cluster, *topics)
+    assert is_coordinated((await cluster.topics())["converted"].configs)
+    for topic in ("converted", "tiered-later"):
+        await cluster.assert_serves(topic, range(20))
+    await cluster.assert_serves("grown", range(10))
+    await eventually(lambda: cluster.nodes[1].services.logs.find("grown", 1).log_end_offset == 1)
+
+
 async def test_a_deleted_coordinated_topic_stays_beside_its_successor_until_it_is_erased(
     cluster, metadata_dsn
 ):
@@ -129,6 +169,22 @@ async def test_a_deleted_coordinated_topic_stays_beside_its_successor_until_it_i
         return await execute("SELECT count(*) FROM coordinated_log") == [(1,)]
 
     await eventually(has_one_log)
+
+
+async def test_a_restored_topic_keeps_what_only_a_later_leader_has(cluster):
+    await cluster.start(2)
+    await cluster.create("replicated", "--replication-factor 2 --config min.insync.replicas=1")
+    await cluster.write("replicated")
+    await trash(cluster, "replicated")
+
+    async with then_rebuilt(cluster, brokers=(1, 2)):
+        await restore(cluster, "replicated")
+        await cluster.assert_serves("replicated", range(10))
+        await cluster.stop((await cluster.topics())["replicated"].partitions[0].replicas[0])
+        await cluster.write("replicated")
+
+    await restore(cluster, "replicated")
+    await cluster.assert_serves("replicated", range(20))
 
 
 async def test_topics_that_were_erased_since_do_not_fail_a_rebuild(cluster):
