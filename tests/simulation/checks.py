@@ -5,10 +5,13 @@ import time
 from collections import defaultdict
 from dataclasses import replace
 
+from aquifer_core.config._linked import LINKED
+
 from simulation import rules
 from simulation.ledger import Log
 from simulation.machine.world import world
 from simulation.rules import RECORDS, STATUS, TRUTH, Problem
+from simulation.users.application import RESULTS
 from simulation.users.client import failure_of
 
 RECOVERY_S = 90
@@ -69,7 +72,7 @@ def _note(life, name, topic, reading):
     log = topic and next((e for e in logs if e.topic and e.topic.topic_id == topic.topic_id), None)
     if topic and not log:
         # A link makes its copy anew when that has been deleted.
-        log = next((each for each in logs if not each.topic or life.is_linked), None)
+        log = next((each for each in logs if not each.topic or LINKED in each.configs), None)
         if not log:
             life.logs.append(log := Log(name=name))
         if log.origin:
@@ -114,9 +117,7 @@ def _judge(life, log):
     places = life.site.places
     for record in log.restorable():
         if not places.objects(record.token) and not places.is_on_disk(log, record.token):
-            yield Problem(
-                RECORDS, "a deleted record cannot be restored", (record,), "it is nowhere"
-            )
+            yield Problem(RECORDS, rules.NOT_RESTORED, (record,), "it is nowhere")
 
 
 def _take_over(copy):
@@ -149,3 +150,21 @@ async def report(life, problems):
         if is_wrong and not await life.site.operator.fails_for(life, attempts=3):
             life.report(problem._replace(rule=STATUS, symptom=f"status passes although {symptom}"))
         life.forgive(problem)
+
+
+async def check_results(site, patience_s):
+    """Looks for results that an application has written twice. Returns the failure if they cannot be read."""
+
+    async def check():
+        fetched = await site.client.read(await site.client.topic(RESULTS), 0)
+        for token in rules.repeated_results(fetched.records):
+            life = site.lives[int(token[2:].partition(b"#")[0])]
+            if not life.is_over:
+                life.report(
+                    Problem(rules.GROUPS, "an application repeats a record", detail=str(token))
+                )
+                life.is_over = True
+
+    if any(life.application for life in site.lives):
+        return await failure_of(check(), patience_s)
+    return None

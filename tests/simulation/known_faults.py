@@ -25,7 +25,7 @@ KNOWN_FAULTS = {
         ("success wrongly.*`aquifer trash restore", "lost records"),
     ],
     "retention erases a topic just after its restore": [
-        (_LOST, "restored", "older than the retention")
+        (f"{_LOST}|a disaster has destroyed", "restored", "older than the retention")
     ],
     "removing a broker destroys the deleted topics on it": [
         (_LOST, "in the trash at replace_broker"),

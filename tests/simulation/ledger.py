@@ -135,6 +135,9 @@ class Group:
         self.passed.update(tokens)
         self.ever_passed |= self.passed
 
+    def rewind(self, log):
+        self.passed -= {each.token for each in log.records}
+
 
 def is_ahead(time_s):
     return time.time() < time_s - _MARGIN_S

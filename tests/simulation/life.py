@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import re
 import time
+import traceback
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -250,3 +251,16 @@ class Life:
             for record in log.records:
                 record.may_move |= record.written_s > unmirrored_s
                 record.is_audited = False
+
+
+async def for_each(lives, work):
+    """Does some work for all lives at once. An exception ends only its own life."""
+
+    async def guarded(life):
+        try:
+            await work(life)
+        except Exception:
+            life.report(Problem(0, "the simulation has failed", detail=traceback.format_exc()))
+            life.is_over = True
+
+    await asyncio.gather(*(guarded(life) for life in lives if not life.is_over))

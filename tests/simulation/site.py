@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import re
 import time
 from collections import Counter
 
@@ -19,6 +20,9 @@ from simulation.users.application import RESULTS
 from simulation.users.client import Client, used_apis
 from simulation.users.library import library_of
 from simulation.users.operator import Operator
+
+_AMBIGUOUS = re.compile(r"for the first, add (--topic-id=\S+)")
+"""A rebuild records the leftovers of an erased topic, so commands ask which topic a name means."""
 
 
 class Site:
@@ -83,34 +87,40 @@ class Site:
         used_apis.update(ApiKey(name).name for name, _ in outcome.calls if isinstance(name, int))
         if outcome.code == CRASHED:
             (life or self).report(
-                rules.Problem(rules.TRUTH, "a command crashes", detail=outcome.err)
+                rules.Problem(rules.TRUTH, "a command crashes or hangs", detail=str(outcome))
             )
+        if outcome.code == 1 and (choice := _AMBIGUOUS.search(outcome.text)):
+            return await self.aquifer(*words, choice[1], life=life)
         return outcome
 
     async def insist(self, *words, patience_s=0):
         """Runs a command for the whole cluster, and repeats it for a while if it ends without a report.
 
-        With an interruption, it is first interrupted at each of its calls in turn.
+        With an interruption, it is first interrupted at each of its calls in turn, and at the first three of a poll.
         """
-        tried, deadline_s = set(), world.now_s + patience_s
-        while True:
+        tried, success = set(), None
+
+        def is_new(calls):
+            return calls[-1][1] < 4 and calls[-1] not in tried
+
+        while self.interruption:
             outcome = await self.aquifer(
-                *words,
-                interruption=(self.interruption, 0),
-                is_chosen=lambda calls: (
-                    self.interruption and calls[-1][1] < 4 and calls[-1] not in tried
-                ),
+                *words, interruption=(self.interruption, 0), is_chosen=is_new
             )
-            if outcome.interrupted:
-                self.reached[f"interrupted {' '.join(words[:2])} by {self.interruption}"] += 1
-                self.reached["operations"] += 1
-                tried.add(outcome.interrupted)
-                deadline_s = world.now_s + patience_s
-            if outcome.code == 0 or (
-                not outcome.interrupted and (outcome.out or world.now_s >= deadline_s)
-            ):
+            success = outcome if outcome.code == 0 else success
+            if not outcome.interrupted:
+                break
+            tried.add(outcome.interrupted)
+            self.reached.update(
+                ["operations", f"interrupted {' '.join(words[:2])} by {self.interruption}"]
+            )
+        deadline_s = world.now_s + patience_s
+        while not success:
+            outcome = await self.aquifer(*words)
+            if outcome.out or world.now_s >= deadline_s:
                 return outcome
-            await asyncio.sleep(0.1 if outcome.interrupted else 3)
+            await asyncio.sleep(3)
+        return success
 
     def impair(self):
         self.impaired_s = min(self.impaired_s, time.time())

@@ -12,7 +12,7 @@ pytestmark = [needs_linux, pytest.mark.timeout(3 * 3600)]
 
 
 def test_the_rules_hold_in_the_whole_enumeration(tmp_path, capfd):
-    """DL-58, DL-60, DL-64, DL-65, DL-66"""
+    """DL-58, DL-60, DL-64, DL-66"""
     with capfd.disabled():
         report = simulate(tmp_path, "enumeration", SEED)
     assert not report.violations(), "\n".join(report.violations())

@@ -24,6 +24,8 @@ from simulation.machine.world import Process, world
 KILL, OUTAGE, LOST_ANSWER = INTERRUPTIONS = ("kill", "outage", "lost answer")
 """After an outage has begun, the command reaches nothing. After a lost answer it can try again."""
 CRASHED = -1
+"""The code of a command that raises an exception, or does not end."""
+_MAX_COMMAND_S = 300
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -102,7 +104,9 @@ async def run_command(words, options, library, kind=None, is_chosen=lambda _: Fa
     """Runs a command with further `options`. It is interrupted at the first call for which `is_chosen` accepts the calls so far."""
     process = _Command(kind, is_chosen)
     process.call_soon(greenlet.greenlet(process.main).switch, [*words, *options], library)
+    deadline = process.call_later(_MAX_COMMAND_S, process.end, CRASHED)
     code = await process.ended
+    deadline.cancel()
     with process.stdout as file:
         file.seek(0)
         out = file.read()

@@ -102,7 +102,7 @@ async def delete_records(life):
 async def rewind_group(life):
     def forget(outcome):
         if outcome.code == 0:
-            life.readers.passed.clear()
+            life.readers.rewind(life.log)
 
     return (
         await life.command(*reset(life, "--to-earliest"), *at_home(life), then=forget)
@@ -137,5 +137,5 @@ async def delete_group(life):
         name, api, 0, groups_names=[name], group_id=name, topics=topics
     )
     if not (failure := await failure_of(request, PATIENCE_S)) and life.log.is_live:
-        life.readers.passed.clear()
+        life.readers.rewind(life.log)
     return not failure

@@ -1,0 +1,125 @@
+"""The end of every run: all that is due happens, and the operator asks for whatever the trash still owes."""
+
+import asyncio
+
+from aquifer_core.config.topic import is_coordinated
+
+from simulation import checks, rules
+from simulation.checks import check_results
+from simulation.ledger import HOUR_S
+from simulation.life import for_each
+from simulation.machine import disks
+from simulation.operations import records, trash
+from simulation.rules import Problem
+from simulation.users.client import failure_of
+
+_ERASURE_BOUND_S = 3 * HOUR_S + 12 * 60
+"""See "When an erased value has left the bucket". The last two minutes are the delay of a WAL file's deletion."""
+
+
+async def finish(site):
+    await for_each(site.lives, _end_activity)
+    await site.operator.run([["scrub", name] for name in site.damaged])
+    await site.until_healthy()
+    confirmed = await site.insist("metadata", "confirm", "--apply", patience_s=10)
+    await asyncio.sleep(6 * ("resumed" in confirmed.text))  # The bound counts from those deletions.
+    disks.skip(_ERASURE_BOUND_S)
+    await _await_erasure(site)
+    await for_each(site.lives, checks.verify)
+    await for_each(site.lives, _restore_all)
+    await site.until_healthy()
+    if await check_results(site, patience_s=checks.RECOVERY_S):
+        site.report(Problem(rules.RECORDS, "the results cannot be read"))
+    for name, error in site.cluster.failures:
+        if "database" not in str(error):  # A process exits rather than use an outdated one.
+            site.report(Problem(rules.TRUTH, "a process fails", detail=f"{name}: {error!r}"))
+
+
+async def _end_activity(life):
+    if life.transaction:
+        await records.end_transaction(life)
+    if life.application:
+        await life.insist(
+            lambda s: failure_of(life.application.leave(), s), "the application cannot end"
+        )
+    if "pause" in life.history:
+        await life.site.aquifer("partitions", "resume", life.name)
+
+
+def _erased_values(site):
+    """Yields the values whose time in the bucket is over, with their lives."""
+    for life in (each for each in site.lives if not each.is_over):
+        log, copies = life.log, [each.found for each in life.logs if each.origin and each.topic]
+        # The manual states no bound for the WAL files of a topic that was erased from the trash.
+        erased = (
+            record for each in life.logs if each.is_erased and not copies for record in each.records
+        )
+        values = [e for e in erased if site.places.is_tiered(e.token)]
+        if log.is_live and is_coordinated(log.configs) and "max.compaction.lag.ms" in log.configs:
+            values += (value for value, _ in rules.erased(log))
+        yield from ((life, e) for e in values if not any(e.token in each for each in copies))
+
+
+async def _await_erasure(site):
+    """Waits for the loops, whose timers a skip does not fire."""
+    values = list(_erased_values(site))
+    for turn in range(10):
+        await asyncio.sleep(4)
+        values = [(life, value) for life, value in values if site.places.objects(value.token)]
+        if turn > 2 and all(_is_pinned(site, value) for _, value in values):
+            break
+    for life, value in values:
+        value.facts |= {"beside a deleted topic"} if _is_pinned(site, value) else set()
+        keys = str(site.places.objects(value.token))
+        life.report(Problem(rules.ERASURE, "an erased value stays in the bucket", (value,), keys))
+
+
+def _is_pinned(site, value):
+    """Whether a value is only in WAL files of epochs that also have untiered records of a deleted topic."""
+    logs = (log for life in site.lives for log in life.logs if log.is_in_trash)
+    tokens = (e.token for log in logs for e in log.records if not site.places.segments(e.token))
+    epochs = {key.split("/")[-2] for token in tokens for key in site.places.objects(token)}
+    return all(
+        key.startswith("wal/") and key.split("/")[-2] in epochs
+        for key in site.places.objects(value.token)
+    )
+
+
+async def _restore_all(life):
+    if life.is_linked:
+        return
+    life.history.append("the end")
+    deleted = [each for each in life.logs if each.is_in_trash]
+    for log in [*(each for each in life.logs if each.is_live), *deleted]:
+        if log in deleted:
+            await _restore_topic(life, log)
+        if log.is_live and not log.origin and log.restorable():
+            await _restore_segments(life, log)
+
+
+async def _restore_topic(life, log):
+    await _restore(life, log, trash.restore, lambda: log.is_live)
+    if not log.is_live:
+        symptom = "a deleted topic cannot be restored"
+        life.report(Problem(rules.RECORDS, symptom, detail=str(life.outcome)))
+    await life.work()
+    await asyncio.sleep(4)
+    await checks.verify(life)
+
+
+async def _restore_segments(life, log):
+    await _restore(life, log, trash.restore_segments, lambda: not log.restorable())
+    problem = Problem(rules.RECORDS, rules.NOT_RESTORED, detail=str(life.outcome))
+    for record in log.restorable():
+        record.facts |= {"in a live segment"} if life.site.places.segments(record.token) else set()
+    await checks.report(life, [problem._replace(records=(each,)) for each in log.restorable()])
+
+
+async def _restore(life, log, operation, is_done):
+    for attempt in range(2):
+        if not is_done() and not life.is_over:
+            await asyncio.sleep(4 * attempt)
+            await operation(life, log)
+            await asyncio.sleep(0.3)
+            await checks.verify(life)
+            life.claims = []
