@@ -89,6 +89,7 @@ async def _restore_all(life):
     if life.is_linked:
         return
     life.history.append("the end")
+    life.claims = []
     deleted = [each for each in life.logs if each.is_in_trash]
     for log in [*(each for each in life.logs if each.is_live), *deleted]:
         if log in deleted:

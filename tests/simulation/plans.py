@@ -194,7 +194,8 @@ def _sample(chance):
     scripts.append(("deleted_single_replica", "restore"))
     yield Plan(layout="disks", scripts=scripts, events=rounds, features=quick)
     scripts = [
-        ("promoted", "skip_group_at_source", "write_to_source", "delete_link"),
+        ("promoted", "skip_group_at_source"),
+        ("promoted", "write_to_source", "delete_link"),
         ("linked", "delete_group", "promote_with_fence"),
         ("linked", "alter_link", "promote_by_force"),
         ("linked", None, None, "promote"),

@@ -37,7 +37,9 @@ async def _round(site, plan, events, steps):
     if events:
         site.impair()
         beside = step if plan.overlaps else lambda life: life.work()
-        site.operations = asyncio.create_task(for_each(site.lives, beside))
+        # Writes are in flight when the events come. Those to a link's source would meet none.
+        lives = [each for each in site.lives if plan.overlaps or not each.is_linked]
+        site.operations = asyncio.create_task(for_each(lives, beside))
         await asyncio.sleep(world.chance.uniform(0, 2 if plan.overlaps else 0.3))
         await _happen(site, events)
         await site.operations
@@ -82,7 +84,7 @@ async def _operate(life, name):
     _note(life, name)
     life.site.reached["operations"] += 1
     world.note(f"{life.name}: {name}")
-    life.first_calls = []
+    life.first_calls, life.claims = [], []
     if await OPERATIONS[name].run(life):
         life.site.reached[f"accepted {name}"] += 1
     await asyncio.sleep(0.3)  # Brokers learn of a change shortly after it is confirmed.

@@ -57,14 +57,15 @@ class Application:
             self._positions = await self._client.offsets(
                 self.group.name, topic.name, is_stable=True
             )
-        positions, tokens = {}, []
+        kept, positions, tokens = self._positions, {}, []  # A disaster can drop them meanwhile.
         for number in range(len(topic.partitions)):
-            fetched = await self._client.read(topic, number, self._positions.get(number, 0))
+            fetched = await self._client.read(topic, number, kept.get(number, 0))
             for record in fetched.records[:max_records]:
                 positions[number] = record.offset + 1
                 tokens.append(token_of(record))
         if tokens:
             await self._commit(positions, tokens)
+            kept |= positions
 
     async def _commit(self, positions, tokens):
         # Without its brackets, a result is not taken for a copy of the record.
@@ -75,7 +76,6 @@ class Application:
         self.group.take(tokens)
         await self._producer.end(commit=True)
         self._is_in_transaction = False
-        self._positions |= positions
 
     async def _stay_member(self):
         if self._member:
