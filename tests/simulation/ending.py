@@ -68,7 +68,8 @@ async def _await_erasure(site):
         values = [(life, value) for life, value in values if site.places.objects(value.token)]
         if turn > 2 and all(_is_pinned(site, value) for _, value in values):
             break
-    for life, value in values:
+    # The trash owes a record that was deleted before its topic was compacted.
+    for life, value in (each for each in values if not each[1].is_kept):
         value.facts |= {"beside a deleted topic"} if _is_pinned(site, value) else set()
         keys = str(site.places.objects(value.token))
         life.report(Problem(rules.ERASURE, "an erased value stays in the bucket", (value,), keys))

@@ -198,6 +198,7 @@ class Life:
     def report(self, problem):
         log, records = self.log, problem.records
         facts = {*self.history, *self._failed, *(fact for each in records for fact in each.facts)}
+        facts |= {"merged" for each in log.records if self.site.places.is_merged(each.token)}
         facts |= {"compacted"} if log.was_compacted else set()
         facts |= {"restored"} if any(each.restored_s for each in self.logs) else set()
         facts |= {"lost records"} if any(each.has_lost_records for each in self.logs) else set()
