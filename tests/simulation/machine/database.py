@@ -1,7 +1,8 @@
 """A real PostgreSQL that tells simulated time, and runs one statement at a time.
 
 A statement runs to its end while the simulation waits. One that waits for a lock is parked, and is looked at again after
-each later statement. Every cluster gets a fresh copy of a server, because transaction ids reach the product's messages.
+each later statement. Its server process is stopped meanwhile, because two that wait for one row would race for it.
+Every cluster gets a fresh copy of a server, because transaction ids reach the product's messages.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ import select
 import shutil
 import signal
 import subprocess
+from contextlib import suppress
 
 import psycopg
 from aquifer_metadata.adapters.postgres.engine.database import DatabaseOptions
@@ -49,6 +51,7 @@ _CLOCKS = (
     ("pg_stat_get_bgwriter_stat_reset_time", "STABLE", 32),
 )
 _NO_TIMEOUTS = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
+_EXISTS = "EXISTS (SELECT FROM pg_stat_get_activity(%s))"
 
 servers = {}
 """By folder."""
@@ -76,6 +79,8 @@ class Server:
 
     def stop(self):
         if self.process:
+            for each in (e.connection for e in _parked if e.connection.observer is self.observer):
+                _signal(each, signal.SIGTERM, signal.SIGCONT)
             self.observer.close()
             self.process.send_signal(signal.SIGINT)
             self.process.wait()
@@ -130,8 +135,10 @@ class _Statement:
         self.wanted = self.result = self.error = self.waiter = None
         self.was_sent = False
 
-    def advance(self, patience_ms=5):
+    def advance(self):
         """Runs it until it ends (True) or waits for a lock (False)."""
+        if self.wanted:
+            _signal(self.connection, signal.SIGCONT)
         try:
             wanted = self.wanted or next(self.steps)
             self.was_sent = True
@@ -140,17 +147,20 @@ class _Statement:
                 poll.register(
                     self.connection.pgconn.socket, select.POLLOUT if is_writing else select.POLLIN
                 )
-                if poll.poll(patience_ms):
+                if poll.poll(2):
                     wanted = self.steps.send(waiting.READY_W if is_writing else waiting.READY_R)
-                elif _ask("cardinality(pg_blocking_pids(%s)) > 0", self.connection):
+                elif self.is_blocked():
                     self.wanted = wanted
+                    _signal(self.connection, signal.SIGSTOP)
                     return False
-                patience_ms = 10
         except StopIteration as end:
             self.result = end.value
         except psycopg.Error as error:
             self.error = error
         return True
+
+    def is_blocked(self):
+        return _ask("cardinality(pg_blocking_pids(%s)) > 0", self.connection)
 
     async def park(self):
         world.record(f"lock wait {world.running.name}")
@@ -161,7 +171,7 @@ class _Statement:
         finally:
             if self in _parked:  # The lock timeout has passed, or the task was cancelled.
                 _parked.remove(self)
-                _ask("pg_cancel_backend(%s)", self.connection)
+                _signal(self.connection, signal.SIGINT)
                 while not self.advance():
                     pass
                 _look_at_parked()
@@ -174,10 +184,17 @@ def _ask(expression, connection):
     return connection.observer.execute(f"SELECT {expression}", [connection.pid]).fetchone()[0]
 
 
+def _signal(connection, *numbers):
+    for number in numbers if _ask(_EXISTS, connection) else ():
+        with suppress(ProcessLookupError):
+            os.kill(connection.pid, number)
+
+
 def _look_at_parked():
-    while done := next((each for each in _parked if each.advance(0)), None):
-        _parked.remove(done)
-        done.waiter.set_result(None)
+    while free := next((each for each in _parked if not each.is_blocked()), None):
+        if free.advance():
+            _parked.remove(free)
+            free.waiter.set_result(None)
 
 
 async def _wait(connection, steps, **_):
@@ -210,9 +227,9 @@ async def _connect(steps, interval=0.0, timeout=None):
 def _disconnect(connection):
     """Returns when the server has ended the session, and so has released its locks."""
     if not connection.closed:
-        _ask("pg_terminate_backend(%s)", connection)
+        _signal(connection, signal.SIGTERM, signal.SIGCONT)
         connection.pgconn.finish()
-        while _ask("EXISTS (SELECT FROM pg_stat_get_activity(%s))", connection):
+        while _ask(_EXISTS, connection):
             pass
         _look_at_parked()
 

@@ -11,7 +11,7 @@ from grpc import StatusCode
 from grpc.aio import EOF
 
 from simulation.machine import network
-from simulation.machine.world import Pipe, numbered_hash, world
+from simulation.machine.world import Pipe, world
 
 _GONE = "Socket closed"
 
@@ -130,8 +130,6 @@ class _Context:
 
 class _Call:
     """The client's side of a call of any shape."""
-
-    __hash__ = numbered_hash
 
     def __init__(self, channel, method, encode, decode, *request, timeout=None, metadata=()):
         self.process, self.method, self.headers = channel.process, method, tuple(metadata)

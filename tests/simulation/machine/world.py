@@ -19,6 +19,7 @@ EPOCH_S = 1_600_000_000
 """When a run begins. It is long past, which tells simulated times of files from real ones."""
 _TICK_S = 1e-6
 _SECONDS = struct.Struct("d")
+_NUMBERED = ("aquifer", "asyncio", "simulation")
 
 real_sleep = time.sleep
 
@@ -87,6 +88,7 @@ class World:
     def run(self, main, seed, root):
         """Runs a coroutine in a process of its own, and returns its result. All files are under `root`."""
         self.root, self._root_name = root, bytes(root)
+        _number_hashes(object)
         self.chance.seed(f"world {seed}")
         random.seed(seed)
         os.urandom = random._urandom = random.Random(f"entropy {seed}").randbytes
@@ -111,7 +113,7 @@ class World:
 
 world = World()
 _numbers = itertools.count(1)
-_remains = []
+_remains, _slotted = [], {}
 
 
 class Pipe:
@@ -165,10 +167,10 @@ class Process(asyncio.BaseEventLoop):
                 handle._run()
 
     def kill(self):
-        """Ends it like SIGKILL. The tasks stay referenced, so that their cleanup never runs."""
+        """Ends it like SIGKILL. Its tasks are never collected, so their cleanup never runs."""
         if not self.is_dead:
             self.is_stopped = self.is_dead = True
-            _remains.append((self, asyncio.all_tasks(self)))
+            _remains.append(self)
             for release in list(self.resources.values()):
                 release()
 
@@ -219,19 +221,25 @@ class Process(asyncio.BaseEventLoop):
         return future
 
 
-def numbered_hash(self):
-    """Replaces the hash by address, so that a set of such objects has the same order in every run."""
-    if not hasattr(self, "_hash"):
-        self._hash = next(_numbers)
-    return self._hash
-
-
 class _Task(asyncio.Task):
-    __hash__ = numbered_hash
+    """Unlike its base, it can be given another hash."""
 
 
 class _Future(asyncio.Future):
-    __hash__ = numbered_hash
+    """Unlike its base, it can be given another hash."""
+
+
+def _numbered_hash(self):
+    state = vars(self) if hasattr(self, "__dict__") else _slotted.setdefault(id(self), {0: self})
+    return state.get("_hash") or state.setdefault("_hash", next(_numbers))
+
+
+def _number_hashes(base):
+    """Replaces hashes by address, so that a set of objects has the same order in every run."""
+    for each in type.__subclasses__(base):
+        if each.__hash__ is object.__hash__ and str(each.__module__).startswith(_NUMBERED):
+            each.__hash__ = _numbered_hash
+        _number_hashes(each)
 
 
 def _or_real(real, simulated):
@@ -245,7 +253,6 @@ def _sleep(seconds):
 
 def install_clocks():
     """Call it before the product is imported, which binds some functions of `time` as default arguments."""
-    asyncio.Event.__hash__ = asyncio.Timeout.__hash__ = numbered_hash
     time.time = _or_real(time.time, world.wall_s)
     time.time_ns = _or_real(time.time_ns, lambda: int(world.wall_s() * 1e6) * 1000)
     time.sleep = _or_real(time.sleep, _sleep)

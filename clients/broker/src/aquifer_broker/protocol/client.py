@@ -124,7 +124,7 @@ class Client:
         self.long_polls_ended = False
         self.muted_until_s = 0.0
         self.remote_until_s = float("-inf")
-        self._watchers: set[Callable[[], None]] = set()
+        self._watchers: dict[Callable[[], None], None] = {}
 
     @property
     def is_authenticated(self) -> bool:
@@ -135,8 +135,8 @@ class Client:
 
     def watch(self, watcher: Callable[[], None]) -> Callable[[], None]:
         """Registers a callback for when long polls should end early, and returns a function that removes it."""
-        self._watchers.add(watcher)
-        return lambda: self._watchers.discard(watcher)
+        self._watchers[watcher] = None
+        return lambda: self._watchers.pop(watcher, None)
 
     def end_long_polls(self) -> None:
         """Makes the client's long polls return now."""
