@@ -115,6 +115,10 @@ class Log:
             for each in self.records
         )
 
+    def readable(self):
+        found = self.found
+        return [each for each in self.records if each.token in found]
+
     def restorable(self):
         """The deleted records that consumers no longer get, and the trash must return."""
         found = self.found

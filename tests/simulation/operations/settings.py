@@ -62,7 +62,9 @@ async def disable_tiering(life):
         life, configs, deletes=[e for e in records if places.is_tiered(e.token) or e.disaster]
     )
     for record in records if life.log.configs.get("diskless.enable") != "true" else ():
-        if record.kept_until_s and not places.is_tiered(record.token):
+        # A copy may be unfinished for as long as a disk has its records.
+        is_tiered = places.is_tiered(record.token) and not places.is_on_disk(life.log, record.token)
+        if record.kept_until_s and not is_tiered:
             record.give_up()
     return is_done
 

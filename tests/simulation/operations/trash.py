@@ -80,7 +80,7 @@ async def restore_segments(life, log=None):
 async def empty_trash(life):
     def give_up(outcome):
         for log in life.logs if outcome.code == 0 or rules.admits_change(outcome) else ():
-            if log.name == life.name:
+            if log.name == life.name and log.topic:
                 log.keep_s *= log.is_live
                 log.is_erased = not log.is_live and outcome.code == 0 and not life.has_link
                 for record in (each for each in log.records if each.kept_until_s):

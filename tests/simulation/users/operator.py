@@ -78,7 +78,7 @@ class Operator:
     async def _attend(self):
         await asyncio.sleep(0.5)
         logs = [log for life in self._site.lives for log in life.logs if log.is_live]
-        stored = [each for log in logs if not log.may_be_deleted for each in log.stored]
+        stored = [each for log in logs if not log.may_be_deleted for each in log.readable()]
         outcome = await self._site.aquifer("status", "--json")
         for record in stored if not self._site.is_impaired else ():
             record.is_audited = True
