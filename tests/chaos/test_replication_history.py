@@ -1,4 +1,4 @@
-"""A short fault run; tests/soak has the long ones. Its diskless topic covers DL-19, DL-30, DL-38 and DL-53."""
+"""A short fault run on real processes. Its diskless topic covers DL-19, DL-30, DL-38 and DL-53."""
 
 import pytest
 from history import coordinators, faults

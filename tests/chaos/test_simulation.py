@@ -1,12 +1,11 @@
-"""A sample of the simulation; tests/soak has the whole enumeration."""
+"""CI's sample of the simulation; tests/soak has the whole enumeration."""
 
 import pytest
 from fixtures.runner.starts import count_start
 from simulation.known_faults import KNOWN_FAULTS
 from simulation.report import needs_linux, simulate
 
-# Large runs do not repeat exactly yet, so each is a new draw.
-pytestmark = [pytest.mark.wide, needs_linux, pytest.mark.timeout(1500)]
+pytestmark = [needs_linux, pytest.mark.timeout(1500)]
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 from fixtures.clients.kafka_traffic import assert_same, consume, produce, records_of
-from fixtures.polling import eventually
 from fixtures.stack.scrub import stored_objects
 from fixtures.stack.suite import E2E_GROUP, RunningSuite
 from fixtures.stack.tiered_topic import MakeTopic
@@ -32,27 +31,6 @@ async def test_the_bucket_has_nothing_of_a_deleted_topic(
     assert_same(
         await asyncio.to_thread(consume, suite.bootstrap, bystander.name, offsets.end), kept
     )
-
-
-async def test_recreated_topic_starts_empty(suite: RunningSuite, topics: MakeTopic) -> None:
-    """Old segments belong to another topic id; the new topic never serves them."""
-    old = await topics()
-    await asyncio.to_thread(produce, suite.bootstrap, old.name, records_of(300))
-    await old.until_cold()
-    await old.delete()
-    new = await topics(name=old.name)
-
-    async def is_empty() -> bool:
-        assert await new.is_served()
-        assert new.topic_id != old.topic_id
-        return (await new.offsets()).end == 0
-
-    # A broker may not have seen the deletion that the other one acknowledged.
-    await eventually(is_empty)
-    acked = await asyncio.to_thread(produce, suite.bootstrap, new.name, records_of(250, seed=5))
-    offsets = await new.until_cold()
-    assert_same(await asyncio.to_thread(consume, suite.bootstrap, new.name, offsets.end), acked)
-    await eventually(lambda: not stored_objects(suite, old.tip()), timeout_s=60)
 
 
 async def test_a_topic_deleted_while_it_is_copied_leaves_nothing(

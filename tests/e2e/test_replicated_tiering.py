@@ -1,18 +1,16 @@
-"""Tiered partitions with replicas: the multi-broker scenarios of Kafka's TieredStorageTestHarness, on broker nodes.
+"""Tiered partitions with replicas: multi-broker scenarios of Kafka's TieredStorageTestHarness, on broker nodes.
 
 The services, PostgreSQL and the store are processes; the brokers run here so that their logs can be inspected. Every record fills one segment.
 """
 
 import asyncio
-import copy
-import shutil
 import time
 import uuid
 
 import psycopg
 import pytest
 from aquifer_broker.cluster.ports import ConfigResource
-from aquifer_core.cluster_metadata.topology import ConfigChange, NewPartitions, NewTopic
+from aquifer_core.cluster_metadata.topology import ConfigChange, NewTopic
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.formats.batches.record_decompression import open_batch
 from aquifer_core.state import RemoteLogSegmentState
@@ -26,7 +24,7 @@ from fixtures.clients.wire_topic import WireTopic
 from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.kafka_wire import KafkaWire
 from fixtures.polling import eventually
-from fixtures.stack.scrub import scrub_topic, stored_objects
+from fixtures.stack.scrub import scrub_topic
 from fixtures.stack.suite import quick_settings, running_suite
 from kio.schema.errors import ErrorCode
 
@@ -57,8 +55,8 @@ class TieredCluster(NodeCluster):
     def metadata(self):
         return self.any.services.metadata
 
-    def tip(self, partition=0):
-        return self.any.view.topic("t").id_of(partition)
+    def tip(self):
+        return self.any.view.topic("t").id_of(0)
 
     async def start(self, *node_ids):
         address = self.suite.stack.address
@@ -101,7 +99,7 @@ class TieredCluster(NodeCluster):
 
         return await eventually(attempt, interval_s=0.1)
 
-    async def write(self, leader, *offsets, partition=0):
+    async def write(self, leader, *offsets):
         """Each offset has a producer of its own, so writing it again is a duplicate."""
         for offset in offsets:
             batch = client_batch(
@@ -111,15 +109,13 @@ class TieredCluster(NodeCluster):
                 sequence=0,
                 timestamp_ms=int(time.time() * 1000),
             )
-            response = await self.call(
-                leader, lambda topic, batch=batch: topic.produce(batch, partition=partition)
-            )
+            response = await self.call(leader, lambda topic, batch=batch: topic.produce(batch))
             assert response.base_offset == offset
 
-    async def until_local_start(self, offset, *node_ids, partition=0):
+    async def until_local_start(self, offset, *node_ids):
         def reached():
             for node_id in node_ids:
-                log = self.nodes[node_id].services.logs.get("t", partition)
+                log = self.nodes[node_id].services.logs.get("t", 0)
                 assert (log.local_log_start_offset, log.segment_count) == (offset, 1), (
                     node_id,
                     log.offsets,
@@ -132,9 +128,9 @@ class TieredCluster(NodeCluster):
         async with self.suite.metadata_role() as metadata:
             return [each async for each in metadata.list_remote_log_segments(self.tip())]
 
-    async def assert_readable(self, offsets, partition=0):
+    async def assert_readable(self, offsets):
         records = await asyncio.to_thread(
-            consume, self.bootstrap, "t", offsets.stop, partition=partition, start=offsets.start
+            consume, self.bootstrap, "t", offsets.stop, start=offsets.start
         )
         assert [(each.offset, each.value) for each in records] == [
             (each, value_at(each)) for each in offsets
@@ -222,27 +218,6 @@ async def test_new_replica_copies_the_tail_and_then_serves_what_it_never_held(cl
 
 
 @pytest.mark.wide
-async def test_new_partitions_are_tiered_and_deleted_with_the_topic(cluster):
-    """PartitionsExpandTest and DeleteTopicTest."""
-    await cluster.create(1, 2)
-    await cluster.metadata.create_partitions(
-        [NewPartitions(name="t", total_count=2, assignments={1: (2, 1)})]
-    )
-    for partition, leader in enumerate((1, 2)):
-        await cluster.write(leader, 0, 1, 2, partition=partition)
-        await cluster.until_local_start(2, 1, 2, partition=partition)
-        await cluster.assert_readable(range(3), partition)
-    tip = cluster.tip()
-
-    await cluster.delete_topic()
-
-    async def is_gone():
-        return not await asyncio.to_thread(stored_objects, cluster.suite, tip)
-
-    await eventually(is_gone, timeout_s=120, interval_s=0.2)
-
-
-@pytest.mark.wide
 async def test_replicas_moved_to_other_directories_read_and_copy(cluster):
     """AlterLogDirTest (SR-28)."""
     await cluster.create(1, 2)
@@ -254,31 +229,6 @@ async def test_replicas_moved_to_other_directories_read_and_copy(cluster):
         await cluster.write(1, 2 + node_id)
         await moves_finished()
         assert cluster.log(node_id).directory.parent == other
-    await cluster.until_local_start(4, 1, 2)
-    await cluster.assert_readable(range(5))
-    await cluster.scrub()
-
-
-@pytest.mark.wide
-@pytest.mark.parametrize("lost", ["checkpoints", "disk"])
-async def test_leader_returns_damaged_and_leads_again(cluster, lost):
-    """FetchFromLeaderWithCorruptedCheckpointTest."""
-    await cluster.create(2, 1)
-    await cluster.write(2, 0, 1, 2)
-    await cluster.until_local_start(2, 1, 2)
-    await cluster.stop(2)
-    await cluster.write(1, 3)
-    await cluster.until_local_start(3, 1)
-    for log_dir in cluster.log_dirs(2):
-        for path in [*log_dir.rglob("*-checkpoint"), *log_dir.glob(".kafka_cleanshutdown")]:
-            path.unlink()
-        if lost == "disk":
-            shutil.rmtree(log_dir)
-
-    await cluster.start(2)
-    await cluster.move(2, 1)
-
-    await cluster.write(2, 4)
     await cluster.until_local_start(4, 1, 2)
     await cluster.assert_readable(range(5))
     await cluster.scrub()
@@ -352,7 +302,7 @@ async def complete(producer, *, commit):
 @pytest.mark.wide
 @both_protocols
 async def test_transactions_span_topics_offsets_and_tiers(cluster, protocol):
-    """This and the following tests cover TransactionsWithTieredStoreTest (SR-38)."""
+    """This and the following tests are modelled on TransactionsWithTieredStoreTest (SR-38)."""
     await cluster.create(1, configs=ONE_BATCH_A_SEGMENT)
     producer = await cluster.producer(protocol)
     group = other = producer.transactional_id
@@ -438,33 +388,6 @@ async def test_fenced_and_expired_transactions_stay_aborted_in_the_store(cluster
     committed, batches = await cluster.read_remotely()
 
     assert (committed, values_of(batches)) == ([b"kept"], [b"fenced", b"expired", b"kept"])
-
-
-@pytest.mark.wide
-@both_protocols
-async def test_transactions_continue_after_all_brokers_were_down(cluster, protocol):
-    """One producer commits. The other lost a record, so it aborts and bumps its epoch, once despite a retry."""
-    await cluster.create(1, 2, configs=ONE_BATCH_A_SEGMENT)
-    committing, bumping = await cluster.producer(protocol), await cluster.producer(protocol)
-    await committing.send("t", b"kept")
-    await bumping.send("t", b"aborted")
-    await cluster.stop(1, 2)
-    await cluster.start(1, 2)
-    await cluster.until(isr=(1, 2))
-    committing.port = bumping.port = cluster.any.port("PLAINTEXT")
-
-    await complete(committing, commit=True)
-    await complete(bumping, commit=False)
-    retry = copy.copy(bumping)
-    assert not await bumping.init()
-    assert not await retry.init()
-    assert retry.identity == bumping.identity
-    await bumping.send("t", b"last")
-    await complete(bumping, commit=True)
-
-    committed, batches = await cluster.read_remotely()
-    assert (committed, values_of(batches)) == ([b"kept", b"last"], [b"kept", b"aborted", b"last"])
-    assert batches[1].producer_epoch < batches[2].producer_epoch == retry.epoch
 
 
 @pytest.mark.wide

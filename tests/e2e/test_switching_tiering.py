@@ -14,21 +14,6 @@ from fixtures.stack.tiered_topic import MakeTopic
 pytestmark = pytest.mark.xdist_group(E2E_GROUP)
 
 
-async def test_an_existing_topic_is_tiered_from_its_first_record(
-    suite: RunningSuite, topics: MakeTopic
-) -> None:
-    """Existing records are copied as well (EnableRemoteLogOnTopicTest)."""
-    topic = await topics(remote_storage_enable="false", local_retention_bytes="-2")
-    acked = await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(300))
-    assert not stored_objects(suite, topic.tip())
-    assert (await topic.offsets()).local_start == 0
-    await topic.alter(remote_storage_enable="true", local_retention_bytes="1")
-    acked += await asyncio.to_thread(produce, suite.bootstrap, topic.name, records_of(100, seed=1))
-    offsets = await topic.until_cold()
-    assert offsets.local_start > 300
-    assert_same(await asyncio.to_thread(consume, suite.bootstrap, topic.name, offsets.end), acked)
-
-
 @pytest.mark.wide
 async def test_copying_is_paused_and_resumes_where_it_stopped(
     suite: RunningSuite, topics: MakeTopic

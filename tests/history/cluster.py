@@ -18,7 +18,6 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_standalone.life import ProcessFailedError
 from aquifer_standalone.ports import hold_ports
 from aquifer_standalone.stack import Stack
-from fixtures.faulty_s3 import FaultyS3
 from fixtures.metadata.cluster_calls import fence
 from fixtures.polling import eventually
 from fixtures.stack.admin_command import AdminCommand
@@ -27,8 +26,6 @@ from fixtures.supervised import skip_unless_ci
 from history.links import proxy_process
 
 BROKER_IDS = (1, 2, 3)
-LEASE_S = 4
-"""Of random runs, in which faults outlast leases."""
 RECOVERY_S = 120
 _NOTICE_S = 30
 
@@ -71,10 +68,8 @@ class Cluster(ObservedStack):
         self.replication_links = {}
         self.metadata_links = {}
         self.storage_links = {}
-        self.coordinator_links = {}
         self._shard_turns = itertools.count()
         self.journal_links = {}
-        self.store_proxy = None
         self.metadata = None
         self.segments = None
         self.traffic = None
@@ -212,17 +207,12 @@ class Cluster(ObservedStack):
 
     def _coordinator_environment(self, number):
         name = self.coordinators[number]
-        self.coordinator_links[name] = self._open_link(self._ports["coordinator"][number].number)
         self.journal_links[name] = self._open_link(self._ports["metadata"][0].number)
         return super()._coordinator_environment(number) | {
             "AQUIFER_COORDINATOR_METADATA__ENDPOINTS": self.journal_links[name].address
         }
 
-    def _coordinator_address(self, number):
-        return self.coordinator_links[self.coordinators[number]].address
-
     def _broker_spec(self, number):
-        self._replication_ports += hold_ports(max(0, number + 1 - len(self._replication_ports)))
         spec = super()._broker_spec(number)
         return replace(
             spec, ready_timeout_s=RECOVERY_S, ports=(*spec.ports, self._replication_ports[number])
@@ -248,28 +238,17 @@ class Cluster(ObservedStack):
 
 
 @asynccontextmanager
-async def running_cluster(
-    data_dir,
-    broker_properties,
-    lease_s=LEASE_S,
-    coordinators=0,
-    *,
-    brokers=None,
-    manager=None,
-    metadata=None,
-    store_proxy=False,
-):
-    """`brokers` has each one's own properties, by number. A failure inside the context gets the state of the cluster as a note."""
+async def running_cluster(data_dir, broker_properties, lease_s, coordinators):
+    """A failure inside the context gets the state of the cluster as a note."""
     settings = quick_settings(
         data_dir,
-        brokers=len(brokers or BROKER_IDS),
+        brokers=len(BROKER_IDS),
         coordinators=coordinators,
         metadata={
             "AQUIFER_METADATA_CLUSTER__BROKER_LEASE_MS": str(lease_s * 1000),
             "AQUIFER_METADATA_CLUSTER__LEASE_CHECK_INTERVAL_S": "0.2",
             "AQUIFER_METADATA_CLUSTER__WAL_EPOCH_MS": "2000",
             "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S": "3600",
-            **(metadata or {}),
         },
         # A rebuild waits three of these intervals for a sign that the cluster is alive elsewhere.
         storage={"AQUIFER_STORAGE_METADATA__INTERVAL_S": "1"},
@@ -277,7 +256,6 @@ async def running_cluster(
             "AQUIFER_MANAGER_TASK_INTERVAL_MS": "1000",
             "AQUIFER_MANAGER_WAL_INTERVAL_MS": "1000",
             "AQUIFER_MANAGER_WAL_SCAN_INTERVAL_MS": "5000",
-            **(manager or {}),
         },
         broker={
             "replica.lag.time.max.ms": str(lease_s * 1000),
@@ -288,15 +266,7 @@ async def running_cluster(
         },
     )
     async with AsyncExitStack() as running:
-        cluster = Cluster(
-            replace(settings, broker_overrides=brokers or {}),
-            running.enter_context(proxy_process()),
-        )
-        if store_proxy:
-            cluster.store_proxy = running.enter_context(FaultyS3(cluster.s3.target))
-            storage = cluster.supervisor.child("storage")
-            endpoint = {"AQUIFER_STORAGE_S3__ENDPOINT": cluster.store_proxy.address}
-            storage.spec = replace(storage.spec, env={**storage.spec.env, **endpoint})
+        cluster = Cluster(settings, running.enter_context(proxy_process()))
         try:
             await running.enter_async_context(cluster)
         except ProcessFailedError as error:

@@ -7,16 +7,7 @@ from history.workloads import DisklessWorkload, TransactionalWorkload
 _CONFIGS = {"diskless_enable": "true", "diskless_mode": "coordinator"}
 
 
-def coordinated_workloads(**options):
-    return [
-        CoordinatedWorkload("coordinated", groups=True, local_retention_bytes="1", **options),
-        CoordinatedTransactions("coordinated-transactions", coordinator=2, **options),
-    ]
-
-
 class _Coordinated:
-    """Clients run on through a disaster, and it excuses no loss."""
-
     coordinated = True
 
     def __init__(self, topic, **options):
@@ -25,18 +16,12 @@ class _Coordinated:
     def new_topic(self, configs):
         return NewTopic(self.topic, len(self.histories), len(BROKER_IDS), config=configs)
 
-    def give_up(self, on_disk_until, tiered_until):
-        pass
-
-    def resume(self, bootstrap):
-        self._readers.start(bootstrap)
-
 
 class CoordinatedWorkload(_Coordinated, DisklessWorkload):
-    """The producer and the tailing consumer use the brokers of two zones, and the groups use the homes."""
+    """The producer and the consumer use the brokers of two zones."""
 
     consumer_id = "diskless_az=zone-3"
 
 
 class CoordinatedTransactions(_Coordinated, TransactionalWorkload):
-    """Only a rebuild, which discards decisions, puts a transaction at risk."""
+    """Each transaction spans the partitions of a coordinated topic."""

@@ -1,7 +1,6 @@
-"""Faults of the batch coordinators, of which a run has two, or one for each shard. Each fault hits the owner of the next shard. Nothing may be lost."""
+"""Faults of the batch coordinators, of which a run has two. Each fault hits the owner of the next shard. Nothing may be lost."""
 
 import asyncio
-import signal
 
 from fixtures.polling import eventually
 from history.cluster import RECOVERY_S
@@ -14,24 +13,6 @@ async def kill_coordinator(cluster, _, duration_s):
     await cluster.supervisor.child(owner).start()
 
 
-async def restart_coordinator(cluster, *_):
-    owner = cluster.supervisor.child(await _owner(cluster, await cluster.next_shard()))
-    await owner.stop()
-    await owner.start()
-
-
-async def pause_coordinator(cluster, _, duration_s):
-    """It wakes after its successor has begun, with requests in its sockets and rounds in its memory."""
-    name = await _owner(cluster, shard := await cluster.next_shard())
-    owner = cluster.supervisor.child(name)
-    owner.signal(signal.SIGSTOP)
-    try:
-        await _owner(cluster, shard, other_than=name)
-        await asyncio.sleep(duration_s / 2)
-    finally:
-        owner.signal(signal.SIGCONT)
-
-
 async def split_coordinators(cluster, _, duration_s):
     """Two are alive: the owner reaches brokers and the bucket, but cannot learn that it was replaced. Its writes arrive late."""
     name = await _owner(cluster, shard := await cluster.next_shard())
@@ -42,14 +23,6 @@ async def split_coordinators(cluster, _, duration_s):
         await asyncio.sleep(duration_s / 2)
     finally:
         link.resume()
-
-
-async def stall_coordinator_link(cluster, _, duration_s):
-    """The owner keeps its lease. Commits and markers arrive late, some after their senders gave up."""
-    link = cluster.coordinator_links[await _owner(cluster, await cluster.next_shard())]
-    link.pause()
-    await asyncio.sleep(1.5 * duration_s)
-    link.resume()
 
 
 async def _owner(cluster, shard, other_than=None):

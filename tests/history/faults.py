@@ -4,18 +4,17 @@ Every fault is `async fault(cluster, broker_id, duration_s)` and undoes itself b
 """
 
 import asyncio
-import os
 import shutil
 import signal
 from typing import Any, NamedTuple
 
-from history.cluster import BROKER_IDS, LEASE_S
+from history.cluster import BROKER_IDS
 
 
 class Injection(NamedTuple):
     fault: Any
     broker_id: int
-    duration_s: float = 1.5 * LEASE_S
+    duration_s: float = 6.0
     delay_s: float = 0.0
 
     def __str__(self):
@@ -28,25 +27,6 @@ class Injection(NamedTuple):
 
 async def kill(cluster, broker_id, _):
     await cluster.kill(f"broker-{broker_id}")
-    await cluster.broker(broker_id).start()
-
-
-async def restart(cluster, broker_id, _):
-    await cluster.broker(broker_id).stop()
-    await cluster.broker(broker_id).start()
-
-
-async def wipe_disk(cluster, broker_id, _):
-    await cluster.kill(f"broker-{broker_id}")
-    shutil.rmtree(cluster.log_dir(broker_id))
-    await cluster.broker(broker_id).start()
-
-
-async def lose_page_cache(cluster, broker_id, _):
-    await cluster.kill(f"broker-{broker_id}")
-    for folder in cluster.log_dir(broker_id).iterdir():
-        if active := max(folder.glob("*.log"), default=None):
-            os.truncate(active, max(0, active.stat().st_size - 20_000))
     await cluster.broker(broker_id).start()
 
 
@@ -72,11 +52,6 @@ async def kill_all_and_wipe_one(cluster, broker_id, _):
 
     await cluster.until(elections_are_over)
     await cluster.start_brokers(*others)
-
-
-async def wipe_every_broker(cluster, *_):
-    """Only coordinated topics survive it."""
-    await cluster.replace_brokers(*BROKER_IDS, kill=True)
 
 
 async def fence(cluster, broker_id, _):
@@ -114,37 +89,8 @@ async def cut_from_storage(cluster, broker_id, duration_s):
     link.resume()
 
 
-async def stall_storage_link(cluster, broker_id, duration_s):
-    """The broker repeats its WAL uploads meanwhile, and both names of each arrive late."""
-    link = cluster.storage_links[broker_id]
-    link.pause()
-    await asyncio.sleep(duration_s)
-    link.resume()
-
-
 async def isolate(cluster, broker_id, duration_s):
     await asyncio.gather(
         cut_followers(cluster, broker_id, duration_s),
         stall_metadata_link(cluster, broker_id, duration_s),
     )
-
-
-async def kill_metadata(cluster, *_):
-    await cluster.kill("metadata")
-    await cluster.supervisor.child("metadata").start()
-
-
-async def kill_manager(cluster, *_):
-    await cluster.kill("manager")
-    await cluster.supervisor.child("manager").start()
-
-
-async def kill_storage(cluster, *_):
-    await cluster.kill("storage")
-    await cluster.supervisor.child("storage").start()
-
-
-async def stop_postgres(cluster, _, duration_s):
-    await cluster.supervisor.child("postgres").stop()
-    await asyncio.sleep(duration_s)
-    await cluster.supervisor.child("postgres").start()

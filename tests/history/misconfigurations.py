@@ -62,11 +62,6 @@ async def skew_broker_clock(cluster, broker_id, _):
         await cluster.until(leads)
 
 
-async def skew_manager_clock(cluster, *_):
-    async with _clock_ahead(cluster, "manager"):
-        await cluster.traffic.until_newer_records_are_tiered()
-
-
 @asynccontextmanager
 async def _clock_ahead(cluster, name):
     # The wrapper forks, which would hide the process from signals, so only its library is used.

@@ -9,27 +9,35 @@ from collections import ChainMap, Counter
 from contextlib import ExitStack
 from datetime import UTC, datetime
 
-from history.cluster import LEASE_S, running_cluster
-from history.schedule import FROM_FULL_ISRS
+from history import failovers, faults, misconfigurations, stale_disks
+from history.cluster import running_cluster
 from history.traffic import Traffic
 
 _EXAMPLES = 5
+_FROM_FULL_ISRS = {
+    faults.kill_all_and_wipe_one,
+    stale_disks.restore_one_disk,
+    stale_disks.elect_unclean,
+    failovers.fail_over_to_lagging_standby,
+    misconfigurations.duplicate_node_id,
+    misconfigurations.skew_broker_clock,
+}
+"""With min.insync.replicas=2 one disk may be lost at a time, and a duplicate needs a live original."""
 
 
-async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S, shards=1):
+async def run_history(data_dir, workloads, rounds, lease_s):
     """Prints a summary, and returns the violations by topic (or "cluster") with a few examples each.
 
     The rounds end early if the cluster does not recover from one.
     """
     properties = ChainMap(*(workload.broker_properties for workload in workloads))
     journal = _Journal(workloads)
-    coordinators = max(2, shards) if any(each.coordinated for each in workloads) else 0
+    coordinators = 2 if any(each.coordinated for each in workloads) else 0
     async with running_cluster(data_dir, properties, lease_s, coordinators) as cluster:
         traffic = cluster.traffic = Traffic(cluster, workloads)
         if coordinators:
             await cluster.until_coordinators_claim()
         await traffic.on_all(lambda workload: workload.create(cluster.bootstrap))
-        assert shards == 1 or await cluster.shard_count() == shards
         with ExitStack() as clients:
             for workload in workloads:
                 clients.enter_context(workload.running(cluster.bootstrap))
@@ -57,7 +65,7 @@ async def run_history(data_dir, workloads, rounds, lease_s=LEASE_S, shards=1):
 
 async def _inject(cluster, rounds, journal):
     for injections in rounds:
-        if any(each.fault in FROM_FULL_ISRS for each in injections):
+        if any(each.fault in _FROM_FULL_ISRS for each in injections):
             await cluster.until_in_sync()
         journal.begin(injections)
         async with asyncio.TaskGroup() as group:
@@ -90,8 +98,8 @@ class _Journal:
 
     def begin(self, injections):
         # The time of day is for finding the round in the process logs.
-        faults = " ".join(map(str, injections))
-        self._rounds.append(f"round {len(self._rounds)} at {datetime.now(UTC):%H:%M:%S}: {faults}")
+        names = " ".join(map(str, injections))
+        self._rounds.append(f"round {len(self._rounds)} at {datetime.now(UTC):%H:%M:%S}: {names}")
         self._sent.append(
             {
                 topic: [history.sent for history in workload.histories]

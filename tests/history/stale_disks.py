@@ -1,12 +1,9 @@
-"""Faults that bring back an older disk. All but the first are disasters: some loss is inevitable."""
+"""Faults that bring back an older disk. The second is a disaster: some loss is inevitable."""
 
 import asyncio
 import shutil
-import signal
 from contextlib import asynccontextmanager
-from functools import partial
 
-from fixtures.polling import eventually
 from history.cluster import BROKER_IDS
 
 
@@ -20,29 +17,6 @@ async def restore_one_disk(cluster, broker_id, duration_s):
     await broker.stop()
     _put_back(cluster, broker_id)
     await broker.start()
-
-
-async def restore_all_disks(cluster, *_):
-    """The snapshots are of running brokers."""
-    on_disk_until = await cluster.traffic.on_every_disk()
-    for each in BROKER_IDS:
-        cluster.broker(each).signal(signal.SIGSTOP)
-        try:
-            await _take_snapshot(cluster, each)
-        finally:
-            cluster.broker(each).signal(signal.SIGCONT)
-    async with _disaster(cluster, on_disk_until):
-        for each in BROKER_IDS:
-            _put_back(cluster, each)
-        await cluster.start_brokers(*BROKER_IDS)
-
-
-async def lose_two_disks(cluster, broker_id, _):
-    """The given broker keeps its disk, but is behind."""
-    async with _disaster(cluster, await _leave_behind(cluster, broker_id)):
-        for each in _others(broker_id):
-            shutil.rmtree(cluster.log_dir(each))
-        await cluster.start_brokers(*BROKER_IDS)
 
 
 async def elect_unclean(cluster, broker_id, _):
@@ -89,12 +63,7 @@ async def _take_snapshot(cluster, broker_id):
     disk = cluster.log_dir(broker_id)
     snapshot = disk.with_suffix(".snapshot")
 
-    def copy():
-        shutil.rmtree(snapshot, ignore_errors=True)
-        return shutil.copytree(disk, snapshot)
-
-    # A file can still vanish just after SIGSTOP was sent.
-    await eventually(partial(asyncio.to_thread, copy))
+    await asyncio.to_thread(shutil.copytree, disk, snapshot)
 
 
 def _put_back(cluster, broker_id):

@@ -33,22 +33,6 @@ class Standby:
 
         await eventually(streams, timeout_s=RECOVERY_S, interval_s=0.1)
 
-    async def make_synchronous(self):
-        """On return the standby has every commit that was or will be acknowledged."""
-        primary = self._cluster.postgres
-        await _execute(primary, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-        await _execute(primary, "SELECT pg_reload_conf()")
-        await self.until_state("sync")
-        # Sessions apply the setting between statements; traffic from now on has passed through them.
-        await self._cluster.traffic.until_progress()
-        [(position,)] = await _execute(primary, "SELECT pg_current_wal_lsn()")
-
-        async def caught_up():
-            query = "SELECT 1 FROM pg_stat_replication WHERE flush_lsn >= %s"
-            return await _execute(primary, query, position)
-
-        await eventually(caught_up, timeout_s=RECOVERY_S, interval_s=0.1)
-
     async def take_over(self):
         """Crashes the primary, promotes the standby and moves it to the primary's address."""
         primary = self._cluster.supervisor.child("postgres")

@@ -49,15 +49,13 @@ class Workload:
     coordinated = False
     consumer_id = "tail"
 
-    def __init__(
-        self, topic, *, groups=False, identical_replicas=False, broker_properties=None, **configs
-    ):
+    def __init__(self, topic, *, groups=False, identical_replicas=False, **configs):
         """`configs` has underscores for dots.
 
         `groups` adds a consumer group and a share group; `identical_replicas` also compares the log files.
         """
         self.topic = topic
-        self.broker_properties = (BROKER_PROPERTIES if groups else {}) | (broker_properties or {})
+        self.broker_properties = BROKER_PROPERTIES if groups else {}
         self.histories = [History() for _ in BROKER_IDS]
         self.errors = []
         self.given_up = 0

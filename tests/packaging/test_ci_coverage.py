@@ -1,4 +1,4 @@
-"""Making room in CI's budget must leave a run of every capability on real processes."""
+"""Making room in CI's budget must leave a run of every capability, on real processes or in the simulation."""
 
 import ast
 
@@ -17,7 +17,7 @@ CAPABILITIES = {
     "retention": "e2e/test_retention retention_by_time",
     "DeleteRecords": "e2e/test_delete_records records_below_an_offset",
     "deletion": "e2e/test_delete_topic the_bucket_has_nothing",
-    "conversion, compaction and the trash": "chaos/test_lives_history no_topic_loses",
+    "conversion, compaction and the trash": "chaos/test_simulation the_rules_hold",
     "consumer groups": "e2e/test_consumer_groups a_group_shares",
     "share groups": "differential/test_group_protocols share_delivery",
     "transactions": "differential/test_transactions transaction_lifecycle",

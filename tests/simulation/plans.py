@@ -1,4 +1,4 @@
-"""The runs of the enumeration, of the random histories and of the sample. A name and a seed say all about a run."""
+"""The runs of the enumeration, of the random histories and of CI's sample. A name and a seed say all about a run."""
 
 import functools
 import itertools
@@ -174,7 +174,7 @@ def scenario(text):
 
 
 def _sample(chance):
-    """Yields the sample's runs. They have every operation and event, and some steps of the enumeration that show each known fault."""
+    """Yields CI's runs. They have every operation and event, and some steps of the enumeration that show each known fault."""
     plain = [name for name, each in OPERATIONS.items() if not each.needs_link]
     scripts = [
         ("merged", "delete_records"),

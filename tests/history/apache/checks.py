@@ -7,10 +7,10 @@ import time
 from collections import Counter
 
 from fixtures.stack.read_replica import Served, command_of
+from history.apache.applications import INPUT
 from history.apache.cluster import EARLIEST, EARLIEST_LOCAL, LATEST, soon
 from history.apache.rules import consumer_violations, judge_log_start
 from history.apache.site import CONFIGS, SIZED
-from history.operations.applications import INPUT
 
 # ruff: noqa: T201
 

@@ -1,11 +1,12 @@
 """Seeded rounds of overlapping operations."""
 
+import asyncio
 import random
+from typing import Any, NamedTuple
 
 from history.apache import broker_steps, topic_steps
+from history.apache.applications import RESULTS
 from history.apache.site import COLD_TOPICS, SIZED
-from history.operations.applications import RESULTS
-from history.operations.schedule import Step
 
 # For each kind of target: the targets, the chance that a round has an operation on one, and a deck of operations.
 _DECKS = (
@@ -44,6 +45,20 @@ _DECKS = (
     ((RESULTS,), 0.3, (topic_steps.reassign, topic_steps.move_leaders)),
 )
 KINDS = tuple(sorted({operation.__name__ for *_, deck in _DECKS for operation in deck}))
+
+
+class Step(NamedTuple):
+    operation: Any
+    target: str | int
+    seed: int
+
+    def __str__(self):
+        return f"{self.operation.__name__}({self.target})"
+
+    async def run(self, site):
+        rng = random.Random(self.seed)
+        await asyncio.sleep(rng.random())
+        await self.operation(site, self.target, rng)
 
 
 def random_steps(seed, count, kinds=KINDS, upgrades=0):

@@ -1,22 +1,27 @@
 """The cluster with its topics, its clients and the deletions that the operator has allowed."""
 
+import asyncio
 import math
 import time
 from collections import defaultdict
 
+from confluent_kafka import KafkaException
 from confluent_kafka.admin import (
+    AdminClient,
     AlterConfigOpType,
     ConfigEntry,
     ConfigResource,
     NewTopic,
     ResourceType,
 )
-from history.apache.applications import KafkaApplications, RunningConsumer
+from fixtures.polling import eventually
+from history.apache.applications import INPUT, RESULTS, Applications
 from history.apache.cluster import soon
+from history.apache.consumer import RunningConsumer
+from history.apache.ledger import Ledger
 from history.apache.rules import Allowance
-from history.cluster import BROKER_IDS
-from history.operations.applications import INPUT, RESULTS
-from history.operations.site import LoadedSite
+from history.clients import CLIENT
+from history.cluster import BROKER_IDS, RECOVERY_S
 
 COLD_TOPICS = ("orders", "events")
 """Their copied segments leave the disks at once."""
@@ -41,14 +46,18 @@ CONFIGS = {
 }
 
 
-class Site(LoadedSite):
+class Site:
     """Attributes:
+    partitions: The current count for each topic.
     releases: Those that upgrades have yet to install.
     first_tokens: For each topic, the first token that was sent since it was last created.
     """
 
     def __init__(self, cluster, releases):
-        super().__init__(cluster, dict.fromkeys(CONFIGS, 1), KafkaApplications)
+        self.cluster = cluster
+        self.partitions = dict.fromkeys(CONFIGS, 1)
+        self.ledger = Ledger()
+        self.applications = Applications(cluster, self.ledger, self.partitions)
         self.releases = list(releases)
         self.first_tokens = dict.fromkeys(CONFIGS, 0)
         self.allowances = defaultdict(Allowance)
@@ -69,6 +78,33 @@ class Site(LoadedSite):
         first = self.first_tokens[place[0]]
         sent = enumerate(self.ledger.sent[first:], first)
         return [token for token, record in sent if (record.topic, record.partition) == place]
+
+    def child(self, name):
+        return self.cluster.supervisor.child(name)
+
+    async def succeeds(self, *arguments):
+        """Repeats a command through the faults beside it."""
+
+        async def attempt():
+            outcome = await self.cluster.aquifer(*map(str, arguments))
+            assert outcome.code == 0, f"{arguments}: {outcome}"
+            return outcome
+
+        return await eventually(attempt, timeout_s=RECOVERY_S, interval_s=1)
+
+    async def kafka(self, request, done_if="\0"):
+        """Repeats `request(admin_client)`. `done_if` is in the error of one that an earlier attempt has carried out."""
+
+        def attempt():
+            admin = AdminClient(CLIENT | {"bootstrap.servers": self.cluster.bootstrap})
+            try:
+                for each in request(admin).values():
+                    each.result()
+            except KafkaException as error:
+                assert done_if in str(error), error  # noqa: PT017
+            return True
+
+        await eventually(lambda: asyncio.to_thread(attempt), timeout_s=RECOVERY_S, interval_s=1)
 
     async def create(self, topic):
         first = list(CONFIGS).index(topic)
@@ -116,6 +152,25 @@ class Site(LoadedSite):
         self.first_tokens[topic] = len(self.ledger.sent)
         for place in self.places(topic):
             self.allowances.pop(place, None)
+
+    async def until_progress(self):
+        """Until every partition has acknowledged a new record, and a new transaction has committed."""
+        ledger, places = self.ledger, set(self.applications.places())
+        sent, attempts = len(ledger.sent), len(ledger.attempts)
+
+        def progressed():
+            stuck = places - {
+                (each.topic, each.partition)
+                for each in ledger.sent[sent:]
+                if each.offset is not None and not each.attempt
+            }
+            assert not stuck, f"{sorted(stuck)} take no records; {self.applications.last_failure}"
+            assert any(each.committed for each in ledger.attempts[attempts:]), (
+                f"no transaction commits; {self.applications.last_failure}"
+            )
+            return True
+
+        await eventually(progressed, timeout_s=RECOVERY_S, interval_s=0.2)
 
     async def until_consumed(self, places, token):
         """Waits until the running consumers have received this token or a later one from each partition."""

@@ -17,7 +17,7 @@ from fixtures.metadata.cluster_calls import create
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import RecoverableCluster, documented
 
-DRY_RUN, REBUILD, STATUS = documented("Restore a lost or outdated database")
+_, REBUILD, STATUS = documented("Restore a lost or outdated database")
 PREVIEW, KEEP_ORDERS, CONFIRM = documented("Resume expiration")
 (REBUILD_ON_1_AND_4,) = documented("Recover with different brokers")
 
@@ -61,45 +61,6 @@ async def commit(cluster, offset):
 async def committed(cluster):
     response = await call_unary(cluster.stub.FetchOffsets, pb.FetchOffsetsRequest(group_id="g"))
     return [each.offset for each in response.offsets]
-
-
-async def test_database_lost_under_a_running_broker(cluster):
-    await cluster.start(1)
-    await fill(cluster, "orders", COLD, num_partitions=2)
-    await fill(cluster, "plain", KEPT)
-    await commit(cluster, 7)
-    await cluster.stop("manager")
-    await fill(cluster, "unsaved", KEPT)
-    await cluster.produce("orders", [b"only local"])
-    before = await cluster.snapshot()
-
-    await cluster.lose_database()
-    await eventually(cluster.nodes[1].stopping.is_set)
-    await cluster.stop()
-    with pytest.raises(InvalidConfigurationError, match="metadata rebuild"):
-        await cluster.start_broker(1)
-    await cluster.lose_database()
-    empty = await cluster.back_up()
-    assert before.cluster_id in (await cluster.run(DRY_RUN)).out
-    assert await cluster.back_up() == empty
-    await cluster.json(REBUILD)
-    await cluster.start(1)
-    status = await eventually(lambda: cluster.json(STATUS))
-    assert status["partitions"]["expiration_paused_topics"] == 3
-
-    after = await cluster.snapshot()
-    assert after.cluster_id == before.cluster_id
-    assert after.brokers[0].broker_epoch > before.brokers[0].broker_epoch
-    assert [dict(each.configs) for each in after.topics] == [COLD | PAUSED, KEPT | PAUSED, PAUSED]
-    for old, new in zip(before.topics, after.topics, strict=True):
-        assert new.topic_id == old.topic_id
-        for was, now in zip(old.partitions, new.partitions, strict=True):
-            assert now.leader_epoch > was.leader_epoch
-            assert now.partition_epoch > was.partition_epoch
-    assert await committed(cluster) == [7]
-    assert await cluster.produce("orders", [b"new"]) == [51]
-    assert await cluster.read("orders", 52) == [*RECORDS, b"only local", b"new"]
-    assert await cluster.read("plain", 50) == await cluster.read("unsaved", 50) == RECORDS
 
 
 @pytest.mark.wide

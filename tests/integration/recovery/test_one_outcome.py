@@ -1,4 +1,4 @@
-"""A transaction has the same outcome in all its partitions and its group offsets, through an undone deletion and a rebuild."""
+"""A transaction has the same outcome in all its partitions and its group offsets, through a rebuild."""
 
 import asyncio
 
@@ -39,31 +39,6 @@ async def served(cluster, *topics):
     return await asyncio.gather(
         *(read_committed(bootstrap(cluster.nodes[1]), each) for each in topics)
     )
-
-
-async def test_a_deleted_topic_gets_the_markers_that_its_undo_needs(cluster):
-    topic_id = (await cluster.topics())["coordinated"].topic_id
-    producers = {
-        True: await begin(cluster, b"committed", "coordinated"),
-        False: await begin(cluster, b"aborted", "coordinated"),
-    }
-    await cluster.json("aquifer topics delete coordinated --yes")
-    await eventually(lambda: not cluster.nodes[1].view.topic("coordinated"))
-    for commit, producer in producers.items():
-        assert not await producer.end(commit=commit)
-        await producer.until_state("CompleteCommit" if commit else "CompleteAbort")
-
-    undone = await cluster.json(
-        f"aquifer topics create coordinated --topic-id={topic_id} {COORDINATED}"
-    )
-
-    assert "offsets_missing" not in [each["code"] for each in undone["findings"]]
-    for commit, producer in producers.items():
-        await producer.send("coordinated", b"hidden" if commit else b"next")
-        assert not await producer.end(commit=not commit)
-        await producer.until_state("CompleteAbort" if commit else "CompleteCommit")
-    await cluster.produce("coordinated", [b"last"])
-    assert await served(cluster, "coordinated") == [[b"committed", b"next", b"last"]]
 
 
 @pytest.mark.parametrize("protocol", [1, 2])

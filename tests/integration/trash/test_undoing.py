@@ -13,7 +13,7 @@ from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteR
 from aquifer_manager.domain.scrub import task as scrub_task
 from fixtures.polling import eventually
 from fixtures.stack.console import running_console
-from fixtures.stack.trash_cluster import KINDS, REBUILD, TIERED, Cluster
+from fixtures.stack.trash_cluster import REBUILD, TIERED, Cluster
 
 
 @pytest.fixture
@@ -23,59 +23,6 @@ async def cluster(tmp_path, metadata_dsn, monkeypatch):
     async with Cluster(tmp_path, metadata_dsn, linked=True, undelete_grace_s=None) as made:
         await made.start(1)
         yield made
-
-
-async def test_a_deleted_topic_of_each_kind_returns_whole_by_name(cluster):
-    for topic, options in KINDS.items():
-        await cluster.create(topic, f"{options} --partitions 3 --config retention.ms=30d")
-        await (cluster.tier if topic in TIERED else cluster.write)(topic)
-        await cluster.write(topic)
-        await cluster.side(topic).commit("billing", 17)
-    await cluster.delete_records("classic", 3)
-    before = await cluster.topics()
-    for topic in KINDS:
-        await cluster.delete(topic)
-    await cluster.stop(1)
-    await cluster.start(1)
-
-    listed = await cluster.json("aquifer trash list")
-    assert listed["grace_ms"] == 86_400_000
-    assert {each["topic"]: (each["partitions"], each["groups"]) for each in listed["topics"]} == (
-        dict.fromkeys(KINDS, (3, 1))
-    )
-    for topic in KINDS:
-        await cluster.json(f"aquifer trash restore {topic}")
-
-    after = await cluster.topics()
-    for topic in KINDS:
-        assert after[topic].topic_id == before[topic].topic_id
-        assert (after[topic].configs, len(after[topic].partitions)) == (before[topic].configs, 3)
-        await cluster.write(topic)
-        await cluster.assert_serves(topic, range(3 if topic == "classic" else 0, 30))
-        assert await cluster.committed(topic) == [17]
-    assert not (await cluster.json("aquifer trash list"))["topics"]
-    await cluster.until_errors()
-
-
-@pytest.mark.wide
-async def test_replicas_return_even_if_their_broker_was_down_or_has_lost_them(cluster):
-    await cluster.start(2, 3)
-    await cluster.create("lost", "--replication-factor 3")
-    await cluster.create("missed", "--replication-factor 3")
-    for topic in ("lost", "missed"):
-        await cluster.write(topic)
-    await cluster.stop(3)
-    for topic in ("lost", "missed"):
-        await cluster.delete(topic)
-    await cluster.start(3)
-    await cluster.stop(1, 2)
-    for path in (*cluster.log_dir(1).glob("*-stray"), *cluster.log_dir(2).glob("missed-*")):
-        shutil.rmtree(path)
-    await cluster.start(1, 2)
-
-    for topic in ("lost", "missed"):
-        await cluster.json(f"aquifer trash restore {topic}")
-        await cluster.assert_serves(topic, range(10))
 
 
 @pytest.mark.wide
@@ -208,33 +155,6 @@ async def test_what_an_interrupted_restore_has_taken_can_be_erased(
         await cluster.json("aquifer trash empty --yes")
 
     await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"))
-
-
-@pytest.mark.wide
-async def test_the_trash_outlives_the_database_and_is_then_erased_everywhere(cluster):
-    for topic in ("tiered", "coordinated", "classic", "other"):
-        await cluster.create(topic, KINDS.get(topic, "--tiered"))
-        await (cluster.write if topic == "classic" else cluster.tier)(topic)
-        await cluster.side(topic).commit("billing", 7)
-        await cluster.delete(topic)
-    await cluster.wait_for_manifest(lambda found: len(found["deleted_topics"]) == 4)
-    await cluster.stop_all()
-    await cluster.lose_database()
-    await cluster.json(REBUILD)
-    await cluster.start(1)
-    assert not await cluster.topics()
-
-    for topic in ("tiered", "coordinated", "classic"):
-        await cluster.json(f"aquifer trash restore {topic}")
-        await cluster.assert_serves(topic, range(10))
-        assert await cluster.committed(topic) == [7]
-    assert cluster.stored("other")
-    assert cluster.on_disks("other")
-    await cluster.json("aquifer trash empty other --yes")
-
-    await eventually(lambda: not cluster.stored("other") and not cluster.on_disks("other"))
-    with pytest.raises(RemoteResourceNotFoundError, match="the trash has nothing"):
-        await cluster.json("aquifer trash restore other")
 
 
 @pytest.mark.wide

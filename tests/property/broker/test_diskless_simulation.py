@@ -342,7 +342,7 @@ async def test_stalled_partition_does_not_delay_another_of_the_same_leader(clust
 
 @simulated
 async def test_cache_is_bounded_and_rebuilt_by_a_replica_alone(cluster, monkeypatch):
-    """DL-16, DL-20, DL-31, DL-32, DL-42."""
+    """DL-16, DL-17, DL-20, DL-31, DL-32, DL-42."""
     monkeypatch.setattr("aquifer_broker.diskless.reads.cache._MEMORY_BYTES", 0)
     await cluster.open(configs={"segment.bytes": "110000"}, diskless_cache_bytes="50000")
     values = [bytes([n]) * 10_000 for n in range(30)]

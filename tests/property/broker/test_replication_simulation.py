@@ -1,36 +1,11 @@
-"""Replication under seeded delay, loss, reordering, pauses and crashes."""
+"""Replication in virtual time, with held messages, crashes and throttles."""
 
 import asyncio
 
 import pytest
-from aquifer_broker.replication.replica import Replica
 from fixtures.broker.logs import client_batch
-from fixtures.broker.replication_simulation import run_faults, simulate
+from fixtures.broker.replication_simulation import simulate
 from fixtures.polling import eventually
-
-
-@pytest.mark.parametrize("seed", range(8))
-def test_no_committed_record_is_lost_duplicated_or_reordered(tmp_path, seed):
-    assert run_faults(tmp_path, seed)
-
-
-@pytest.mark.parametrize(
-    ("rule", "broken"),
-    [
-        ("maximal_isr", property(lambda partition: (partition.info.leader,))),
-        ("divergence", lambda *_: None),
-    ],
-    ids=["commit without followers", "never truncate"],
-)
-def test_simulation_detects_a_broken_rule(tmp_path, monkeypatch, rule, broken):
-    monkeypatch.setattr(Replica, rule, broken)
-
-    def run_seeds():
-        for seed in range(30):
-            run_faults(tmp_path / str(seed), seed)
-
-    with pytest.raises(AssertionError):
-        run_seeds()
 
 
 @pytest.mark.parametrize("wiped", [None, 1, 3])

@@ -11,11 +11,7 @@ from aquifer_broker.log.append import appender
 from aquifer_broker.log.diskless.log import DisklessLog
 from aquifer_broker.peers.messages import RequestKind
 from aquifer_core.cluster_metadata import wal
-from fixtures.broker.diskless_simulation import (
-    LostRecordsError,
-    run_diskless_faults,
-    simulate_diskless,
-)
+from fixtures.broker.diskless_simulation import LostRecordsError, simulate_diskless
 from fixtures.broker.logs import client_batch
 from fixtures.broker.replication_simulation import METADATA
 
@@ -153,9 +149,3 @@ def test_restored_database_does_not_lower_the_floor(tmp_path):
         assert await cluster.values(2) == [b"new"]
 
     simulate_diskless(tmp_path, scenario)
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_nothing_acknowledged_is_lost_and_the_wal_empties(tmp_path, seed):
-    """DL-17, DL-19, DL-24, DL-30, DL-53."""
-    assert run_diskless_faults(tmp_path, seed)

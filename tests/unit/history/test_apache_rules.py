@@ -1,9 +1,9 @@
 """The rules of the runs on Apache Kafka notice each kind of violation, and their schedule is reproducible."""
 
 import pytest
+from history.apache.ledger import Attempt, Ledger
 from history.apache.rules import Allowance, consumer_violations, judge_log_start
 from history.apache.schedule import KINDS, random_steps
-from history.operations.ledger import Attempt, Ledger
 
 TOKENS = range(7)
 
@@ -14,7 +14,7 @@ def ledger():
     made = Ledger()
     outcomes = {2: False, 3: True, 4: None}
     for token in range(8):
-        attempt = Attempt(0, 0, 0, outcomes[token]) if token in outcomes else None
+        attempt = Attempt(0, outcomes[token]) if token in outcomes else None
         sent = made.sent[made.send("a", int(token == 7), attempt)]
         sent.offset, sent.time_s = token, 100 + token
     return made

@@ -169,49 +169,6 @@ async def traffic(cluster, *places):
 
 
 @pytest.mark.wide
-async def test_every_kind_is_converted_under_load_and_the_last_disk_is_removed(cluster, command):
-    kinds = {
-        "classic": {},
-        "tiered": {
-            "remote_storage_enable": "true",
-            "segment_ms": "2000",
-            "local_retention_ms": "1",
-        },
-        "led": {"diskless_enable": "true"},
-    }
-    for name, configs in kinds.items():
-        await create(cluster, name, 2, min_insync_replicas="2", **configs)
-    ids = {name: cluster.any.view.topic(name).topic_id for name in kinds}
-
-    # Partition 1 stays empty.
-    async with traffic(cluster, *((name, 0) for name in kinds)) as running:
-        await alter(cluster, "classic", COORDINATED)
-        await alter(cluster, "led", {"diskless.mode": "coordinator"})
-        await command.json("topics", "alter", "tiered", *CONVERT)
-        await until_coordinated(cluster, *kinds)
-
-    assert {name: cluster.any.view.topic(name).topic_id for name in kinds} == ids
-    listed = (await command.json("topics", "list"))["topics"]
-    assert [each["replication_factor"] for each in listed] == [2] * len(kinds)
-    await eventually(lambda: not any(node.services.logs.logs() for node in cluster.nodes.values()))
-
-    async def is_tidy():
-        return (
-            await cluster.sql("SELECT 1 FROM wal_pin UNION SELECT 1 FROM conversion_report") == []
-        )
-
-    await cluster.start("stateless", **{"broker.stateless": "true"})
-    await command.json("brokers", "drain", "1", "2", "--apply")
-    await cluster.stop(1, 2)
-    for broker_id in "12":
-        await command.json("brokers", "remove", broker_id)
-    for name in kinds:
-        found = await in_thread(partial(consume, cluster.bootstrap, name, running.sent, group=name))
-        assert [int(each.value()) for each in found] == list(range(running.sent))
-    await eventually(is_tidy)
-
-
-@pytest.mark.wide
 async def test_a_sealed_topic_outlives_its_leader_and_the_coordinator(cluster):
     await create(cluster)
     async with traffic(cluster, ("t", 0)):

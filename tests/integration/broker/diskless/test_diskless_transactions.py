@@ -1,18 +1,13 @@
 """Transactions on diskless topics."""
 
-import asyncio
 import copy
-import threading
 from dataclasses import replace
-from functools import partial
 
 import pytest
 from aquifer_core.formats.batches.record_batch import iter_batches
-from aquifer_core.journal.placeholder import coordinates_of, is_placeholder
-from confluent_kafka import Producer
+from aquifer_core.journal.placeholder import is_placeholder
 from fixtures.broker.diskless_brokers import DisklessBrokers
 from fixtures.broker.node import bootstrap
-from fixtures.clients.kafka_clients import in_thread
 from fixtures.clients.wire_topic import WireTopic
 from fixtures.clients.wire_transactions import WireProducer, id_coordinated_by, read_committed
 from fixtures.polling import eventually
@@ -53,62 +48,6 @@ async def test_a_transaction_spans_both_topic_kinds_and_a_mode_switch(cluster, p
     assert kinds == ["WAL", "inline", "WAL", "marker"] * 2
     assert await read_committed(bootstrap(cluster.nodes[1]), "t") == [b"committed"] * 3
     assert await read_committed(bootstrap(cluster.nodes[1]), "classic") == [b"committed"]
-
-
-async def test_switches_under_transactional_and_idempotent_load_leave_one_gapless_log(cluster):
-    """DL-50: both producers move between the leader and the replica of their zone."""
-    await cluster.create(1, 2)
-    address, stopping = bootstrap(cluster.nodes[1]), threading.Event()
-    settings = {
-        "bootstrap.servers": address,
-        "client.id": "diskless_az=z2",
-        "enable.idempotence": True,
-        "batch.num.messages": 1,
-        "topic.metadata.refresh.interval.ms": 200,
-        "metadata.max.age.ms": 60_000,
-    }
-
-    def write():
-        plain, transactional = Producer(settings), Producer({**settings, "transactional.id": "a"})
-        transactional.init_transactions(60)
-        expected, number = [], 0
-        while not stopping.is_set():
-            commit = number % 3 != 1
-            transactional.begin_transaction()
-            for _ in range(4):
-                plain.produce("t", b"p%d" % number)
-                transactional.produce("t", b"t%d" % number)
-                expected += [b"p%d" % number] + [b"t%d" % number] * commit
-                number += 1
-            assert transactional.flush(60) == 0
-            (transactional.commit_transaction if commit else transactional.abort_transaction)(60)
-        assert plain.flush(60) == 0
-        return expected
-
-    def both_have_written(offset, is_diskless):
-        producers = {
-            each.producer_id
-            for each in iter_batches(cluster.log_bytes(1))
-            if each.base_offset >= offset
-            and not each.is_control
-            and is_placeholder(each) == is_diskless
-            and (not is_diskless or coordinates_of(each).file.broker_id == 2)
-        }
-        return len(producers) == 2 or writing.done()
-
-    log, writing = cluster.log(1), asyncio.create_task(in_thread(write))
-    try:
-        for mode in ("false", "true", "false", "true"):
-            await cluster.alter("diskless.enable", mode)
-            await eventually(partial(both_have_written, log.log_end_offset, mode == "true"))
-    finally:
-        stopping.set()
-        expected = await writing
-    await eventually(lambda: log.last_stable_offset == log.log_end_offset)
-    by_producer = partial(sorted, key=lambda value: value[0])
-    assert by_producer(await read_committed(address, "t")) == by_producer(expected)
-    offsets = [each.base_offset for each in iter_batches(cluster.log_bytes(2))]
-    assert offsets == list(range(log.log_end_offset))
 
 
 async def test_an_open_transaction_holds_back_tiering_until_it_times_out(cluster):

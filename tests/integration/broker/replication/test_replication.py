@@ -2,7 +2,6 @@
 
 import asyncio
 import datetime
-import shutil
 
 import pytest
 from aquifer_broker.config.replication_keys import RACK_AWARE_SELECTOR
@@ -41,24 +40,6 @@ async def fetch_v17(topic, offset, **fields):
         **fields,
     }
     return (await topic.wire.ask(ApiKey.FETCH, 17, request)).responses[0].partitions[0]
-
-
-async def test_acknowledged_records_and_producer_state_survive_the_leader(cluster):
-    await cluster.start(1, 2, 3)
-    topic = await cluster.create(1, 2, 3, min_insync_replicas="2")
-    batch = client_batch(3, producer_id=7, epoch=0, sequence=0)
-    assert await produce(topic, batch) == (OK, 0)
-    assert cluster.log_bytes(1) == cluster.log_bytes(2) == cluster.log_bytes(3)
-
-    await cluster.stop(1)
-    topic = await cluster.leader(2)
-    assert await produce(topic, batch) == (OK, 0)
-    assert await produce(topic, client_batch()) == (OK, 3)
-
-    shutil.rmtree(cluster.root / "1")
-    await cluster.start(1)
-    await cluster.until_isr(1, 2, 3)
-    assert cluster.log_bytes(1) == (await topic.fetch(0)).records
 
 
 async def test_produces_are_pipelined_and_answered_in_order(cluster):

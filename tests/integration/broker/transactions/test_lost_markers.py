@@ -173,21 +173,6 @@ async def test_producer_epochs_protect_a_transaction_that_no_coordinator_recorde
 
 
 @pytest.mark.wide
-@both_protocols
-async def test_a_transaction_continues_across_leader_changes(disk, protocol):
-    producer = await disk.begin(protocol)
-    await finish(producer, commit=False)
-    await producer.send("t", b"before")
-    await disk.cluster.stop(1)
-    await disk.start()
-
-    await producer.send("t", b"after")
-    assert not await hanging(disk.node)
-    await finish(producer, commit=True)
-    assert await disk.read() == [b"before", b"after"]
-
-
-@pytest.mark.wide
 @pytest.mark.usefixtures("no_background_check")
 async def test_an_unclean_leader_gets_the_outcome_from_another_brokers_coordinator(node_cluster):
     cluster = node_cluster

@@ -1,17 +1,16 @@
 """What the clients were told, what the operator has given up, and the rule that compares both with the logs.
 
-Every record is a unique token such as `<<17>>`, so the tokens in an object say what its loss costs.
+Every record is a unique token such as `<<17>>`.
 """
 
 import re
 import threading
 import time
-from collections import Counter, defaultdict
+from collections import Counter
 from dataclasses import dataclass, field
-from itertools import pairwise, permutations
+from itertools import pairwise
 
 _TOKEN = re.compile(rb"<<(\d+)>>")
-_KEYS = 7
 
 
 def value_of(token):
@@ -27,8 +26,6 @@ class Attempt:
     """A transaction that processes one input record. `committed` is None if the client never learned the outcome."""
 
     input_offset: int
-    input_token: int
-    rebuilds: int
     committed: bool | None = False
     tokens: list = field(default_factory=list)
 
@@ -42,14 +39,6 @@ class Sent:
     time_s: float
     attempt: Attempt | None = None
     offset: int | None = None
-    acknowledged_s: float | None = None
-    key: str = ""
-
-    def may_precede(self, other):
-        """In the log of `other`, whose offset is known."""
-        if self.offset in (None, -1):
-            return self.time_s <= other.acknowledged_s
-        return self.offset < other.offset
 
 
 @dataclass
@@ -57,24 +46,18 @@ class Ledger:
     """Tokens are indexes of `sent`.
 
     Attributes:
-        excused: They may be absent, because the operator has deleted them or accepted their loss.
-        destroyed: Their object is lost. That excuses nothing until a command has said so.
-        repeat_keys: The topics whose next records have one of a few keys. All other keys are unique, so compaction must keep them.
+        excused: They may be absent, because the operator has deleted them.
     """
 
     sent: list = field(default_factory=list)
     attempts: list = field(default_factory=list)
     excused: set = field(default_factory=set)
-    destroyed: set = field(default_factory=set)
-    repeat_keys: set = field(default_factory=set)
-    rebuilds: int = 0
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def send(self, topic, partition, attempt=None):
         with self._lock:
             token = len(self.sent)
-            key = f"repeated-{token % _KEYS}" if topic in self.repeat_keys else str(token)
-            self.sent.append(Sent(topic, partition, time.time(), attempt, key=key))
+            self.sent.append(Sent(topic, partition, time.time(), attempt))
         if attempt:
             attempt.tokens.append(token)
         return token
@@ -85,15 +68,6 @@ class Ledger:
             for token, each in enumerate(self.sent[:])
             if each.topic == topic and condition(each)
         )
-
-    def excuse_before(self, token):
-        kept = self.sent[token]
-        self.excuse(
-            kept.topic, lambda each: each.partition == kept.partition and each.may_precede(kept)
-        )
-
-    def accept_loss(self, topic):
-        self.excused.update(token for token in self.destroyed if self.sent[token].topic == topic)
 
     def promises(self):
         """The acknowledged plain records, and the attempts that a later commit proves to have ended. Take them before reading."""
@@ -110,7 +84,6 @@ class Ledger:
         """Examples by kind. `served` has every token that a read_committed consumer got."""
         (plain, attempts), counts = promises, Counter(served)
         allowed = counts.keys() | self.excused
-        allowed |= self._superseded(allowed)
         shown = [each for each in attempts if not counts.keys().isdisjoint(each.tokens)]
         tokens = {
             "lost": plain - allowed,
@@ -133,42 +106,17 @@ class Ledger:
             kind: [self._described(token) for token in sorted(each)]
             for kind, each in tokens.items()
         }
-        # A lost WAL file can take an input record, or all results of one.
-        done = [
-            *shown,
-            *(each for each in attempts if self.destroyed.issuperset(each.tokens or [-1])),
-        ]
-        inputs = {each.input_offset for each in done}
+        inputs = {each.input_offset for each in shown}
         last = max(inputs, default=0)
         found["input skipped"] = sorted(
-            {
-                each.input_offset
-                for each in attempts
-                if each.input_offset < last and each.input_token not in self.destroyed
-            }
-            - inputs
+            {each.input_offset for each in attempts if each.input_offset < last} - inputs
         )
-        # A rebuild returns groups to the last manifest.
         found["input repeated"] = [
             after.input_offset
             for before, after in pairwise(shown)
-            if after.input_offset <= before.input_offset and after.rebuilds == before.rebuilds
+            if after.input_offset <= before.input_offset
         ]
         return {kind: examples for kind, examples in found.items() if examples}
-
-    def _superseded(self, accounted):
-        """The tokens that compaction may remove. A record of an aborted transaction supersedes nothing."""
-        by_key = defaultdict(list)
-        for token, each in enumerate(self.sent[:]):
-            by_key[each.topic, each.partition, each.key].append((token, each))
-        return {
-            token
-            for records in by_key.values()
-            for (token, each), (other, later) in permutations(records, 2)
-            if other in accounted
-            and not (later.attempt and later.attempt.committed is False)
-            and (later.offset in (None, -1) or each.may_precede(later))
-        }
 
     def _described(self, token):
         each = self.sent[token]
