@@ -138,6 +138,7 @@ async def test_a_deleted_coordinated_topic_stays_beside_its_successor_until_it_i
     for topic in ("coordinated", "erased"):
         await cluster.create(topic, KINDS["coordinated"])
         await cluster.write(topic)
+    await cluster.tier("erased")
     await cluster.side("coordinated").commit("billing", 25)
     await trash(cluster, "coordinated", "erased")
     await cluster.create("coordinated")
@@ -158,6 +159,8 @@ async def test_a_deleted_coordinated_topic_stays_beside_its_successor_until_it_i
     async with cluster.session() as session:
         with pytest.raises(InvalidRequestError, match="can still be undone"):
             await session.metadata.release_wal_topic(topic_id=listed["erased"]["topic_id"])
+    await cluster.json("aquifer topics create erased")
+    await cluster.json("aquifer topics alter erased --set retention.ms=-1")
     await cluster.assert_serves("coordinated", range(5))
     await cluster.json("aquifer trash restore coordinated --replace --yes")
     await cluster.assert_serves("coordinated", range(10))

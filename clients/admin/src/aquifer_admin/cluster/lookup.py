@@ -12,6 +12,7 @@ from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResource
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_admin.services.metadata import Metadata, Snapshot
+from aquifer_admin.services.peer import if_supported
 
 T = TypeVar("T")
 
@@ -44,9 +45,7 @@ async def find_topic(
         )
     topic = topic_in(snapshot, name)
     if topic_id is None:
-        remote = await peer.remote_partitions(name)
-        others = {str(where.topic_id) for where, has_segments in remote.items() if has_segments}
-        if others := (others | await _reported_ids(peer, name)) - {str(topic.topic_id)}:
+        if others := await _other_ids(peer, topic):
             raise InvalidRequestError(
                 f"several topics are called {name!r}: {topic.topic_id} on the broker nodes, and {', '.join(sorted(others))}"
                 f" elsewhere; for the first, add --topic-id={topic.topic_id}"
@@ -57,6 +56,17 @@ async def find_topic(
             " manage topics of Apache Kafka with Kafka's tools"
         )
     return topic
+
+
+async def _other_ids(peer: Metadata, topic: TopicInfo) -> set[str]:
+    """Returns the ids that other clusters have for a topic's name."""
+    remote = await peer.remote_partitions(topic.name)
+    others = {str(where.topic_id) for where, has_segments in remote.items() if has_segments}
+    if others := others - {str(topic.topic_id)}:
+        # After a rebuild, the partitions of this cluster's deleted topics are listed too.
+        pages = await if_supported(peer.list_trashed_topics(topic=topic.name)) or ()
+        others -= {deleted.topic_id for page in pages for deleted in page.topics}
+    return others | (await _reported_ids(peer, topic.name) - {str(topic.topic_id)})
 
 
 async def _reported_ids(peer: Metadata, name: str) -> set[str]:
