@@ -195,8 +195,10 @@ async def test_only_released_placeholders_that_nothing_vouches_for_are_dropped(
     async def end_after_check(name, order, *, remote_end_offset):
         log = await workshop.open(LogConfig(), name=name, replicated=True)
         for file in order:
-            placeholder = make_placeholder(RecordBatch(client_batch()), file, 0)
-            await log.append(placeholder, leader_epoch=0)
+            batch = RecordBatch(client_batch())
+            await log.append(
+                make_placeholder(batch, file, 0) if file else batch.data, leader_epoch=0
+            )
         log.set_high_watermark(1)
         await catalog.add(WalFile(id=pinned, size_bytes=1, partitions=(log.topic_id_partition,)))
         await tails.drop(log, remote_end_offset, lambda: None)
@@ -209,3 +211,7 @@ async def test_only_released_placeholders_that_nothing_vouches_for_are_dropped(
         await end_after_check("t-1", [committed, unregistered, deleted], remote_end_offset=0) == 2
     )
     assert await end_after_check("t-2", [committed, tiered], remote_end_offset=2) == 2
+    # A lost file takes no readable record with it. None is a batch on the disk.
+    for number, last in enumerate((unregistered, WalFileId(2, 1, 1, 0), None), 3):
+        order = [committed, deleted, last]
+        assert await end_after_check(f"t-{number}", order, remote_end_offset=0) == 3

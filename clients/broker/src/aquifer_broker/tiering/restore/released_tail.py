@@ -45,40 +45,52 @@ class ReleasedTails:
     async def drop(
         self, log: PartitionLog, remote_end_offset: int, admit: Callable[[], None]
     ) -> None:
-        """Truncates at the first released placeholder that is neither remote nor known to be committed. Idempotent.
+        """Truncates the released placeholders at the log's end that are neither remote nor known to be committed. Idempotent.
+
+        No readable record is dropped. A file before it may have been lost instead of released, and after a crash the high
+        watermark is too old to tell.
 
         Raises:
             AquiferError, TimeoutError: The catalog or the store is unavailable; nothing was changed.
         """
-        first_offsets: dict[WalFileId, int] = {}
-        for offset, file in self._suspects(log, remote_end_offset):
-            first_offsets.setdefault(file, offset)
-        if not first_offsets:
+        if not (suspects := list(self._suspects(log, remote_end_offset))):
             return
-        pins = await self._pins()
-        for file, offset in first_offsets.items():
-            # A file is missing from the catalog before it is registered, and after it was deleted.
-            if log.topic_id_partition in pins[file] if file in pins else await self._exists(file):
-                continue
+        pins, released, end = await self._pins(), set[WalFileId](), None
+        for offset, file in suspects:
+            if file not in released and await self._is_kept(file, log.topic_id_partition, pins):
+                break
+            released.add(file)
+            end = offset, file
+        if end is not None:
             logger.warning(
                 "released_placeholders_dropped",
                 partition=str(log.topic_id_partition),
-                offset=offset,
+                offset=end[0],
                 log_end_offset=log.log_end_offset,
-                file=str(file),
+                file=str(end[1]),
             )
-            await log.truncate_to(offset, admit=admit)
-            return
+            await log.truncate_to(end[0], admit=admit)
 
     def _suspects(
         self, log: PartitionLog, remote_end_offset: int
     ) -> Iterator[tuple[int, WalFileId]]:
-        start = max(log.high_watermark, remote_end_offset)
-        for segment in log.diskless.segments:
-            if segment.end_offset > start:
-                for offset, file in zip(segment.offsets, segment.files, strict=False):
-                    if offset >= start and file is not None and file.epoch <= self._view.wal_floor:
-                        yield offset, file
+        """Yields placeholders from the log's end backwards, until a record cannot have been released."""
+        start, end = max(log.high_watermark, remote_end_offset), log.log_end_offset
+        later = (segment for segment in log.diskless.segments if segment.end_offset > start)
+        for segment in sorted(later, key=lambda segment: -segment.base_offset):
+            if segment.end_offset < end:
+                return  # The records that follow are on the disk.
+            for number in reversed(range(len(segment.files))):
+                offset, file = segment.offsets[number], segment.files[number]
+                if offset < start or (file is not None and file.epoch > self._view.wal_floor):
+                    return
+                if file is not None:
+                    yield offset, file
+            end = segment.base_offset
+
+    async def _is_kept(self, file: WalFileId, partition: TopicIdPartition, pins: _Pins) -> bool:
+        # A file is missing from the catalog before it is registered, and after it was deleted.
+        return partition in pins[file] if file in pins else await self._exists(file)
 
     async def _pins(self) -> _Pins:
         """Lists the partitions that pin each WAL file. Concurrent callers share a listing, but only one that began after their call."""
