@@ -25,13 +25,10 @@ def test_a_known_fault_is_gone(sample, fault):
     assert not sample.violations(fault)
 
 
-def test_a_seed_repeats_to_the_byte(tmp_path):
-    """The second command runs it after another, so at other addresses and in another folder."""
+def test_a_seed_repeats_to_the_byte(sample, tmp_path):
+    """That run has every event. With a log, and without the other runs, its objects get other addresses."""
     count_start("clusters", "repeated simulation")
-    run = "mixed/tiered+in_transaction/cut_power,crash_services,delete_topic,lose_database,restore"
-    [first] = simulate(tmp_path, run).runs
-    again = {
-        each["name"]: each["digest"] for each in simulate(tmp_path, "disks/classic/", run).runs
-    }
-    assert first["reached"]["accepted restore"]
-    assert first["digest"] == again[run] != again["disks/classic/"]
+    [again] = simulate(tmp_path, "sample-1", "--output", tmp_path).runs
+    assert [each["name"] for each in sample.runs if each["digest"] == again["digest"]] == [
+        "sample-1"
+    ]

@@ -5,7 +5,7 @@
 import asyncio
 import time
 from bisect import bisect_right
-from collections import ChainMap, Counter
+from collections import ChainMap
 from contextlib import ExitStack
 from datetime import UTC, datetime
 
@@ -26,7 +26,7 @@ _FROM_FULL_ISRS = {
 
 
 async def run_history(data_dir, workloads, rounds, lease_s):
-    """Prints a summary, and returns the violations by topic (or "cluster") with a few examples each.
+    """Prints what it finds, and returns the violations by topic (or "cluster") with a few examples each.
 
     The rounds end early if the cluster does not recover from one.
     """
@@ -92,7 +92,6 @@ class _Journal:
     def __init__(self, workloads):
         self._workloads = {each.topic: each for each in workloads}
         self._started = time.monotonic()
-        self._injected = Counter()
         self._rounds = ["the time before the first round"]
         self._sent = []
 
@@ -106,29 +105,12 @@ class _Journal:
                 for topic, workload in self._workloads.items()
             }
         )
-        self._injected.update(each.fault.__name__ for each in injections)
         print(f"{time.monotonic() - self._started:4.0f} s, {self._rounds[-1]}", flush=True)
 
     def end(self):
         print(f"{time.monotonic() - self._started:4.0f} s, checking", flush=True)
 
     def summarise(self, report):
-        print(f"{self._injected.total()} faults in {time.monotonic() - self._started:.0f} s:")
-        for kind, count in self._injected.most_common():
-            print(f"{count:6} {kind}")
-        print(f"{'topic':24} acknowledged   tailed  to groups  at risk  given up  violations")
-        for topic, workload in self._workloads.items():
-            histories = workload.histories
-            print(
-                f"{topic:24} {sum(len(each.acknowledged) for each in histories):12}"
-                f" {sum(len(each.consumed) for each in histories):8}"
-                f" {sum(len(got) for each in histories for got in each.delivered.values()):10}"
-                f" {sum(len(values) for each in histories for values in each.at_risk):8}"
-                f" {workload.given_up:9} {sum(map(len, report[topic].values())):11}"
-            )
-        print(
-            f"Violations: {sum(len(found) for each in report.values() for found in each.values())}"
-        )
         for kind, examples in report["cluster"].items():
             print(f"VIOLATION cluster: {kind}: {examples[:_EXAMPLES]}")
         for topic in self._workloads:

@@ -14,7 +14,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.clients.wire_transactions import id_coordinated_by
 from fixtures.polling import eventually_sync
-from history.checker import History, given_up, transaction_violations, undelivered, violations
+from history.checker import History, transaction_violations, undelivered, violations
 from history.clients import CLIENT, ClientThreads, closing_in_time
 from history.cluster import BROKER_IDS, RECOVERY_S
 from history.groups import BROKER_PROPERTIES, Groups
@@ -58,7 +58,6 @@ class Workload:
         self.broker_properties = BROKER_PROPERTIES if groups else {}
         self.histories = [History() for _ in BROKER_IDS]
         self.errors = []
-        self.given_up = 0
         self.tiered = bool(configs.keys() & {"remote_storage_enable", "diskless_enable"})
         # Retention is finite so that a wrong clock has something to delete.
         self._configs = {"min_insync_replicas": "2", "retention_ms": "604800000", **configs}
@@ -177,7 +176,6 @@ class Workload:
         final = self.read_all(cluster.bootstrap)
         self._until_groups_have(final)
         self.stop_readers()
-        self.given_up = sum(map(len, map(given_up, self.histories, final)))
         found = {(None, "client error"): self.errors} if self.errors else {}
         for number, log in enumerate(final):
             for kind, examples in violations(self.histories[number], log).items():

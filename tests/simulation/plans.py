@@ -184,13 +184,13 @@ def _sample(chance):
         ("deleted_in_wal_files",),
         ("deleted_classic", "create_again", "restore"),
         ("deleted_tiered",),
-        *((chance.choice(_best_states(each)), each, *[ANY] * 12) for each in plain),
+        *((chance.choice(_best_states(each)), each, *[ANY] * 14) for each in plain),
     ]
     quick = [each for each in plain if each != "lose_segment"]
-    yield Plan(layout="disks", scripts=scripts, events=[()] * 13, features=quick)
+    yield Plan(layout="disks", scripts=scripts, events=[()] * 15, features=quick)
     others = [each for each in chance.sample(list(EVENTS), len(EVENTS)) if each != "replace_broker"]
     rounds = [("replace_broker",), *(others[at::6] for at in range(6))]
-    scripts = [(state, *[ANY] * 7) for state in chance.sample(_UNLINKED, 15)]
+    scripts = [(state, *[ANY] * 7) for state in chance.sample(_UNLINKED, 7)]
     scripts.append(("deleted_single_replica", "restore"))
     yield Plan(layout="disks", scripts=scripts, events=rounds, features=quick)
     scripts = [

@@ -68,11 +68,10 @@ def _judge_missing(log, record):
     offset = high_watermark if record.offset is None else record.offset
     if end < high_watermark and end <= offset:
         return  # An open transaction holds it back.
+    patience_s = 15 if offset >= high_watermark else 0  # A new leader's high watermark can lag.
     if record.disaster:
-        yield Problem(STATUS, "a disaster has destroyed records", (record,))
+        yield Problem(STATUS, "a disaster has destroyed records", (record,), "", patience_s / 5)
     else:
-        # A new leader's high watermark can lag.
-        patience_s = 15 if offset >= high_watermark else 0
         yield Problem(RECORDS, "a record is lost", (record,), patience_s=patience_s)
 
 

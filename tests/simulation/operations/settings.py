@@ -132,7 +132,7 @@ async def resume(life):
 @operation("bucket")
 async def heal(life):
     """Scrubs the topic, and runs one of its tasks."""
-    outcome = await life.command("scrub", life.name, "--heal")
+    outcome = await life.command("scrub", life.name, "--heal", "--run-timeout=20s")
     task = world.chance.choice(["copy", "expiration", "rewrite"])
     await life.command("partitions", "run-task", life.name, "0", task)
     return outcome.code == 0
