@@ -4,12 +4,16 @@ from dataclasses import replace
 from itertools import permutations
 
 import pytest
+from aquifer_broker.cluster.preferred_leaders import reclaim_leadership
+from aquifer_broker.cluster.view import ClusterView
 from aquifer_core.cluster_metadata.topology import (
     NO_LEADER,
+    ClusterUpdate,
     IsrChange,
     LogEnd,
     PartitionInfo,
     ReplicaReport,
+    TopicInfo,
 )
 from aquifer_core.errors import (
     ConcurrentUpdateError,
@@ -135,6 +139,16 @@ def test_an_unclean_election_takes_the_best_live_log():
     for rule in (leadership.reconfigured, leadership.elected_by_type):
         after = rule(partition, {2, 3}, unclean=True)
         assert (after.leader, after.isr) == (3, (3,))
+
+
+async def test_a_rebuilt_partition_without_a_home_breaks_no_election():
+    homeless = replace(PARTITION, replicas=(), isr=(), leader=NO_LEADER)
+    for unclean in (False, True):
+        with pytest.raises(NotLeaderError):
+            leadership.elected_by_type(homeless, {1}, unclean=unclean)
+    topic = TopicInfo(topic_id=KafkaUuid.random(), name="t", partitions=(homeless,))
+    (view := ClusterView()).apply(ClusterUpdate(version=1, is_snapshot=True, topics=(topic,)))
+    await reclaim_leadership(1, view, metadata=None)
 
 
 def test_a_replica_on_a_failed_disk_gives_up_leadership_and_cannot_rejoin():

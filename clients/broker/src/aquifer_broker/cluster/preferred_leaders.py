@@ -15,7 +15,7 @@ async def reclaim_leadership(node_id: int, view: ClusterView, metadata: ClusterM
     partitions = [
         (topic.name, info.partition)
         for topic, info in view.partitions()
-        if info.replicas[0] == node_id != info.leader and node_id in info.isr
+        if node_id in info.isr and info.replicas[0] == node_id != info.leader
     ]
     for start in range(0, len(partitions), _BATCH_SIZE):
         await metadata.elect_leaders(partitions[start : start + _BATCH_SIZE], unclean=False)

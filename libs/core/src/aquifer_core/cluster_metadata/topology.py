@@ -110,7 +110,8 @@ class PartitionInfo:
     """A partition's replicas and leadership.
 
     Attributes:
-        replicas: Broker ids, the preferred leader first; both old and new during a reassignment.
+        replicas: Broker ids, the preferred leader first; both old and new during a reassignment. After a rebuild, a
+            coordinated partition has none until a broker registers.
         isr: Empty when no replica is known to hold every committed record.
         leader_epoch: Rises when the leader or its process changes.
         partition_epoch: Rises with every change.

@@ -145,6 +145,8 @@ def elected_by_type(
     """
     if unclean and partition.leader != NO_LEADER:
         return partition
+    if not partition.replicas:
+        raise NotLeaderError("no broker has been given the partition since the rebuild")
     preferred = partition.replicas[0]
     if not unclean and preferred not in _among(_available(partition, live), partition.isr):
         raise NotLeaderError(f"preferred replica {preferred} is unavailable or not in sync")

@@ -48,7 +48,7 @@ class ElectLeadersHandler(ApiHandler):
             keys = [
                 (topic.name, info.partition)
                 for topic, info in self._services.view.partitions()
-                if (info.leader == NO_LEADER if unclean else info.leader != info.replicas[0])
+                if (info.leader == NO_LEADER if unclean else info.leader not in info.replicas[:1])
             ]
         else:
             keys = [
