@@ -63,7 +63,7 @@ def _erased_values(site):
 async def _await_erasure(site):
     """Waits for the loops, whose timers a skip does not fire."""
     values = list(_erased_values(site))
-    for turn in range(10):
+    for turn in range(25 if site.is_random else 10):  # There the store can fail.
         await asyncio.sleep(4)
         values = [(life, value) for life, value in values if site.places.objects(value.token)]
         if turn > 2 and all(_is_pinned(site, value) for _, value in values):

@@ -12,7 +12,8 @@ _SKIPS = "a group skips a record"
 # Each sign is a pattern for a violation's text, and the facts that it must have. The first fault that matches counts.
 KNOWN_FAULTS = {
     "the trash does not keep a compacted topic's records as promised": [
-        (_NOT_RESTORED, "promised", "compacted")
+        (_NOT_RESTORED, "promised", "compacted"),
+        (_NOT_RESTORED, "enable_compaction", "older than the retention"),
     ],
     "records that are deleted before they are tiered bypass the trash": [
         (_NOT_RESTORED, "untiered")

@@ -107,11 +107,12 @@ class Log:
         """Whether compaction may have removed a record."""
         if not self.was_compacted:
             return False
-        later = self.records[self.records.index(record) + 1 :]
+        # A rebuild can append a batch after newer ones, and says so.
+        later = [e for e in self.stored if e.offset is None or e.offset > (record.offset or 0)]
         return (record.is_tombstone and time.time() - record.written_s > HOUR_S) or any(
             (each.key, each.partition) == (record.key, record.partition)
             and each is not record
-            and (each.fate is Fate.UNKNOWN or (each.fate is Fate.STORED and each in later))
+            and (each.fate is Fate.UNKNOWN or each in later)
             for each in self.records
         )
 

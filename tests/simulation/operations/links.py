@@ -10,8 +10,8 @@ from simulation.users.producer import Producer
 
 
 async def _promote(life, *options):
-    def is_promoted():
-        return life.log.is_live and LINKED not in life.log.configs
+    def is_promoted(was_linked=life.is_linked):
+        return (life.log.is_live or not was_linked) and LINKED not in life.log.configs
 
     def move_clients(outcome):
         if outcome.code == 0 and life.is_linked:

@@ -5,7 +5,7 @@ from aquifer_core.config.declared import declared_configs
 
 from simulation.machine.world import world
 from simulation.operations.registry import operation
-from simulation.users.client import TIMEOUT, failure_of
+from simulation.users.client import failure_of
 
 COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
 TIERED = {"remote.storage.enable": "true", "local.retention.ms": "1000", "segment.ms": "600000"}
@@ -102,17 +102,8 @@ async def add_partition(life):
 
 @operation("replicas", is_interrupted=False)
 async def move_replicas(life):
-    """Reassigns the first partition, and asks for its preferred leader."""
-    client, count = life.site.client, len(life.log.topic.partitions[0].replica_nodes)
-    replicas = world.chance.sample([1, 2, 3], min(count, 2))
-    topics = [{"name": life.name, "partitions": [{"partition_index": 0, "replicas": replicas}]}]
-    moved = client.to_any(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout=TIMEOUT)
-    failure = await failure_of(moved, 4)
-    places = [{"topic": life.name, "partitions": [0]}]
-    await failure_of(
-        client.to_any(ApiKey.ELECT_LEADERS, 1, election_type=0, topic_partitions=places), 2
-    )
-    return not failure
+    count = min(len(life.log.topic.partitions[0].replica_nodes), 2)
+    return await life.site.operator.reassign(life.name, 0, world.chance.sample([1, 2, 3], count))
 
 
 @operation("bucket")

@@ -5,14 +5,18 @@ import json
 import re
 import shlex
 
+from aquifer_broker.protocol.versions import ApiKey
+
 from simulation import rules
 from simulation.checks import RECOVERY_S
 from simulation.ledger import Fate
 from simulation.machine.world import world
+from simulation.users.client import TIMEOUT, failure_of
 
 _COMMAND = re.compile(r"`aquifer ([^`]+)`")
 _PLACEHOLDER = re.compile(r"\b[A-Z_]{3,}\b(?![\w-])")
 _LIFE = re.compile(r"\bt\d+\b")
+_BETTER_REPLICA = re.compile(r"broker (\d+) still has offsets \S+ of (\S+)-(\d+) on its disk")
 _AT_THE_SOURCE = ("link_", "source_")
 """Findings whose remedy is not a command."""
 
@@ -110,12 +114,29 @@ class Operator:
         """Runs commands, and the further scrubs that a scrub prints."""
         for words in commands:
             outcome = await self._site.aquifer(*words)
-            if "--accept-loss" in words:
+            if better := _BETTER_REPLICA.search(outcome.text):
+                first, name, number = int(better[1]), better[2], int(better[3])
+                topic = await self._site.client.topic(name)
+                replicas = topic.partitions[number].replica_nodes
+                await self.reassign(name, number, sorted(replicas, key=first.__ne__))
+                await asyncio.sleep(3)
+                await self._site.aquifer("scrub", name, "--heal")
+            elif "--accept-loss" in words:
                 self.accepted.update(_LIFE.findall(" ".join(words)))
             elif words[0] == "scrub":
                 commands += (
                     e for e in commands_in(outcome.text) if "scrub" in e and e not in commands
                 )
+
+    async def reassign(self, name, number, replicas):
+        """Reassigns a partition, and asks for its preferred leader. Returns whether the first was accepted."""
+        ask = self._site.client.to_any
+        topics = [{"name": name, "partitions": [{"partition_index": number, "replicas": replicas}]}]
+        moved = ask(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout=TIMEOUT)
+        failure = await failure_of(moved, 4)
+        places = [{"topic": name, "partitions": [number]}]
+        await failure_of(ask(ApiKey.ELECT_LEADERS, 1, election_type=0, topic_partitions=places), 2)
+        return not failure
 
     def _was_committed(self, finding, where):
         """Asks the application, whose commit was acknowledged or was not."""
