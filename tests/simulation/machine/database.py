@@ -65,6 +65,7 @@ class Server:
         self.folder = folder
         self.dsn = f"host={folder} user=aquifer dbname=postgres options='{_NO_TIMEOUTS}'"
         self.process = self.observer = self.clock = None
+        self.listeners = []
         servers[str(folder)] = self
 
     def start(self):
@@ -81,6 +82,8 @@ class Server:
         if self.process:
             for each in (e.connection for e in _parked if e.connection.observer is self.observer):
                 _signal(each, signal.SIGTERM, signal.SIGCONT)
+            while self.listeners:  # A session with unread notifications cannot say goodbye.
+                self.listeners.pop().pgconn.finish()
             self.observer.close()
             self.process.send_signal(signal.SIGINT)
             self.process.wait()
@@ -234,8 +237,9 @@ def _disconnect(connection):
         _look_at_parked()
 
 
-async def _no_notifications(_connection):
+async def _no_notifications(connection):
     """PostgreSQL delivers them at a moment of its own choice. They only tell other replicas to poll sooner."""
+    servers[connection.info.host].listeners.append(connection)
     yield await asyncio.Event().wait()
 
 
