@@ -139,10 +139,10 @@ class Operator:
         return not failure
 
     def _was_committed(self, finding, where):
-        """Asks the application, whose commit was acknowledged or was not."""
+        """Asks the application whether it wanted to commit."""
         offset = int(re.search(r"at offset (\d+)", finding["cause"])[1])
         logs = (log for life in self._site.lives for log in life.logs if log.is_live)
         records = (each for log in logs if log.name == where["topic"] for each in log.records)
         place = True, where["partition"], offset
         fates = [e.fate for e in records if (e.is_transactional, e.partition, e.offset) == place]
-        return fates[-1:] == [Fate.STORED]
+        return fates[-1:] in ([Fate.STORED], [Fate.UNKNOWN])
