@@ -11,10 +11,16 @@ from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
 from aquifer_rpc.convert.cluster import topic_from_pb, update_from_pb
 
 
-def watch_request(from_version: int = 0) -> pb.WatchClusterMetadataRequest:
+def watch_request(
+    from_version: int = 0, *, with_hidden: bool = False
+) -> pb.WatchClusterMetadataRequest:
     """The request for a watch that is read with `whole_changes`. Its deltas may have partial topics."""
     return pb.WatchClusterMetadataRequest(
-        from_version=from_version, accepts_parts=True, accepts_fragments=True, accepts_partial=True
+        from_version=from_version,
+        accepts_parts=True,
+        accepts_fragments=True,
+        accepts_partial=True,
+        accepts_hidden=with_hidden,
     )
 
 

@@ -100,6 +100,7 @@ from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemote
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemoteStore
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 from aquifer_metadata.adapters.postgres.trash.forgetting import TopicForgetting
+from aquifer_metadata.adapters.postgres.trash.kept_starts import SqlKeptStarts
 from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
 from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
@@ -279,6 +280,7 @@ def _cluster_stores(
             SystemClock(),
             poll_s=cluster.watch_poll_s,
             heartbeat_s=cluster.watch_heartbeat_s,
+            trash=_trash_policy(settings),
         ),
     )
 
@@ -299,7 +301,12 @@ def _remote_log_manager(
         diskless_history_ms=remote_log.diskless_history_days * _DAY_MS,
         prune_batch=remote_log.prune_batch,
         undelete_grace_ms=_trash_policy(settings).grace_ms or 0,
+        on_log_start=_kept_starts(settings, database).log_start_moved,
     )
+
+
+def _kept_starts(settings: MetadataSettings, database: Database) -> SqlKeptStarts:
+    return SqlKeptStarts(database, _trash_policy(settings), SystemClock())
 
 
 def _trash_policy(settings: MetadataSettings) -> TrashPolicy:
@@ -319,10 +326,16 @@ def _serve_trash(
         _trash_policy(settings),
         clock=SystemClock(),
         trace_id=current_trace_id,
-        max_partitions=settings.cluster.max_partitions_per_topic,
+        defaults=_topic_defaults(settings),
     )
-    server.add(add_TrashServiceServicer_to_server, TrashServicer(store))
-    return SupervisedLoop("release of deleted topics", store.release_due, interval_s=5.0)
+    servicer = TrashServicer(store, _kept_starts(settings, database))
+    server.add(add_TrashServiceServicer_to_server, servicer)
+
+    async def tend() -> None:
+        await store.release_due()
+        await store.hide_saved()
+
+    return SupervisedLoop("release of deleted topics", tend, interval_s=5.0)
 
 
 def _serve_conversions(

@@ -1,11 +1,33 @@
 """The vocabulary of the trash, which keeps deleted segments and topics for a grace period."""
 
+import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
 TRASH_ENABLE: Final = "aquifer.trash.enable"
 """The topic config by which a topic opts out."""
+HIDDEN_TOPICS_FEATURE: Final = "hidden-topics"
+"""The broker goes on hosting a topic that is in the trash."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrashRules:
+    """Which topics have a trash.
+
+    Attributes:
+        grace_ms: The cluster's grace period; 0 if deletions are final.
+        final_topics: Matches the whole names of topics that opt out.
+    """
+
+    grace_ms: int = 0
+    final_topics: str = ""
+
+    def grace_ms_of(self, name: str, configs: Mapping[str, str]) -> int:
+        """Returns a topic's grace period."""
+        has_opted_out = configs.get(TRASH_ENABLE, "").strip().lower() == "false"
+        return 0 if has_opted_out or re.fullmatch(self.final_topics, name) else self.grace_ms
 
 
 class TrashReason(StrEnum):

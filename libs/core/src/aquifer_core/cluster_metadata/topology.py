@@ -11,6 +11,7 @@ from enum import Enum
 from operator import attrgetter
 from typing import Final, Self
 
+from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.errors import AquiferError, ErrorReason
@@ -160,13 +161,19 @@ class PartitionInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True, weakref_slot=True)
 class TopicInfo:
-    """A topic; `configs` holds only explicitly set values."""
+    """A topic.
+
+    Attributes:
+        configs: Only the values that are set explicitly.
+        is_hidden: It is in the trash. Brokers host it, but no client sees it, and another topic may have its name.
+    """
 
     topic_id: KafkaUuid
     name: str
     partitions: tuple[PartitionInfo, ...]
     configs: Mapping[str, str] = field(default_factory=dict)
     gaps: tuple[Gap, ...] = ()
+    is_hidden: bool = False
 
     def partition(self, number: int) -> PartitionInfo | None:
         """A partition by its number."""
@@ -196,6 +203,8 @@ class ClusterUpdate:
         removed_broker_epoch: The highest epoch of a registration that was deleted; may be 0 in a delta that removes none.
         changed_partitions: In a delta, by topic id, the new states in topics of which nothing else has changed.
         defaults: All of the cluster's defaults. Empty in a heartbeat, and from a release before 0.4.0.
+        hidden_topics: The topics in the trash, or in a delta those that have changed. They may also be in `deleted_topic_ids`.
+        trash: Also in a heartbeat. None from a release before 0.6.0.
     """
 
     version: int
@@ -211,6 +220,8 @@ class ClusterUpdate:
     defaults: tuple[ClusterDefault, ...] = ()
     changed_partitions: Mapping[KafkaUuid, tuple[PartitionInfo, ...]] = field(default_factory=dict)
     removed_broker_ids: tuple[int, ...] = ()
+    hidden_topics: tuple[TopicInfo, ...] = ()
+    trash: TrashRules | None = field(default=None, compare=False)
 
 
 class ConfigOperation(Enum):

@@ -41,7 +41,7 @@ class FindingCode(StrEnum):
     DATABASE_OUTDATED = "database_outdated", "error", "The database has lost commits, or is empty beside a used bucket. Rebuild it."
     DATABASE_NOT_DURABLE = "database_not_durable", "warning", "A setting of PostgreSQL lets it lose commits. Change it."
     RECOVERY_INCOMPLETE = "recovery_incomplete", "error", "A rebuild was interrupted, or awaits brokers. Repeat it, or start them."
-    EXPIRATION_PAUSED = "expiration_paused", "warning", "Recovered topics delete nothing until `aquifer metadata confirm --apply`."
+    EXPIRATION_PAUSED = "expiration_paused", "warning", "Recovered and restored topics delete nothing until `aquifer metadata confirm --apply`."
     OFFSETS_MISSING = "offsets_missing", "error", "Offsets are in no segment, journal or replica. Restore them, or accept the loss."
     OFFSETS_UNREADABLE = "offsets_unreadable", "error", "A leader or read replica found an object missing or corrupt in the last minute. Scrub the topic."
     LOG_START_ROSE = "log_start_rose", "error", "A log's start rose without retention or DeleteRecords. Look in the trash, or accept the loss. A warning if a rebuild has lost the reason."

@@ -82,6 +82,7 @@ class LogDescription:
         released_offset: no replica of a diskless partition starts from a remote segment below it; 0 from a broker before 0.4.0.
         layout: a hash of the role, the segments and the offsets that tiering depends on, which appends to the active segment do not
             change. None from a broker before 0.5.0, which does not list its changes.
+        deleted_from_offset: the first of the deleted records that the log holds until they are tiered for the trash; None if it has none.
     """
 
     topic_id_partition: TopicIdPartition
@@ -102,6 +103,13 @@ class LogDescription:
     active_segment: ActiveSegment | None = None
     released_offset: int = 0
     layout: int | None = None
+    deleted_from_offset: int | None = None
+
+    @property
+    def kept_start_offset(self) -> int:
+        """The first offset that is to be tiered, whether or not it is deleted."""
+        kept = self.deleted_from_offset
+        return self.log_start_offset if kept is None else kept
 
     def epoch_cache(self) -> LeaderEpochCache:
         """The lineage as a queryable cache."""

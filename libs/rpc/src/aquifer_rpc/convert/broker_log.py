@@ -68,6 +68,7 @@ def log_description_to_pb(tip: TopicIdPartition, log: LogDescription | None) -> 
         active_segment=_active_to_pb(log.active_segment) if log.active_segment else None,
         released_offset=log.released_offset,
         layout=log.layout,
+        deleted_from_offset=log.deleted_from_offset,
     )
 
 
@@ -79,6 +80,9 @@ def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
         topic_id_partition=tip_from_pb(log.topic_id_partition),
         released_offset=log.released_offset,
         layout=log.layout if log.HasField("layout") else None,
+        deleted_from_offset=log.deleted_from_offset
+        if log.HasField("deleted_from_offset")
+        else None,
         leader=log.leader,
         leader_epoch=log.leader_epoch,
         log_start_offset=log.log_start_offset,

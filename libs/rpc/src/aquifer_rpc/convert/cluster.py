@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
+from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets
 from aquifer_core.cluster_metadata.topology import (
@@ -170,6 +171,7 @@ def topic_to_pb(value: TopicInfo) -> pb.Topic:
         partitions=[partition_to_pb(partition) for partition in value.partitions],
         configs=value.configs,
         gaps=map(gap_to_pb, value.gaps),
+        is_hidden=value.is_hidden,
     )
 
 
@@ -185,6 +187,7 @@ def topic_from_pb(message: pb.Topic) -> TopicInfo:
         ),
         configs=dict(message.configs),
         gaps=tuple(map(gap_from_pb, message.gaps)),
+        is_hidden=message.is_hidden,
     )
 
 
@@ -195,18 +198,24 @@ def update_from_pb(
     is_snapshot = message.HasField("snapshot")
     content = message.snapshot if is_snapshot else message.delta
     converted = map(topic_from_pb, content.topics) if topics is None else topics
-    whole, changed_partitions = [], {}
+    whole: list[TopicInfo] = []
+    hidden: list[TopicInfo] = []
+    changed_partitions, rules = {}, message.trash_rules
     for sent, topic in zip(content.topics, converted, strict=True):
         if sent.is_partial:
             changed_partitions[topic.topic_id] = topic.partitions
         else:
-            whole.append(topic)
+            (hidden if topic.is_hidden else whole).append(topic)
     return ClusterUpdate(
         version=message.version,
         is_snapshot=is_snapshot,
         cluster_id=message.snapshot.cluster_id if is_snapshot else None,
         brokers=tuple(map(broker_from_pb, content.brokers)),
         topics=tuple(whole),
+        hidden_topics=tuple(hidden),
+        trash=TrashRules(grace_ms=rules.grace_ms, final_topics=rules.final_topics)
+        if message.HasField("trash_rules")
+        else None,
         changed_partitions=changed_partitions,
         removed_broker_ids=tuple(message.delta.removed_broker_ids),
         deleted_topic_ids=tuple(map(KafkaUuid.parse, message.delta.deleted_topic_ids)),

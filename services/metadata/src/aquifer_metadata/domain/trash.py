@@ -6,10 +6,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
-from aquifer_core.cluster_metadata._trash import TRASH_ENABLE, Disposal, TrashReason
+from aquifer_core.cluster_metadata._trash import TRASH_ENABLE, Disposal, TrashReason, TrashRules
+from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.remote_log.replacement import REPLACED
 from aquifer_core.remote_log.retention_values import RetentionReason
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -20,6 +21,8 @@ KAFKA_TIERING_DISABLED: Final = "TIERING_DISABLED"
 """The reasons with which the Kafka plugin deletes a whole partition."""
 _LONGEST_COMPACTION_LAG_MS: Final = 7 * DEFAULT_GRACE_MS
 _LAG: Final = "max.compaction.lag.ms"
+KEEPING_CONFIGS: Final = (TRASH_ENABLE, "cleanup.policy", _LAG)
+"""The topic configs on which `keep_ms` depends."""
 _REASONS: Final = {
     RetentionReason.RETENTION_TIME.value: TrashReason.RETENTION_TIME,
     RetentionReason.RETENTION_SIZE.value: TrashReason.RETENTION_SIZE,
@@ -53,11 +56,19 @@ class TrashPolicy:
             return self.grace_ms
         return DEFAULT_GRACE_MS if by_default else 0
 
-    def has_opted_out(self, name: str, configs: Mapping[str, str]) -> bool:
-        """Whether a topic's deletions are final."""
-        return configs.get(TRASH_ENABLE, "").strip().lower() == "false" or bool(
-            self.final_topics and self.final_topics.fullmatch(name)
+    def rules(self, *, by_default: bool) -> TrashRules:
+        """Returns which topics have a trash. `by_default` is as for `cluster_grace_ms`."""
+        return TrashRules(
+            grace_ms=self.cluster_grace_ms(by_default=by_default),
+            final_topics=self.final_topics.pattern if self.final_topics else "",
         )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HiddenPartition(TopicPartition):
+    """A partition of a topic in the trash. It needs the id, because another topic may have the name."""
+
+    topic_id: KafkaUuid
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +79,7 @@ class DeletedSegment:
         configs: The configs of its topic; None if that is deleted or is Apache Kafka's.
         reason: The reason of the event that began its deletion; None if there is none.
         is_failed_copy: It was never finished, so no reader has seen it.
-        is_released: Its topic is deleted, and has had its time in the trash.
+        is_released: It has had its time, with its deleted topic or because it ends below the kept start.
         is_below_start: It ends below the recorded start of its log.
         uncompacted_for_ms: How long the partition's oldest segment that awaits compaction has been in the store.
     """
@@ -87,20 +98,16 @@ class DeletedSegment:
         return None if self.reason is None else self.reason.partition(" ")[0].removesuffix(":")
 
 
-def keep_ms(segment: DeletedSegment, policy: TrashPolicy, grace_ms: int) -> int:
+def keep_ms(segment: DeletedSegment, rules: TrashRules) -> int:
     """Returns how long a segment stays in the trash.
 
-    The inputs of a merge or a compaction skip it, because their output was seen in the store. Any other segment of a compacted topic
-    leaves by the time at which compaction would have reached a tombstone that it has not seen.
+    The inputs of a merge or a compaction skip it, because their output, which begins at the kept start, was seen in the store. Any other
+    segment of a compacted topic leaves by the time at which compaction would have reached a tombstone that it has not seen.
     """
     configs = segment.configs or {}
-    if (
-        segment.is_failed_copy
-        or segment.is_released
-        or segment.first_word == REPLACED
-        or policy.has_opted_out(segment.topic, configs)
-    ):
+    if segment.is_failed_copy or segment.is_released or segment.first_word == REPLACED:
         return 0
+    grace_ms = rules.grace_ms_of(segment.topic, configs)
     if "compact" not in configs.get("cleanup.policy", ""):
         return grace_ms
     lag_ms = _LONGEST_COMPACTION_LAG_MS
@@ -132,6 +139,8 @@ class TrashState(NamedTuple):
     cluster_id: str
     is_on_by_default: bool
     final_topics: str
+    topic_keep_ms: int = 0
+    records_keep_ms: int = 0
 
 
 class DeletedTopic(NamedTuple):
@@ -146,6 +155,22 @@ class DeletedTopic(NamedTuple):
     kept_until_ms: int
     segments: int
     size_bytes: int
+    offsets: int
+
+
+class KeptRecords(NamedTuple):
+    """The two starts of a partition; see the message `KeptRecords`."""
+
+    partition: TopicIdPartition
+    kept_start_offset: int
+    log_start_offset: int
+    owed_offset: int | None
+    stored_offset: int | None
+    tiered_offset: int
+    size_bytes: int
+    first_deleted_ms: int
+    last_deleted_ms: int
+    kept_until_ms: int
 
 
 class Reservation(NamedTuple):
@@ -159,8 +184,13 @@ class Reservation(NamedTuple):
 class TrashStore(Protocol):
     """Keeps deleted topics, and decides what happens to deleted segments. Errors are those of `TrashService`."""
 
-    async def describe(self) -> TrashState:
-        """Returns the cluster's grace period."""
+    async def describe(
+        self,
+        name: str = "",
+        topic_id: KafkaUuid | None = None,
+        configs: Mapping[str, str] | None = None,
+    ) -> TrashState:
+        """Returns the cluster's grace period, and what it would keep of a topic with these configs."""
 
     async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
         """Returns what to do with each of the segments that are being deleted."""
@@ -181,3 +211,16 @@ class TrashStore(Protocol):
 
     async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
         """Appends finished segments to a partition of such a topic, if they simply continue it."""
+
+
+class KeptStartStore(Protocol):
+    """Keeps the second start of tiered logs. Errors are those of `TrashService`."""
+
+    async def kept_start(self, partition: TopicIdPartition, log_start_offset: int) -> int:
+        """Returns the offset from which a partition with this log start must keep its records."""
+
+    def kept_records(self, name: str) -> AsyncIterator[Sequence[KeptRecords]]:
+        """Yields pages of the partitions that `ListKeptRecords` lists."""
+
+    async def raise_to(self, offsets: Mapping[TopicIdPartition, int]) -> None:
+        """Raises kept starts."""

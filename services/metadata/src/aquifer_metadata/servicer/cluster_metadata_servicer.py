@@ -17,6 +17,7 @@ from aquifer_rpc.group_pages import first_page, rows_to_read
 from aquifer_metadata.domain import ports
 from aquifer_metadata.domain.cluster import BrokerClaim, ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.producer_ids import check_block_size
+from aquifer_metadata.domain.trash import HiddenPartition
 from aquifer_metadata.servicer import cluster_requests
 from aquifer_metadata.servicer.cluster_responses import fit_configs, fit_results
 from aquifer_metadata.servicer.cluster_watch_messages import ClusterWatchMessages
@@ -237,10 +238,7 @@ class ClusterMetadataServicer(ClusterMetadataServiceServicer):
         cluster_requests.check_named(request.reassignments)
         results, version = await self._stores.partitions.reassign(
             [
-                (
-                    TopicPartition(topic=reassignment.topic, partition=reassignment.partition),
-                    tuple(reassignment.replicas),
-                )
+                (_reassigned(reassignment), tuple(reassignment.replicas))
                 for reassignment in request.reassignments
             ],
             per_partition=request.per_partition,
@@ -379,3 +377,10 @@ def _config_resource(kind: int, name: str) -> ConfigResource:
     if kind == pb.CONFIG_RESOURCE_TYPE_BROKER:
         return ConfigResource(type=ConfigResourceType.BROKER, name=name)
     raise InvalidRequestError(f"resource_type has the unknown value {kind}")
+
+
+def _reassigned(message: pb.PartitionReassignment) -> TopicPartition:
+    if not message.hidden_topic_id:
+        return TopicPartition(topic=message.topic, partition=message.partition)
+    topic_id = uuid_from_pb(message.hidden_topic_id, "hidden_topic_id")
+    return HiddenPartition(topic=message.topic, partition=message.partition, topic_id=topic_id)

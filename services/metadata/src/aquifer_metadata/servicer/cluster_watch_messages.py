@@ -4,7 +4,7 @@ import asyncio
 import weakref
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Final, Generic, TypeVar
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
@@ -43,10 +43,10 @@ class _ByIdentity(Generic[_K, _V]):
 
 @dataclass(slots=True)
 class _Encodings:
-    """The encoded messages of one change, by whether the caller accepts parts and fragments."""
+    """The encoded messages of one change, by whether the caller accepts parts, fragments and hidden topics."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    messages: dict[tuple[bool, bool], list[bytes]] = field(default_factory=dict)
+    messages: dict[tuple[bool, bool, bool], list[bytes]] = field(default_factory=dict)
 
 
 class ClusterWatchMessages:
@@ -88,17 +88,22 @@ class ClusterWatchMessages:
         self, change: ClusterUpdate, request: pb.WatchClusterMetadataRequest
     ) -> list[bytes]:
         encodings = self._changes.of(change)
-        form = request.accepts_parts, request.accepts_fragments
+        form = request.accepts_parts, request.accepts_fragments, request.accepts_hidden
         async with encodings.lock:
             if form not in encodings.messages:
                 encodings.messages[form] = await self._encode(change, *form)
             return encodings.messages[form]
 
     async def _encode(
-        self, change: ClusterUpdate, accepts_parts: bool, accepts_fragments: bool
+        self,
+        change: ClusterUpdate,
+        accepts_parts: bool,
+        accepts_fragments: bool,
+        accepts_hidden: bool,
     ) -> list[bytes]:
         slices = TimeSlices()
-        encoded = await slices.map(self._topics.of, change.topics)
+        hidden = change.hidden_topics if accepts_hidden else ()
+        encoded = await slices.map(self._topics.of, (*change.topics, *hidden))
         topics = await slices.map(pb.Topic.FromString, encoded)
         topics += await slices.map(
             lambda changed: partial_topic_to_pb(*changed), change.changed_partitions.items()
@@ -108,4 +113,9 @@ class ClusterWatchMessages:
             if accepts_parts
             else [change_to_pb(change, topics)]
         )
-        return await slices.map(lambda message: message.SerializeToString(), messages)
+        parts = await slices.map(lambda message: message.SerializeToString(), messages)
+        if accepts_hidden and change.trash is not None:
+            rules = pb.TrashRules(**asdict(change.trash))
+            # Concatenated encodings are read as one message.
+            parts[0] += pb.WatchClusterMetadataResponse(trash_rules=rules).SerializeToString()
+        return parts

@@ -11,21 +11,30 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc import convert
 
 from aquifer_metadata.domain.topic_names import check_topic_name
-from aquifer_metadata.domain.trash import TrashStore
+from aquifer_metadata.domain.trash import KEEPING_CONFIGS, KeptStartStore, TrashStore
 
 _MAX_SEGMENTS: Final = 500
+_MAX_PARTITIONS: Final = 500
 
 
 class TrashServicer(TrashServiceServicer):
     """Serves `TrashService`."""
 
-    def __init__(self, store: TrashStore) -> None:
+    def __init__(self, store: TrashStore, kept_starts: KeptStartStore) -> None:
         self._store = store
+        self._kept_starts = kept_starts
 
     async def DescribeTrash(
         self, request: pb.DescribeTrashRequest, context: object
     ) -> pb.DescribeTrashResponse:
-        return pb.DescribeTrashResponse(**(await self._store.describe())._asdict())
+        if request.topic:
+            check_topic_name(request.topic)
+        topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
+        configs = {key: request.configs[key] for key in KEEPING_CONFIGS if key in request.configs}
+        if any("\0" in value for value in configs.values()):
+            raise InvalidRequestError("a config's value cannot contain NUL")
+        state = await self._store.describe(request.topic, topic_id, configs)
+        return pb.DescribeTrashResponse(**state._asdict())
 
     async def GetDisposals(
         self, request: pb.GetDisposalsRequest, context: object
@@ -65,6 +74,40 @@ class TrashServicer(TrashServiceServicer):
             [convert.uuid_from_pb(topic_id, "topic_ids") for topic_id in request.topic_ids]
         )
         return pb.ReleaseDeletedTopicsResponse()
+
+    async def GetKeptStart(
+        self, request: pb.GetKeptStartRequest, context: object
+    ) -> pb.GetKeptStartResponse:
+        partition = convert.tip_from_pb(request.partition)
+        offset = await self._kept_starts.kept_start(partition, request.log_start_offset)
+        return pb.GetKeptStartResponse(kept_start_offset=offset)
+
+    async def ListKeptRecords(
+        self, request: pb.ListKeptRecordsRequest, context: object
+    ) -> AsyncIterator[pb.ListKeptRecordsResponse]:
+        if request.topic:
+            check_topic_name(request.topic)
+        async for page in self._kept_starts.kept_records(request.topic):
+            yield pb.ListKeptRecordsResponse(
+                partitions=(
+                    pb.KeptRecords(
+                        **row._asdict() | {"partition": convert.tip_to_pb(row.partition)}
+                    )
+                    for row in page
+                )
+            )
+
+    async def RaiseKeptStarts(
+        self, request: pb.RaiseKeptStartsRequest, context: object
+    ) -> pb.RaiseKeptStartsResponse:
+        if len(request.starts) > _MAX_PARTITIONS:
+            raise InvalidRequestError(
+                f"a request raises at most {_MAX_PARTITIONS} starts; send them in parts"
+            )
+        await self._kept_starts.raise_to(
+            {convert.tip_from_pb(start.partition): start.offset for start in request.starts}
+        )
+        return pb.RaiseKeptStartsResponse()
 
     async def ReserveRestoredTopic(
         self, request: pb.ReserveRestoredTopicRequest, context: object

@@ -350,6 +350,7 @@ def rebuild_batch(
     record_count: int | None = None,
     max_timestamp_ms: int | None = None,
     delete_horizon_ms: int | None = None,
+    last_offset: int | None = None,
 ) -> RecordBatch:
     """Return a batch with another payload and a valid CRC; header fields that are not given are kept."""
     header = list(batch.header)
@@ -363,6 +364,8 @@ def rebuild_batch(
         header[Field.MAX_TIMESTAMP] = max_timestamp_ms
     if record_count is not None:
         header[Field.RECORD_COUNT] = record_count
+    if last_offset is not None:
+        header[Field.LAST_OFFSET_DELTA] = last_offset - batch.base_offset
     header[Field.CRC] = crc32c(payload, crc32c(BATCH_HEADER.pack(*header)[ATTRIBUTES_POSITION:]))
     return RecordBatch(BATCH_HEADER.pack(*header) + payload)
 

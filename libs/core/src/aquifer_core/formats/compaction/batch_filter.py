@@ -14,7 +14,7 @@ from aquifer_core.formats.batches.varint import append_varint, as_int64, read_va
 from aquifer_core.formats.compaction.offset_map import OffsetMap
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 
-__all__ = ["BatchFilter"]
+__all__ = ["BatchFilter", "cut_batch"]
 
 _YIELD_EVERY: Final = 64
 _LONG_MAX: Final = 2**63 - 1
@@ -145,10 +145,7 @@ class BatchFilter:
                 elif not (ends_log and number == batch.record_count):
                     self.has_erased = True
                     continue
-            head = bytearray(1)
-            append_varint(head, as_int64(timestamp_ms - base_ms))
-            append_varint(out, len(head) + len(tail))
-            out += head + tail
+            _append_record(out, timestamp_ms - base_ms, tail)
             count, max_ms = count + 1, max(max_ms, timestamp_ms)
         if not count:
             return None
@@ -161,6 +158,26 @@ class BatchFilter:
             max_timestamp_ms=max_ms,
             delete_horizon_ms=new_horizon_ms,
         )
+
+
+def cut_batch(batch: RecordBatch, last_offset: int) -> RecordBatch:
+    """Returns a batch of records that ends at an offset, which must not be below its first."""
+    out, count, max_ms = bytearray(), 0, -1
+    for offset, timestamp_ms, _, _, tail in _records(batch):
+        if offset <= last_offset:
+            _append_record(out, timestamp_ms - batch.base_timestamp_ms, tail)
+            count, max_ms = count + 1, max(max_ms, timestamp_ms)
+    payload = compress_records(batch.codec, bytes(out))
+    return rebuild_batch(
+        batch, payload, record_count=count, max_timestamp_ms=max_ms, last_offset=last_offset
+    )
+
+
+def _append_record(out: bytearray, delta_ms: int, tail: bytes) -> None:
+    head = bytearray(1)
+    append_varint(head, as_int64(delta_ms))
+    append_varint(out, len(head) + len(tail))
+    out += head + tail
 
 
 def _records(batch: RecordBatch) -> Iterator[tuple[int, int, bytes | None, bool, bytes]]:

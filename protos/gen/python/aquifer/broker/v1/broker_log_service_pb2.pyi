@@ -190,6 +190,7 @@ class LogDescription(_message.Message):
     RELEASED_OFFSET_FIELD_NUMBER: _builtins.int
     LAYOUT_FIELD_NUMBER: _builtins.int
     OMITS_KNOWN_EPOCHS_FIELD_NUMBER: _builtins.int
+    DELETED_FROM_OFFSET_FIELD_NUMBER: _builtins.int
     missing: _builtins.bool
     """The broker does not host the partition; the fields below are unset."""
     leader: _builtins.bool
@@ -224,6 +225,8 @@ class LogDescription(_message.Message):
     """
     omits_known_epochs: _builtins.bool
     """`leader_epochs` has only the entries after the request's `known_epochs`."""
+    deleted_from_offset: _builtins.int
+    """Set while the log holds deleted records that have yet to be tiered for the trash: the first of them."""
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """Partition."""
@@ -267,19 +270,24 @@ class LogDescription(_message.Message):
         released_offset: _builtins.int = ...,
         layout: _builtins.int | None = ...,
         omits_known_epochs: _builtins.bool = ...,
+        deleted_from_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "layout", b"layout", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_deleted_from_offset", b"_deleted_from_offset", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "deleted_from_offset", b"deleted_from_offset", "layout", b"layout", "retention_preview", b"retention_preview", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "layout", b"layout", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "omits_known_epochs", b"omits_known_epochs", "released_offset", b"released_offset", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment", "_deleted_from_offset", b"_deleted_from_offset", "_layout", b"_layout", "_retention_preview", b"_retention_preview", "active_segment", b"active_segment", "deleted_from_offset", b"deleted_from_offset", "high_watermark", b"high_watermark", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "layout", b"layout", "leader", b"leader", "leader_epoch", b"leader_epoch", "leader_epochs", b"leader_epochs", "local_bytes", b"local_bytes", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "local_segments", b"local_segments", "log_end_offset", b"log_end_offset", "log_start_offset", b"log_start_offset", "missing", b"missing", "omits_known_epochs", b"omits_known_epochs", "released_offset", b"released_offset", "retention_preview", b"retention_preview", "segments", b"segments", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__active_segment: _TypeAlias = _typing.Literal["active_segment"]  # noqa: Y015
     _WhichOneofArgType__active_segment: _TypeAlias = _typing.Literal["_active_segment", b"_active_segment"]  # noqa: Y015
+    _WhichOneofReturnType__deleted_from_offset: _TypeAlias = _typing.Literal["deleted_from_offset"]  # noqa: Y015
+    _WhichOneofArgType__deleted_from_offset: _TypeAlias = _typing.Literal["_deleted_from_offset", b"_deleted_from_offset"]  # noqa: Y015
     _WhichOneofReturnType__layout: _TypeAlias = _typing.Literal["layout"]  # noqa: Y015
     _WhichOneofArgType__layout: _TypeAlias = _typing.Literal["_layout", b"_layout"]  # noqa: Y015
     _WhichOneofReturnType__retention_preview: _TypeAlias = _typing.Literal["retention_preview"]  # noqa: Y015
     _WhichOneofArgType__retention_preview: _TypeAlias = _typing.Literal["_retention_preview", b"_retention_preview"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__active_segment) -> _WhichOneofReturnType__active_segment | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__deleted_from_offset) -> _WhichOneofReturnType__deleted_from_offset | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__layout) -> _WhichOneofReturnType__layout | None: ...
     @_typing.overload

@@ -309,12 +309,18 @@ class Topic(_message.Message):
     CONFIGS_FIELD_NUMBER: _builtins.int
     GAPS_FIELD_NUMBER: _builtins.int
     IS_PARTIAL_FIELD_NUMBER: _builtins.int
+    IS_HIDDEN_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     name: _builtins.str
     """Name."""
     is_partial: _builtins.bool
     """Only in a delta for a watcher with `accepts_partial`: the message has just the id and the partitions that changed."""
+    is_hidden: _builtins.bool
+    """Only for a watcher with `accepts_hidden`: the topic is in the trash. Brokers host it, but no client sees it, and another
+    topic may have its name. It is never partial. It stays hidden until it is sent without this flag, or a delta lists its id
+    as deleted and does not send it.
+    """
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Partition]:
         """By partition number."""
@@ -336,10 +342,11 @@ class Topic(_message.Message):
         configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         gaps: _abc.Iterable[_health_pb2.Gap] | None = ...,
         is_partial: _builtins.bool = ...,
+        is_hidden: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "gaps", b"gaps", "is_partial", b"is_partial", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "gaps", b"gaps", "is_hidden", b"is_hidden", "is_partial", b"is_partial", "name", b"name", "partitions", b"partitions", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1282,10 +1289,13 @@ class PartitionReassignment(_message.Message):
     TOPIC_FIELD_NUMBER: _builtins.int
     PARTITION_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    HIDDEN_TOPIC_ID_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """Topic name."""
     partition: _builtins.int
     """Partition number."""
+    hidden_topic_id: _builtins.str
+    """The id of a topic in the trash, which is then meant instead of the topic that has the name."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Broker ids, the preferred leader first."""
@@ -1296,10 +1306,11 @@ class PartitionReassignment(_message.Message):
         topic: _builtins.str = ...,
         partition: _builtins.int = ...,
         replicas: _abc.Iterable[_builtins.int] | None = ...,
+        hidden_topic_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition", "replicas", b"replicas", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hidden_topic_id", b"hidden_topic_id", "partition", b"partition", "replicas", b"replicas", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1371,6 +1382,7 @@ class WatchClusterMetadataRequest(_message.Message):
     ACCEPTS_PARTS_FIELD_NUMBER: _builtins.int
     ACCEPTS_FRAGMENTS_FIELD_NUMBER: _builtins.int
     ACCEPTS_PARTIAL_FIELD_NUMBER: _builtins.int
+    ACCEPTS_HIDDEN_FIELD_NUMBER: _builtins.int
     from_version: _builtins.int
     """Last version received; 0 for none."""
     accepts_parts: _builtins.bool
@@ -1385,6 +1397,8 @@ class WatchClusterMetadataRequest(_message.Message):
     """With `accepts_parts`, whether the caller also reads `Topic.is_partial` and `ClusterDelta.removed_broker_ids`, and expects
     empty parts while a change is being loaded. Without it, a delta has whole topics, and a broker's removal takes a snapshot.
     """
+    accepts_hidden: _builtins.bool
+    """Whether the caller reads `Topic.is_hidden`. Without it, a topic in the trash is only reported as deleted."""
     def __init__(
         self,
         *,
@@ -1392,10 +1406,11 @@ class WatchClusterMetadataRequest(_message.Message):
         accepts_parts: _builtins.bool = ...,
         accepts_fragments: _builtins.bool = ...,
         accepts_partial: _builtins.bool = ...,
+        accepts_hidden: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_fragments", b"accepts_fragments", "accepts_partial", b"accepts_partial", "accepts_parts", b"accepts_parts", "from_version", b"from_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_fragments", b"accepts_fragments", "accepts_hidden", b"accepts_hidden", "accepts_partial", b"accepts_partial", "accepts_parts", b"accepts_parts", "from_version", b"from_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1610,6 +1625,7 @@ class WatchClusterMetadataResponse(_message.Message):
     DATABASE_POSITION_FIELD_NUMBER: _builtins.int
     FRAGMENT_FIELD_NUMBER: _builtins.int
     CLUSTER_IDENTITY_FIELD_NUMBER: _builtins.int
+    TRASH_RULES_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Version after this message; strictly increasing."""
     continues: _builtins.bool
@@ -1636,6 +1652,10 @@ class WatchClusterMetadataResponse(_message.Message):
     def delta(self) -> Global___ClusterDelta:
         """Updates the receiver's state."""
 
+    @_builtins.property
+    def trash_rules(self) -> Global___TrashRules:
+        """In the first part of every change and in heartbeats, for a watcher with `accepts_hidden`."""
+
     def __init__(
         self,
         *,
@@ -1648,10 +1668,11 @@ class WatchClusterMetadataResponse(_message.Message):
         database_position: _builtins.str = ...,
         fragment: _builtins.bytes = ...,
         cluster_identity: _builtins.str = ...,
+        trash_rules: Global___TrashRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "delta", b"delta", "snapshot", b"snapshot", "wal_floor", b"wal_floor"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "delta", b"delta", "snapshot", b"snapshot", "trash_rules", b"trash_rules", "wal_floor", b"wal_floor"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "cluster_identity", b"cluster_identity", "continues", b"continues", "database_position", b"database_position", "delta", b"delta", "fragment", b"fragment", "snapshot", b"snapshot", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor", "change", b"change", "cluster_identity", b"cluster_identity", "continues", b"continues", "database_position", b"database_position", "delta", b"delta", "fragment", b"fragment", "snapshot", b"snapshot", "trash_rules", b"trash_rules", "version", b"version", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wal_floor: _TypeAlias = _typing.Literal["wal_floor"]  # noqa: Y015
     _WhichOneofArgType__wal_floor: _TypeAlias = _typing.Literal["_wal_floor", b"_wal_floor"]  # noqa: Y015
@@ -1663,6 +1684,32 @@ class WatchClusterMetadataResponse(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 
 Global___WatchClusterMetadataResponse: _TypeAlias = WatchClusterMetadataResponse  # noqa: Y015
+
+@_typing.final
+class TrashRules(_message.Message):
+    """Which topics have a trash."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GRACE_MS_FIELD_NUMBER: _builtins.int
+    FINAL_TOPICS_FIELD_NUMBER: _builtins.int
+    grace_ms: _builtins.int
+    """The cluster's grace period; 0 if deletions are final."""
+    final_topics: _builtins.str
+    """A regular expression for the whole names of topics that skip the trash; empty for none."""
+    def __init__(
+        self,
+        *,
+        grace_ms: _builtins.int = ...,
+        final_topics: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["final_topics", b"final_topics", "grace_ms", b"grace_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TrashRules: _TypeAlias = TrashRules  # noqa: Y015
 
 @_typing.final
 class AllocateProducerIdsRequest(_message.Message):

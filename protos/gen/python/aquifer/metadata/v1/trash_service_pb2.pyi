@@ -3,6 +3,7 @@
 isort:skip_file
 What is kept after a deletion, and for how long."""
 
+from aquifer.common.v1 import partition_pb2 as _partition_pb2
 from aquifer.common.v1 import segment_pb2 as _segment_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
@@ -25,12 +26,47 @@ class DescribeTrashRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ConfigsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    CONFIGS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """A topic's name, to ask what the trash would keep of it."""
+    topic_id: _builtins.str
+    """Its id."""
+    @_builtins.property
+    def configs(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The configs that it has, or is about to get."""
+
     def __init__(
         self,
+        *,
+        topic: _builtins.str = ...,
+        topic_id: _builtins.str = ...,
+        configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -47,6 +83,8 @@ class DescribeTrashResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     IS_ON_BY_DEFAULT_FIELD_NUMBER: _builtins.int
     FINAL_TOPICS_FIELD_NUMBER: _builtins.int
+    TOPIC_KEEP_MS_FIELD_NUMBER: _builtins.int
+    RECORDS_KEEP_MS_FIELD_NUMBER: _builtins.int
     grace_ms: _builtins.int
     """How long deleted data is kept; 0 if deletions are final."""
     is_chosen: _builtins.bool
@@ -57,6 +95,10 @@ class DescribeTrashResponse(_message.Message):
     """The default is 24 hours. It is 0 if the database or the store is older than the trash."""
     final_topics: _builtins.str
     """A regular expression for the whole names of topics that skip the trash; empty for none."""
+    topic_keep_ms: _builtins.int
+    """How long the named topic would be kept if it were deleted now."""
+    records_keep_ms: _builtins.int
+    """The least time for which its records would be kept if they were deleted now, provided that it tiers them."""
     def __init__(
         self,
         *,
@@ -65,10 +107,12 @@ class DescribeTrashResponse(_message.Message):
         cluster_id: _builtins.str = ...,
         is_on_by_default: _builtins.bool = ...,
         final_topics: _builtins.str = ...,
+        topic_keep_ms: _builtins.int = ...,
+        records_keep_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "final_topics", b"final_topics", "grace_ms", b"grace_ms", "is_chosen", b"is_chosen", "is_on_by_default", b"is_on_by_default"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "final_topics", b"final_topics", "grace_ms", b"grace_ms", "is_chosen", b"is_chosen", "is_on_by_default", b"is_on_by_default", "records_keep_ms", b"records_keep_ms", "topic_keep_ms", b"topic_keep_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -199,6 +243,7 @@ class DeletedTopic(_message.Message):
     SEGMENTS_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     RESTORED_FROM_FIELD_NUMBER: _builtins.int
+    OFFSETS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     name: _builtins.str
@@ -217,6 +262,8 @@ class DeletedTopic(_message.Message):
     """Bytes of their `.log` files."""
     restored_from: _builtins.str
     """For a topic that `ReserveRestoredTopic` has made, the id of the topic whose segments it gets."""
+    offsets: _builtins.int
+    """With the sizes, the number of offsets in its logs as last recorded. Its leaders may know of more."""
     def __init__(
         self,
         *,
@@ -229,10 +276,11 @@ class DeletedTopic(_message.Message):
         segments: _builtins.int = ...,
         size_bytes: _builtins.int = ...,
         restored_from: _builtins.str = ...,
+        offsets: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_ms", b"deleted_ms", "groups", b"groups", "kept_until_ms", b"kept_until_ms", "name", b"name", "partitions", b"partitions", "restored_from", b"restored_from", "segments", b"segments", "size_bytes", b"size_bytes", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_ms", b"deleted_ms", "groups", b"groups", "kept_until_ms", b"kept_until_ms", "name", b"name", "offsets", b"offsets", "partitions", b"partitions", "restored_from", b"restored_from", "segments", b"segments", "size_bytes", b"size_bytes", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -356,6 +404,238 @@ class ReleaseDeletedTopicsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReleaseDeletedTopicsResponse: _TypeAlias = ReleaseDeletedTopicsResponse  # noqa: Y015
+
+@_typing.final
+class GetKeptStartRequest(_message.Message):
+    """Requests a kept start."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    log_start_offset: _builtins.int
+    """Its leader's log start."""
+    @_builtins.property
+    def partition(self) -> _partition_pb2.TopicIdPartition:
+        """The partition."""
+
+    def __init__(
+        self,
+        *,
+        partition: _partition_pb2.TopicIdPartition | None = ...,
+        log_start_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_start_offset", b"log_start_offset", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetKeptStartRequest: _TypeAlias = GetKeptStartRequest  # noqa: Y015
+
+@_typing.final
+class GetKeptStartResponse(_message.Message):
+    """A kept start."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEPT_START_OFFSET_FIELD_NUMBER: _builtins.int
+    kept_start_offset: _builtins.int
+    """At most the given log start."""
+    def __init__(
+        self,
+        *,
+        kept_start_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept_start_offset", b"kept_start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetKeptStartResponse: _TypeAlias = GetKeptStartResponse  # noqa: Y015
+
+@_typing.final
+class ListKeptRecordsRequest(_message.Message):
+    """Requests partitions with deleted records."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Topic name; empty for all topics."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListKeptRecordsRequest: _TypeAlias = ListKeptRecordsRequest  # noqa: Y015
+
+@_typing.final
+class KeptRecords(_message.Message):
+    """The two starts of a partition, and where the records between them are."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    KEPT_START_OFFSET_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    OWED_OFFSET_FIELD_NUMBER: _builtins.int
+    STORED_OFFSET_FIELD_NUMBER: _builtins.int
+    TIERED_OFFSET_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    FIRST_DELETED_MS_FIELD_NUMBER: _builtins.int
+    LAST_DELETED_MS_FIELD_NUMBER: _builtins.int
+    KEPT_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    kept_start_offset: _builtins.int
+    """Records below it are erased or due to be. It is 0 until that is known of any."""
+    log_start_offset: _builtins.int
+    """The recorded log start. The leader's may be higher."""
+    owed_offset: _builtins.int
+    """The trash owes every record from this offset up to the log start. Unset if that is not known, as after a rebuild."""
+    stored_offset: _builtins.int
+    """The first offset in the partition's finished segments. Unset if it has none."""
+    tiered_offset: _builtins.int
+    """The offset after the last one that was tiered."""
+    size_bytes: _builtins.int
+    """An estimate of the bytes that the deleted records take in those segments."""
+    first_deleted_ms: _builtins.int
+    """When the first of the records was deleted; the present if that is unknown."""
+    last_deleted_ms: _builtins.int
+    """When the last one was."""
+    kept_until_ms: _builtins.int
+    """When the first one is due to be erased. It is 0 if the topic has no trash."""
+    @_builtins.property
+    def partition(self) -> _partition_pb2.TopicIdPartition:
+        """The partition."""
+
+    def __init__(
+        self,
+        *,
+        partition: _partition_pb2.TopicIdPartition | None = ...,
+        kept_start_offset: _builtins.int = ...,
+        log_start_offset: _builtins.int = ...,
+        owed_offset: _builtins.int | None = ...,
+        stored_offset: _builtins.int | None = ...,
+        tiered_offset: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        first_deleted_ms: _builtins.int = ...,
+        last_deleted_ms: _builtins.int = ...,
+        kept_until_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "owed_offset", b"owed_offset", "partition", b"partition", "stored_offset", b"stored_offset"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "first_deleted_ms", b"first_deleted_ms", "kept_start_offset", b"kept_start_offset", "kept_until_ms", b"kept_until_ms", "last_deleted_ms", b"last_deleted_ms", "log_start_offset", b"log_start_offset", "owed_offset", b"owed_offset", "partition", b"partition", "size_bytes", b"size_bytes", "stored_offset", b"stored_offset", "tiered_offset", b"tiered_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__owed_offset: _TypeAlias = _typing.Literal["owed_offset"]  # noqa: Y015
+    _WhichOneofArgType__owed_offset: _TypeAlias = _typing.Literal["_owed_offset", b"_owed_offset"]  # noqa: Y015
+    _WhichOneofReturnType__stored_offset: _TypeAlias = _typing.Literal["stored_offset"]  # noqa: Y015
+    _WhichOneofArgType__stored_offset: _TypeAlias = _typing.Literal["_stored_offset", b"_stored_offset"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__owed_offset) -> _WhichOneofReturnType__owed_offset | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__stored_offset) -> _WhichOneofReturnType__stored_offset | None: ...
+
+Global___KeptRecords: _TypeAlias = KeptRecords  # noqa: Y015
+
+@_typing.final
+class ListKeptRecordsResponse(_message.Message):
+    """A page of partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptRecords]:
+        """At most 500."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[Global___KeptRecords] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListKeptRecordsResponse: _TypeAlias = ListKeptRecordsResponse  # noqa: Y015
+
+@_typing.final
+class KeptStart(_message.Message):
+    """A new kept start."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    offset: _builtins.int
+    """It counts only up to the recorded log start. A lower value than the present one changes nothing."""
+    @_builtins.property
+    def partition(self) -> _partition_pb2.TopicIdPartition:
+        """The partition."""
+
+    def __init__(
+        self,
+        *,
+        partition: _partition_pb2.TopicIdPartition | None = ...,
+        offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["partition", b"partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "partition", b"partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeptStart: _TypeAlias = KeptStart  # noqa: Y015
+
+@_typing.final
+class RaiseKeptStartsRequest(_message.Message):
+    """Request to raise kept starts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STARTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def starts(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptStart]:
+        """The new values."""
+
+    def __init__(
+        self,
+        *,
+        starts: _abc.Iterable[Global___KeptStart] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["starts", b"starts"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RaiseKeptStartsRequest: _TypeAlias = RaiseKeptStartsRequest  # noqa: Y015
+
+@_typing.final
+class RaiseKeptStartsResponse(_message.Message):
+    """They are raised."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RaiseKeptStartsResponse: _TypeAlias = RaiseKeptStartsResponse  # noqa: Y015
 
 @_typing.final
 class ReserveRestoredTopicRequest(_message.Message):

@@ -28,6 +28,9 @@ if _version_not_supported:
 class TrashServiceStub:
     """Decides how long deleted data stays in the trash, and keeps deleted topics. `CreateTopics` with the id of such a topic restores it.
 
+    A tiered log has two starts. Clients see the log start. The kept start follows it a grace period later, and the records between
+    them can be restored, whether they are in the store's trash, in a segment of the topic, or have yet to be tiered.
+
     Every RPC is idempotent and may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
     """
@@ -63,6 +66,21 @@ class TrashServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReleaseDeletedTopicsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReleaseDeletedTopicsResponse.FromString,
                 _registered_method=True)
+        self.GetKeptStart = channel.unary_unary(
+                '/aquifer.metadata.v1.TrashService/GetKeptStart',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetKeptStartRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetKeptStartResponse.FromString,
+                _registered_method=True)
+        self.ListKeptRecords = channel.unary_stream(
+                '/aquifer.metadata.v1.TrashService/ListKeptRecords',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListKeptRecordsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListKeptRecordsResponse.FromString,
+                _registered_method=True)
+        self.RaiseKeptStarts = channel.unary_unary(
+                '/aquifer.metadata.v1.TrashService/RaiseKeptStarts',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsResponse.FromString,
+                _registered_method=True)
         self.ReserveRestoredTopic = channel.unary_unary(
                 '/aquifer.metadata.v1.TrashService/ReserveRestoredTopic',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicRequest.SerializeToString,
@@ -78,12 +96,15 @@ class TrashServiceStub:
 class TrashServiceServicer:
     """Decides how long deleted data stays in the trash, and keeps deleted topics. `CreateTopics` with the id of such a topic restores it.
 
+    A tiered log has two starts. Clients see the log start. The kept start follows it a grace period later, and the records between
+    them can be restored, whether they are in the store's trash, in a segment of the topic, or have yet to be tiered.
+
     Every RPC is idempotent and may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
     """
 
     def DescribeTrash(self, request, context):
-        """Returns the cluster's grace period.
+        """Returns the cluster's grace period, and what it means for a topic.
 
         Errors: none beyond the service's.
         """
@@ -124,6 +145,34 @@ class TrashServiceServicer:
         """Ends the grace period of deleted topics. Managers and brokers then erase their records.
 
         Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetKeptStart(self, request, context):
+        """Tells a manager from which offset a rewritten segment must keep its records.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListKeptRecords(self, request, context):
+        """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RaiseKeptStarts(self, request, context):
+        """Raises kept starts, which ends the grace period of the records below them.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -183,6 +232,21 @@ def add_TrashServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReleaseDeletedTopicsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReleaseDeletedTopicsResponse.SerializeToString,
             ),
+            'GetKeptStart': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetKeptStart,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetKeptStartRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetKeptStartResponse.SerializeToString,
+            ),
+            'ListKeptRecords': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListKeptRecords,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListKeptRecordsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListKeptRecordsResponse.SerializeToString,
+            ),
+            'RaiseKeptStarts': grpc.unary_unary_rpc_method_handler(
+                    servicer.RaiseKeptStarts,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsResponse.SerializeToString,
+            ),
             'ReserveRestoredTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.ReserveRestoredTopic,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReserveRestoredTopicRequest.FromString,
@@ -203,6 +267,9 @@ def add_TrashServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class TrashService:
     """Decides how long deleted data stays in the trash, and keeps deleted topics. `CreateTopics` with the id of such a topic restores it.
+
+    A tiered log has two starts. Clients see the log start. The kept start follows it a grace period later, and the records between
+    them can be restored, whether they are in the store's trash, in a segment of the topic, or have yet to be tiered.
 
     Every RPC is idempotent and may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
@@ -333,6 +400,87 @@ class TrashService:
             '/aquifer.metadata.v1.TrashService/ReleaseDeletedTopics',
             aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReleaseDeletedTopicsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ReleaseDeletedTopicsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetKeptStart(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.TrashService/GetKeptStart',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetKeptStartRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.GetKeptStartResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListKeptRecords(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.TrashService/ListKeptRecords',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListKeptRecordsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListKeptRecordsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RaiseKeptStarts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.TrashService/RaiseKeptStarts',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RaiseKeptStartsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -29,6 +29,9 @@ GRPC_VERSION: str
 class TrashServiceStub:
     """Decides how long deleted data stays in the trash, and keeps deleted topics. `CreateTopics` with the id of such a topic restores it.
 
+    A tiered log has two starts. Clients see the log start. The kept start follows it a grace period later, and the records between
+    them can be restored, whether they are in the store's trash, in a segment of the topic, or have yet to be tiered.
+
     Every RPC is idempotent and may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
     """
@@ -38,7 +41,7 @@ class TrashServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> TrashServiceAsyncStub: ...
     DescribeTrash: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.DescribeTrashRequest, _trash_service_pb2.DescribeTrashResponse]
-    """Returns the cluster's grace period.
+    """Returns the cluster's grace period, and what it means for a topic.
 
     Errors: none beyond the service's.
     """
@@ -64,6 +67,22 @@ class TrashServiceStub:
 
     Errors: none beyond the service's.
     """
+    GetKeptStart: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.GetKeptStartRequest, _trash_service_pb2.GetKeptStartResponse]
+    """Tells a manager from which offset a rewritten segment must keep its records.
+
+    Errors: none beyond the service's.
+    """
+    ListKeptRecords: _grpc.UnaryStreamMultiCallable[_trash_service_pb2.ListKeptRecordsRequest, _trash_service_pb2.ListKeptRecordsResponse]
+    """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions.
+
+    Errors: none beyond the service's.
+    """
+    RaiseKeptStarts: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.RaiseKeptStartsRequest, _trash_service_pb2.RaiseKeptStartsResponse]
+    """Raises kept starts, which ends the grace period of the records below them.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
+    """
     ReserveRestoredTopic: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.ReserveRestoredTopicRequest, _trash_service_pb2.ReserveRestoredTopicResponse]
     """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
 
@@ -87,13 +106,16 @@ class TrashServiceStub:
 class TrashServiceAsyncStub(TrashServiceStub):
     """Decides how long deleted data stays in the trash, and keeps deleted topics. `CreateTopics` with the id of such a topic restores it.
 
+    A tiered log has two starts. Clients see the log start. The kept start follows it a grace period later, and the records between
+    them can be restored, whether they are in the store's trash, in a segment of the topic, or have yet to be tiered.
+
     Every RPC is idempotent and may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     DescribeTrash: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.DescribeTrashRequest, _trash_service_pb2.DescribeTrashResponse]  # type: ignore[assignment]
-    """Returns the cluster's grace period.
+    """Returns the cluster's grace period, and what it means for a topic.
 
     Errors: none beyond the service's.
     """
@@ -119,6 +141,22 @@ class TrashServiceAsyncStub(TrashServiceStub):
 
     Errors: none beyond the service's.
     """
+    GetKeptStart: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.GetKeptStartRequest, _trash_service_pb2.GetKeptStartResponse]  # type: ignore[assignment]
+    """Tells a manager from which offset a rewritten segment must keep its records.
+
+    Errors: none beyond the service's.
+    """
+    ListKeptRecords: _aio.UnaryStreamMultiCallable[_trash_service_pb2.ListKeptRecordsRequest, _trash_service_pb2.ListKeptRecordsResponse]  # type: ignore[assignment]
+    """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions.
+
+    Errors: none beyond the service's.
+    """
+    RaiseKeptStarts: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.RaiseKeptStartsRequest, _trash_service_pb2.RaiseKeptStartsResponse]  # type: ignore[assignment]
+    """Raises kept starts, which ends the grace period of the records below them.
+
+    Errors:
+    * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
+    """
     ReserveRestoredTopic: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.ReserveRestoredTopicRequest, _trash_service_pb2.ReserveRestoredTopicResponse]  # type: ignore[assignment]
     """Reserves the id of a topic that is to get another topic's segments from the trash. A repeated call returns the same id.
 
@@ -141,6 +179,9 @@ class TrashServiceAsyncStub(TrashServiceStub):
 class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
     """Decides how long deleted data stays in the trash, and keeps deleted topics. `CreateTopics` with the id of such a topic restores it.
 
+    A tiered log has two starts. Clients see the log start. The kept start follows it a grace period later, and the records between
+    them can be restored, whether they are in the store's trash, in a segment of the topic, or have yet to be tiered.
+
     Every RPC is idempotent and may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), `DEADLINE_EXCEEDED` (DEADLINE_EXCEEDED),
     `INVALID_ARGUMENT` (INVALID_REQUEST) or `INTERNAL` (INTERNAL).
     """
@@ -151,7 +192,7 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _trash_service_pb2.DescribeTrashRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_trash_service_pb2.DescribeTrashResponse, _abc.Awaitable[_trash_service_pb2.DescribeTrashResponse]]:
-        """Returns the cluster's grace period.
+        """Returns the cluster's grace period, and what it means for a topic.
 
         Errors: none beyond the service's.
         """
@@ -200,6 +241,40 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         """Ends the grace period of deleted topics. Managers and brokers then erase their records.
 
         Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def GetKeptStart(
+        self,
+        request: _trash_service_pb2.GetKeptStartRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_service_pb2.GetKeptStartResponse, _abc.Awaitable[_trash_service_pb2.GetKeptStartResponse]]:
+        """Tells a manager from which offset a rewritten segment must keep its records.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def ListKeptRecords(
+        self,
+        request: _trash_service_pb2.ListKeptRecordsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_trash_service_pb2.ListKeptRecordsResponse], _abc.AsyncIterator[_trash_service_pb2.ListKeptRecordsResponse]]:
+        """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def RaiseKeptStarts(
+        self,
+        request: _trash_service_pb2.RaiseKeptStartsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_service_pb2.RaiseKeptStartsResponse, _abc.Awaitable[_trash_service_pb2.RaiseKeptStartsResponse]]:
+        """Raises kept starts, which ends the grace period of the records below them.
+
+        Errors:
+        * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
         """
 
     @_abc_1.abstractmethod

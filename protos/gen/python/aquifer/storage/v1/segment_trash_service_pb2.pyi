@@ -143,6 +143,7 @@ class RestoreSegmentsRequest(_message.Message):
     TARGET_TOPIC_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     EXTERNAL_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """Name of the topic that had them."""
     topic_id: _builtins.str
@@ -159,6 +160,10 @@ class RestoreSegmentsRequest(_message.Message):
     def reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only segments that were deleted for one of these reasons; empty for all."""
 
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeletedPart]:
+        """Segments that the topic still has, and whose deleted records are copied. With any, the trash is left as it is."""
+
     def __init__(
         self,
         *,
@@ -169,14 +174,43 @@ class RestoreSegmentsRequest(_message.Message):
         target_topic_id: _builtins.str = ...,
         cluster_id: _builtins.str = ...,
         external: _builtins.bool = ...,
+        parts: _abc.Iterable[Global___DeletedPart] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "external", b"external", "reasons", b"reasons", "target_topic", b"target_topic", "target_topic_id", b"target_topic_id", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "external", b"external", "parts", b"parts", "reasons", b"reasons", "target_topic", b"target_topic", "target_topic_id", b"target_topic_id", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestoreSegmentsRequest: _TypeAlias = RestoreSegmentsRequest  # noqa: Y015
+
+@_typing.final
+class DeletedPart(_message.Message):
+    """The deleted records at the start of a segment."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    METADATA_FIELD_NUMBER: _builtins.int
+    LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
+    log_start_offset: _builtins.int
+    """The log start. Records from this offset on are left out."""
+    @_builtins.property
+    def metadata(self) -> _segment_pb2.RemoteLogSegmentMetadata:
+        """The segment."""
+
+    def __init__(
+        self,
+        *,
+        metadata: _segment_pb2.RemoteLogSegmentMetadata | None = ...,
+        log_start_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["metadata", b"metadata"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_start_offset", b"log_start_offset", "metadata", b"metadata"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeletedPart: _TypeAlias = DeletedPart  # noqa: Y015
 
 @_typing.final
 class RestoreSegmentsResponse(_message.Message):

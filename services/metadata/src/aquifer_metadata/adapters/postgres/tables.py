@@ -263,6 +263,8 @@ topic = Table(
     Column("configs", JSONB, nullable=False),
     # True if the request named an id that was not in the trash, so an erased topic may have had it.
     Column("has_given_id", Boolean, nullable=False, server_default="false"),
+    # Its expiration is paused because it has left the trash, which is no reason to keep WAL files.
+    Column("paused_by_restore", Boolean, nullable=False, server_default="false"),
     Index(
         "topic_converting",
         "topic_id",
@@ -310,7 +312,7 @@ deleted_topic = Table(
     Column("topic_id", Uuid, primary_key=True),
     Column("name", Text, nullable=False),
     Column("configs", JSONB, nullable=False),
-    # The replicas, ISR, epochs and known bounds of each partition, in the order of their numbers.
+    # Empty if the topic is hidden. Otherwise the replicas, ISR, epochs and known bounds of each partition, in the order of their numbers.
     Column("partitions", JSONB, nullable=False),
     # The topic's former rows in `group_offset` and `share_state`.
     Column("group_offsets", JSONB, nullable=False),
@@ -319,6 +321,16 @@ deleted_topic = Table(
     Column("kept_until_ms", BigInteger, nullable=False),
     # The topic whose trashed segments this one receives; set only during that restore.
     Column("restored_from", Uuid),
+)
+
+# The fields of `KeptStart`, for the partitions whose log start has risen while they had a trash.
+kept_start = Table(
+    "kept_start",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("partition", Integer, primary_key=True, autoincrement=False),
+    Column("start_offset", BigInteger, nullable=False),
+    Column("steps", JSONB, nullable=False),
 )
 
 conversion_report = Table(

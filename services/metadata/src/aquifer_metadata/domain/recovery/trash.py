@@ -1,4 +1,4 @@
-"""Updates a topic in the trash from the traces of a later life. It may have been restored and used since the manifest was written."""
+"""Updates a topic in the trash from what a recovery has found. Its replicas may have moved, and it may have been restored and used, since the manifest was written."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -41,11 +41,13 @@ def revised(kept: TrashedTopic, found: TopicEvidence) -> TrashedTopic:
 
 
 def _partition(saved: Mapping[str, Any], found: TopicEvidence, number: int) -> Mapping[str, Any]:
-    """Adds the brokers that have a log of a partition, if it has had a later leader. Its ISR is then unknown."""
+    """Adds the brokers that have a log of a partition, and takes its epochs above theirs. Its ISR is unknown."""
     holders = found.local.get(number, {})
     sources = [found.remote.get(number), found.journal.get(number), *holders.values()]
-    leader_epoch = max((source.leader_epoch for source in sources if source), default=-1)
-    if leader_epoch <= saved.get("leader_epoch", -1) and (saved or not holders):
+    leader_epoch = max(
+        [saved.get("leader_epoch", -1), *(source.leader_epoch for source in sources if source)]
+    )
+    if leader_epoch < 0 and not holders:
         return saved
     return {
         **saved,

@@ -12,6 +12,7 @@ from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, Basis, KnownBou
 from sqlalchemy import Row, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.tables import partition_bounds
 from aquifer_metadata.domain.audit import DeclaredStart, StoredBounds
@@ -46,6 +47,11 @@ SELECT topic_id, partition, max(n.start_offset) FROM {_GIVEN} JOIN topic_partiti
 GROUP BY 1, 2 ORDER BY 1, 2
 ON CONFLICT (topic_id, partition) DO UPDATE SET start_offset = excluded.start_offset, version = b.version + 1
 WHERE b.start_offset < excluded.start_offset
+""")
+_RAISE_END: Final = text("""
+INSERT INTO partition_bounds AS b (topic_id, partition, leader_epoch, end_offset) VALUES (:topic_id, :partition, :leader_epoch, :offset)
+ON CONFLICT (topic_id, partition) DO UPDATE SET end_offset = :offset, leader_epoch = :leader_epoch, version = b.version + 1
+WHERE b.end_offset < :offset
 """)
 _BEGIN: Final = text(f"""
 INSERT INTO partition_bounds (topic_id, partition, basis)
@@ -160,3 +166,9 @@ def _stored(row: Row[Any]) -> StoredBounds:
         row.start_offset, row.end_offset, row.leader_epoch, Basis(row.basis), losses
     )
     return StoredBounds(from_uuid(row.topic_id), row.partition, row.version, known)
+
+
+async def raise_ends(connection: AsyncConnection, ends: Sequence[ResumedLog]) -> None:
+    """Records the high watermarks that the leaders of hidden partitions report, since no audit asks them."""
+    if ends:
+        await connection.execute(_RAISE_END, [end._asdict() for end in sorted(ends)])

@@ -220,9 +220,15 @@ class SqlBrokerStore:
                 )
             hosted = topic_partition.c.replicas.contains([broker_id])
             if replicas := await load_partitions(connection, hosted, ~IS_COORDINATED):
+                first = replicas[0]
                 raise InvalidRequestError(
-                    f"broker {broker_id} still has replicas ({len(replicas)}, including"
-                    f" {replicas[0].topic}-{replicas[0].state.partition}); reassign them first"
+                    f"broker {broker_id} still has replicas ({len(replicas)}, including {first.topic}-{first.state.partition}"
+                    f"{' in the trash' if first.is_hidden else ''}); reassign them first"
+                )
+            if saved := await deleted_topics.saved_on(connection, broker_id):
+                raise InvalidRequestError(
+                    f"broker {broker_id} has logs of topic {saved!r}, which is in the trash and cannot be moved before all processes"
+                    " are upgraded; finish the upgrade, restore the topic, or erase it with `aquifer trash empty`"
                 )
             if existing.alive:
                 raise InvalidRequestError(f"broker {broker_id} is running; stop it first")
@@ -348,8 +354,6 @@ class SqlBrokerStore:
             existing.incarnation == announced.incarnation
             or existing.broker_epoch == announced.previous_broker_epoch
         )
-        if not intact:
-            await deleted_topics.leave_isrs(changes.connection, announced.broker_id)
         await apply_transition(
             changes,
             topic_partition.c.replicas.contains([announced.broker_id]),

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypedDict
 
 from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import ConfigChange
 from aquifer_core.config.declared import configs_to_store
 from aquifer_core.config.sizes import check_config_sizes
@@ -11,7 +12,7 @@ from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, UNCLEAN_ELECTION, i
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ports import Clock
 from aquifer_core.text.escaping import shortened
-from sqlalchemy import Text, cast, select, update
+from sqlalchemy import ColumnElement, Text, cast, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -29,7 +30,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
-from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic
+from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic, topic_partition
 from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.metadata_topic import check_protected_configs
@@ -96,7 +97,7 @@ class SqlConfigStore:
                     await compare_defaults(transaction, defaults)
                 elif is_true(configs, UNCLEAN_ELECTION):
                     await apply_transition(
-                        transaction, topic.c.name == resource.name, leadership.reconfigured
+                        transaction, _is_of(resource.name), leadership.reconfigured
                     )
             return configs, await transaction.finish()
 
@@ -128,7 +129,7 @@ class SqlConfigStore:
             finished = await tiering_switch.check_deletions_finished(connection, topic_id)
             if finished and not validate_only:
                 await tiering_switch.reopen(connection, topic_id, **origin)
-                await apply_transition(transaction, topic.c.name == name, leadership.tiered_again)
+                await apply_transition(transaction, _is_of(name), leadership.tiered_again)
         elif is_true(before, REMOTE_STORAGE_ENABLE) and not validate_only:
             # A cancelled conversion also ends tiering, but is not meant to cost a record.
             if any(change.key == REMOTE_STORAGE_ENABLE for change in changes):
@@ -183,7 +184,10 @@ async def _write(
     topic_id = await connection.scalar(
         update(topic)
         .where(topic.c.name == resource.name)
-        .values(configs=configs)
+        .values(
+            configs=configs,
+            paused_by_restore=topic.c.paused_by_restore & is_true(configs, EXPIRATION_PAUSED),
+        )
         .returning(topic.c.topic_id)
     )
     if topic_id is not None:
@@ -195,3 +199,7 @@ def _check_broker_name(name: str) -> None:
         raise InvalidRequestError(
             f"invalid broker id {shortened(name)!r}; use a number, or an empty name for all brokers"
         )
+
+
+def _is_of(name: str) -> ColumnElement[bool]:
+    return topic_partition.c.topic_id.in_(select(topic.c.topic_id).where(topic.c.name == name))

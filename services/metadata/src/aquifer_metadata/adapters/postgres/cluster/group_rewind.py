@@ -17,6 +17,27 @@ _REMEMBERED: Final = 16
 _RESUMED: Final = """unnest(
   CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs AS int[]), CAST(:offsets AS bigint[])
 ) r (topic_id, partition, leader_epoch, resume_offset)"""
+_CLIPPED_RANGES: Final = """(
+  SELECT coalesce(jsonb_agg(
+    jsonb_set(span, '{{1}}', to_jsonb(least(CAST(span ->> 1 AS bigint), resume_offset - 1))) ORDER BY number), '[]')
+  FROM jsonb_array_elements({ranges}) WITH ORDINALITY spans (span, number)
+  WHERE CAST(span ->> 0 AS bigint) < resume_offset)"""
+_SAVED: Final = "LEFT JOIN resumed r ON (r.topic_id, r.partition) = (d.topic_id, CAST(saved ->> 'partition' AS int))"
+# The positions that the trash has saved for a deleted topic.
+_IN_TRASH: Final = f"""
+WITH resumed AS (SELECT * FROM {_RESUMED})
+UPDATE deleted_topic d SET
+  group_offsets = (
+    SELECT coalesce(jsonb_agg(CASE WHEN CAST(saved ->> 'offset' AS bigint) > resume_offset
+      THEN saved || jsonb_build_object('offset', resume_offset, 'leader_epoch', -1) ELSE saved END), '[]')
+    FROM jsonb_array_elements(group_offsets) saved {_SAVED}),
+  share_states = (
+    SELECT coalesce(jsonb_agg(CASE WHEN resume_offset IS NULL THEN saved ELSE saved || jsonb_build_object(
+      'start_offset', least(CAST(saved ->> 'start_offset' AS bigint), resume_offset),
+      'ranges', {_CLIPPED_RANGES.format(ranges="saved -> 'ranges'")}) END), '[]')
+    FROM jsonb_array_elements(share_states) saved {_SAVED})
+WHERE topic_id = ANY (CAST(:topic_ids AS uuid[]))
+"""
 _STATEMENTS: Final = tuple(
     text(statement)
     for statement in (
@@ -45,13 +66,10 @@ WHERE g.topic_id = r.topic_id AND g.partition = r.partition AND start_offset < r
 """,
         # Resetting the token ends the claim of a former leader that is still running.
         f"""
-UPDATE share_state s SET token = 0, start_offset = least(start_offset, resume_offset), ranges = (
-  SELECT coalesce(jsonb_agg(
-    jsonb_set(span, '{{1}}', to_jsonb(least(CAST(span ->> 1 AS bigint), resume_offset - 1))) ORDER BY number), '[]')
-  FROM jsonb_array_elements(ranges) WITH ORDINALITY spans (span, number)
-  WHERE CAST(span ->> 0 AS bigint) < resume_offset)
+UPDATE share_state s SET token = 0, start_offset = least(start_offset, resume_offset), ranges = {_CLIPPED_RANGES.format(ranges="ranges")}
 FROM {_RESUMED} WHERE s.topic_id = r.topic_id AND s.partition = r.partition
 """,
+        _IN_TRASH,
     )
 )
 
@@ -70,12 +88,18 @@ async def rewind_groups(connection: AsyncConnection, logs: Sequence[ResumedLog])
 
     Call it before the logs take writes: afterwards it would move back groups that have read the new records.
     """
-    if not logs:
-        return
+    for statement in _STATEMENTS if logs else ():
+        await connection.execute(statement, _columns(logs))
+
+
+async def rewind_saved_groups(connection: AsyncConnection, logs: Sequence[ResumedLog]) -> None:
+    """Does the same only for the positions that the trash has saved."""
+    await connection.execute(text(_IN_TRASH), _columns(logs))
+
+
+def _columns(logs: Sequence[ResumedLog]) -> dict[str, object]:
     columns = map(list, zip(*logs, strict=True))
-    values = dict(zip(("topic_ids", "partitions", "epochs", "offsets"), columns, strict=True))
-    for statement in _STATEMENTS:
-        await connection.execute(statement, values)
+    return dict(zip(("topic_ids", "partitions", "epochs", "offsets"), columns, strict=True))
 
 
 def without_lost_records(

@@ -3,19 +3,23 @@
 from aquifer_core.cluster_metadata.topology import NO_LEADER
 from aquifer_rpc.telemetry import semconv
 from opentelemetry.metrics import Meter, get_meter
-from sqlalchemy import func, select, text
+from sqlalchemy import exists, func, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import SERVER_RUN
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.tables import topic_partition
+from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
 
 _REPLICATION_FACTOR = func.coalesce(
     func.nullif(func.cardinality(topic_partition.c.original_replicas), 0),
     func.cardinality(topic_partition.c.replicas),
 )
+# No client waits for a partition in the trash, but its replicas count.
+_IS_VISIBLE = exists().where(topic.c.topic_id == topic_partition.c.topic_id)
 _COUNTS = {
-    semconv.OFFLINE_PARTITIONS: func.count().filter(topic_partition.c.leader == NO_LEADER),
+    semconv.OFFLINE_PARTITIONS: func.count().filter(
+        topic_partition.c.leader == NO_LEADER, _IS_VISIBLE
+    ),
     semconv.UNDER_REPLICATED_PARTITIONS: func.count().filter(
         func.cardinality(topic_partition.c.isr) < _REPLICATION_FACTOR
     ),

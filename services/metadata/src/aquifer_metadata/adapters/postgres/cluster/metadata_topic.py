@@ -37,6 +37,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.cluster.topics import insert_topics
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.links.guards import check_no_link
 from aquifer_metadata.adapters.postgres.remote_log import references, write_statements
 from aquifer_metadata.adapters.postgres.remote_log.ownership import SqlSegmentOwnership
@@ -48,7 +49,7 @@ from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
 _OURS: Final = f"""(
   SELECT * FROM remote_log_partition p WHERE coalesce(
     delete_state < {RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:d},
-    EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id))) ours"""
+    EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = p.topic_id))) ours"""
 _SEGMENTS: Final = f"{_OURS} JOIN remote_log_segment USING (topic_id, partition)"
 _PARTITIONS: Final = text(f"SELECT * FROM {_OURS} ORDER BY topic, topic_id, partition")
 _HAS_METADATA: Final = text(f"""

@@ -3,11 +3,16 @@
 from collections.abc import Mapping
 from typing import Final
 
+from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.journal._shards import SHARDS_FEATURE
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.engine.change_signal import LISTEN_OF_0_4, OLDER_LISTEN
+from aquifer_metadata.adapters.postgres.engine.change_signal import (
+    LISTEN_OF_0_4,
+    LISTEN_OF_0_5,
+    OLDER_LISTEN,
+)
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.domain.older_processes import WITHOUT_REWRITES
 
@@ -32,6 +37,10 @@ LIMIT 1
 """)
 _FIND_METADATA: Final = text("""
 SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND query IN (:older, :newer))
+""")
+_MAY_HIDE: Final = text(f"""
+SELECT NOT EXISTS (SELECT FROM broker WHERE alive AND '{HIDDEN_TOPICS_FEATURE}' <> ALL (features))
+  AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND query = ANY (CAST(:listens AS text[])))
 """)
 
 
@@ -64,3 +73,9 @@ async def process_without_shards(connection: AsyncConnection) -> str | None:
         return "a metadata service"
     caller: str | None = await connection.scalar(_FIND_WITHOUT_SHARDS)
     return caller
+
+
+async def may_hide_topics(connection: AsyncConnection) -> bool:
+    """Whether no broker or metadata service of release 0.5.0 or earlier runs, which would neglect the partitions of a hidden topic."""
+    listens = [OLDER_LISTEN, LISTEN_OF_0_4, LISTEN_OF_0_5]
+    return bool(await connection.scalar(_MAY_HIDE, {"listens": listens}))

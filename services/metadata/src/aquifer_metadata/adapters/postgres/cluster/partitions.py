@@ -26,6 +26,7 @@ from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
+from aquifer_metadata.adapters.postgres.cluster.bounds import raise_ends
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_groups
 from aquifer_metadata.adapters.postgres.cluster.rows import (
@@ -45,9 +46,11 @@ from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_h
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
-from aquifer_metadata.adapters.postgres.tables import topic, topic_partition
+from aquifer_metadata.adapters.postgres.hosted_topics import hosted_topic
+from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain import homes, leadership, placement
 from aquifer_metadata.domain.routing import Routing
+from aquifer_metadata.domain.trash import HiddenPartition
 
 _Request = TypeVar("_Request", bound=IsrChange | ReplicaReport | TopicPartition)
 
@@ -68,15 +71,14 @@ async def apply_transition(
     *,
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> None:
-    """Applies a rule to every partition that meets a condition, unless it is coordinated.
+    """Applies a rule to every partition that meets a condition on its own row, unless it is coordinated.
 
     `brokers_before` is needed if the transaction has changed a broker.
     """
     connection = changes.connection
-    of_topic = topic.c.topic_id == topic_partition.c.topic_id
-    affected = select(topic_partition.c.topic_id).join(topic, of_topic).where(condition)
+    affected = select(topic_partition.c.topic_id).where(condition)
     configs = await load_election_configs(
-        connection, topic.c.topic_id.in_(affected.correlate(None))
+        connection, hosted_topic.c.topic_id.in_(affected.correlate(None))
     )
     if not (replicated := [key for key in configs if not has_homes(configs[key])]):
         return
@@ -141,12 +143,16 @@ class SqlPartitionStore:
                     metadata={"brokerId": str(broker_id)},
                 )
             resumed: list[ResumedLog] = []
+            ends: list[ResumedLog] = []
 
             def reported(report: ReplicaReport, stored: StoredPartition) -> PartitionInfo:
                 before = stored.state
                 if stored.coordinated:
                     return homes.reported(before, broker_id, report)
                 after = leadership.reported(before, broker_id, report, live, unclean=stored.unclean)
+                is_leader = (before.leader, before.leader_epoch) == (broker_id, report.leader_epoch)
+                if stored.is_hidden and is_leader and report.log_end is not None:
+                    ends.append(ResumedLog(*stored.key, report.leader_epoch, report.log_end.offset))
                 has_recovered = before.leader_recovering and not after.leader_recovering
                 if has_recovered and report.resume_offset is not None:
                     resumed.append(
@@ -156,6 +162,7 @@ class SqlPartitionStore:
 
             loaded = await _by_id(changes.connection, reports)
             results = await _apply_each(changes, zip(reports, loaded, strict=True), reported)
+            await raise_ends(changes.connection, ends)
             await rewind_groups(changes.connection, resumed)
             changes.topic_ids.update(log.topic_id for log in resumed)  # their gaps may have changed
             outcomes = zip(loaded, results, strict=True)
@@ -303,7 +310,7 @@ async def _store(
 
 
 async def _by_id(
-    connection: AsyncConnection, requests: Sequence[IsrChange | ReplicaReport]
+    connection: AsyncConnection, requests: Sequence[IsrChange | ReplicaReport | HiddenPartition]
 ) -> list[StoredPartition | None]:
     keys = [(to_uuid(request.topic_id), request.partition) for request in requests]
     numbers = literal(list({number for _, number in keys}), ARRAY(Integer))
@@ -319,14 +326,18 @@ async def _by_id(
 async def _by_name(
     connection: AsyncConnection, names: Sequence[TopicPartition] | None
 ) -> dict[TopicPartition, StoredPartition]:
-    """Returns the named partitions that exist, or all partitions if `names` is None."""
-    conditions = (
-        [] if names is None else [names_one_of(topic.c.name, topic_partition.c.partition, names)]
-    )
-    return {
+    """Returns the named partitions that exist, or all that clients see if `names` is None."""
+    is_named: ColumnElement[bool] = ~hosted_topic.c.is_hidden
+    if names is not None:
+        is_named &= names_one_of(hosted_topic.c.name, topic_partition.c.partition, names)
+    found = {
         TopicPartition(topic=stored.topic, partition=stored.state.partition): stored
-        for stored in await load_partitions(connection, *conditions)
+        for stored in await load_partitions(connection, is_named)
     }
+    if hidden := [name for name in names or () if isinstance(name, HiddenPartition)]:
+        loaded = zip(hidden, await _by_id(connection, hidden), strict=True)
+        found |= {name: stored for name, stored in loaded if stored}
+    return found
 
 
 def _not_found(request: IsrChange | ReplicaReport | TopicPartition) -> AquiferError:

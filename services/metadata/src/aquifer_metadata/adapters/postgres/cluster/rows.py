@@ -33,6 +33,7 @@ from aquifer_core.config.topic import (
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import (
     ColumnElement,
+    FromClause,
     Integer,
     Row,
     Select,
@@ -40,6 +41,7 @@ from sqlalchemy import (
     Uuid,
     any_,
     cast,
+    false,
     func,
     literal,
     select,
@@ -51,6 +53,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.batched_update import update_of_rows
 from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, hosted_topic
 from aquifer_metadata.adapters.postgres.read_replica.guards import IS_READ_REPLICA
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
@@ -86,7 +89,7 @@ SELECT {_STATE_COLUMNS} FROM jsonb_populate_recordset(CAST(NULL AS topic_partiti
 """)
 
 # A linked topic has no log in the journal yet.
-_LINKED_IDS: Final = text(f"SELECT topic_id FROM topic WHERE configs ? '{LINKED}'").columns(
+_LINKED_IDS: Final = text(f"SELECT topic_id FROM {HOSTED} t WHERE configs ? '{LINKED}'").columns(
     topic.c.topic_id
 )
 IS_COORDINATED: Final = (
@@ -107,6 +110,7 @@ class StoredPartition(NamedTuple):
     diskless: bool
     coordinated: bool = False
     leader_based: bool = False
+    is_hidden: bool = False
 
 
 def to_uuid(value: KafkaUuid) -> uuid.UUID:
@@ -248,7 +252,23 @@ async def load_topics(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> tuple[TopicInfo, ...]:
     """Returns the topics that meet conditions on the topic table, with their partitions, sorted by name."""
-    topics = await load_bare_topics(connection, *conditions)
+    return await _with_partitions(connection, await load_bare_topics(connection, *conditions))
+
+
+async def load_hidden_topics(
+    connection: AsyncConnection, topic_ids: Iterable[uuid.UUID]
+) -> tuple[TopicInfo, ...]:
+    """Returns those of the topics that are hidden, with their partitions."""
+    is_named = has_id_of(hosted_topic.c.topic_id, topic_ids)
+    topics = await load_bare_topics(
+        connection, is_named, hosted_topic.c.is_hidden, among=hosted_topic
+    )
+    return await _with_partitions(connection, topics)
+
+
+async def _with_partitions(
+    connection: AsyncConnection, topics: Mapping[uuid.UUID, TopicInfo]
+) -> tuple[TopicInfo, ...]:
     partitions: dict[uuid.UUID, list[PartitionInfo]] = {}
     for step in _in_steps(topics):
         query = select(topic_partition).where(has_id_of(topic_partition.c.topic_id, step))
@@ -261,27 +281,29 @@ async def load_topics(
 
 
 async def load_bare_topics(
-    connection: AsyncConnection, *conditions: ColumnElement[bool]
+    connection: AsyncConnection, *conditions: ColumnElement[bool], among: FromClause = topic
 ) -> dict[uuid.UUID, TopicInfo]:
-    """Returns the topics that meet conditions on the topic table, without their partitions, by id in the order of names."""
-    query = select(topic.c.topic_id, topic.c.name, topic.c.configs).where(*conditions)
-    if not (rows := (await connection.execute(query.order_by(topic.c.name))).all()):
+    """Returns the topics that meet conditions on `among`, without their partitions, by id in the order of names."""
+    is_hidden = among.c.get("is_hidden", false())
+    query = select(among.c.topic_id, among.c.name, among.c.configs, is_hidden).where(*conditions)
+    if not (rows := (await connection.execute(query.order_by(among.c.name))).all()):
         return {}
     gaps: dict[uuid.UUID, list[Gap]] = defaultdict(list)
     recorded = (
-        select(offset_gap).join(topic, topic.c.topic_id == offset_gap.c.topic_id).where(*conditions)
+        select(offset_gap).join(among, among.c.topic_id == offset_gap.c.topic_id).where(*conditions)
     )
     for topic_id, *gap in await connection.execute(recorded.order_by(*offset_gap.primary_key)):
         gaps[topic_id].append(Gap(*gap))
 
     def convert(row: Sequence[Any]) -> tuple[uuid.UUID, TopicInfo]:
-        topic_id, name, configs = row
+        topic_id, name, configs, is_hidden = row
         return topic_id, TopicInfo(
             topic_id=from_uuid(topic_id),
             name=name,
             partitions=(),
             gaps=tuple(gaps.get(topic_id, ())),
             configs=configs,
+            is_hidden=is_hidden,
         )
 
     return dict(await TransactionSlices(connection).map(convert, rows))
@@ -335,25 +357,27 @@ async def _partition_pages(
 async def load_partitions(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
 ) -> list[StoredPartition]:
-    """Returns the partitions that meet conditions, sorted by topic id and number."""
+    """Returns the partitions that meet conditions, hidden ones too, sorted by topic id and number."""
     # After a database rebuild, a replica that has yet to register is not known to be dead.
     registered = set(await connection.scalars(select(broker.c.broker_id)))
     query = (
-        select(topic_partition, topic.c.name)
-        .join(topic, topic.c.topic_id == topic_partition.c.topic_id)
+        select(topic_partition, hosted_topic.c.name, hosted_topic.c.is_hidden)
+        .join(hosted_topic, hosted_topic.c.topic_id == topic_partition.c.topic_id)
         .where(*conditions)
     )
     states = [
-        (row[0], row[-1], partition_from_row(row))
+        (row[0], row.name, row.is_hidden, partition_from_row(row))
         async for rows in _partition_pages(connection, query)
         for row in rows
     ]
     # Read once per topic: joined to the partitions, large configs would be unpacked for each of them.
     topics = await load_election_configs(
-        connection, has_id_of(topic.c.topic_id, {topic_id for topic_id, _, _ in states})
+        connection, has_id_of(hosted_topic.c.topic_id, {topic_id for topic_id, *_ in states})
     )
 
-    def stored(topic_id: uuid.UUID, name: str, state: PartitionInfo) -> StoredPartition:
+    def stored(
+        topic_id: uuid.UUID, name: str, is_hidden: bool, state: PartitionInfo
+    ) -> StoredPartition:
         configs = topics[topic_id]
         is_diskless = may_have_placeholders(configs)
         return StoredPartition(
@@ -362,10 +386,12 @@ async def load_partitions(
             state,
             is_true(configs, UNCLEAN_ELECTION)
             and registered.issuperset(state.replicas)
-            and not is_diskless,
+            # Nobody waits for a hidden partition, so no record is given up for it.
+            and not (is_diskless or is_hidden),
             is_diskless,
             has_homes(configs),
             diskless_mode(configs) == "leader",
+            is_hidden,
         )
 
     present = (found for found in states if found[0] in topics)
@@ -387,8 +413,8 @@ async def load_election_configs(
 async def load_some_configs(
     connection: AsyncConnection, keys: Sequence[str], condition: ColumnElement[bool]
 ) -> dict[uuid.UUID, dict[str, str]]:
-    """Returns the values of some config keys by topic id, for the topics that meet a condition. Unset keys are left out."""
-    query = select(topic.c.topic_id, *(topic.c.configs[key].astext for key in keys))
+    """Returns the values of some config keys by topic id, for the topics that meet a condition on `hosted_topic`. Unset keys are left out."""
+    query = select(hosted_topic.c.topic_id, *(hosted_topic.c.configs[key].astext for key in keys))
 
     def convert(row: Sequence[Any]) -> tuple[uuid.UUID, dict[str, str]]:
         topic_id, *values = row

@@ -31,7 +31,8 @@ WITH opened AS (
   WHERE topic_id = :topic_id AND delete_state = {_FINISHED}
   RETURNING topic_id, partition, version),
 offsets AS (
-  DELETE FROM remote_log_epoch h USING opened o WHERE h.topic_id = o.topic_id AND h.partition = o.partition)
+  DELETE FROM remote_log_epoch h USING opened o WHERE h.topic_id = o.topic_id AND h.partition = o.partition),
+kept AS (DELETE FROM kept_start k USING opened o WHERE k.topic_id = o.topic_id AND k.partition = o.partition)
 INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, event_timestamp_ms, reason, trace_id)
 SELECT topic_id, partition, version, :now_ms, :now_ms, 'tiering enabled again', :trace_id FROM opened
 """)

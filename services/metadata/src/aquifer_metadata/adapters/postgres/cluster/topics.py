@@ -31,7 +31,7 @@ from aquifer_core.errors import (
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.ports import Clock
 from aquifer_core.text.escaping import shortened
-from sqlalchemy import delete, exists, select, update
+from sqlalchemy import exists, select, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -58,25 +58,18 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
+from aquifer_metadata.adapters.postgres.hosted_topics import hosted_topic
 from aquifer_metadata.adapters.postgres.journal.coordinators import require_coordinator
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
-from aquifer_metadata.adapters.postgres.journal.release import keep_leader_epochs
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
-from aquifer_metadata.adapters.postgres.remote_log.deletions import (
-    date_finished_deletions,
-    mark_topic,
-)
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import (
     cluster,
-    group_offset,
-    partition_bounds,
     remote_log_partition,
     remote_log_segment,
-    share_state,
     topic,
-    topic_partition,
 )
+from aquifer_metadata.adapters.postgres.trash import restoring
 from aquifer_metadata.domain import placement
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 from aquifer_metadata.domain.cluster import TopicResults
@@ -109,6 +102,11 @@ class _Creation:
     async def flush(self) -> None:
         await insert_topics(self.changes, self.unwritten)
         self.unwritten.clear()
+
+    async def check(self, configs: Mapping[str, str]) -> None:
+        self.defaults.check(configs)
+        check_protected_configs({}, configs)
+        await check_may_compact(self.changes.connection, configs, {})
 
 
 class SqlTopicStore:
@@ -192,7 +190,9 @@ class SqlTopicStore:
         name_of = {row.topic_id: row.name for row in rows}
         id_of = {name: topic_id for topic_id, name in name_of.items()}
         keys = (STATE_CONFIG, REMOTE_STORAGE_ENABLE, TRASH_ENABLE)
-        configs = await load_some_configs(connection, keys, named)
+        configs = await load_some_configs(
+            connection, keys, has_id_of(hosted_topic.c.topic_id, name_of)
+        )
         gone: dict[uuid.UUID, str] = {}
 
         def deleted(topic_id: uuid.UUID | None, name: str, asked: KafkaUuid | None) -> TopicResult:
@@ -206,10 +206,8 @@ class SqlTopicStore:
 
         results = [deleted(id_of.get(name), name, None) for name in names]
         results += [deleted(to_uuid(topic_id), "", topic_id) for topic_id in topic_ids]
-        tiered = {topic_id for topic_id in gone if REMOTE_STORAGE_ENABLE in configs[topic_id]}
-        final = await self._keep(connection, gone, configs)
-        await self._remove(changes, gone, tiered)
-        await deleted_topics.make_due(connection, final)
+        if gone:
+            await self._remove(changes, gone, configs)
         return results
 
     async def add_partitions(
@@ -255,149 +253,115 @@ class SqlTopicStore:
 
     async def _created(self, creation: _Creation, new: NewTopic) -> TopicResult:
         connection = creation.changes.connection
-        given = new
         try:
             check_topic_name(new.name)
-            if new.topic_id is None and collision_name(new.name) not in creation.taken:
-                new = await creation.factory.with_default_mode(connection, new)
-            kept = await deleted_topics.find_kept(connection, new)
-            if kept is None:
-                new = await known_topics.with_tiering(connection, new)
-                new = replace(new, configs=configs_to_store(new.configs))
-            else:
-                new = kept.completing(new, await creation.factory.brokers(connection))
-            creation.defaults.check(new.configs)
-            check_protected_configs({}, new.configs)
-            await check_may_compact(connection, new.configs, {})
-            if (recovered := await _find_recovered(connection, new)) is not None:
-                return await _configure_recovered(creation, recovered, given)
-            _refuse_existing(creation.taken, new.name)
-            check_new_name(new)
-            partitions = await creation.factory.of_new(connection, new)
-            new = await creation.factory.with_declared_factor(connection, new)
-            if kept is not None:
-                partitions = await _of_kept(creation, kept, given, new, partitions)
-            elif new.topic_id is not None:
-                partitions = await known_topics.attached(connection, new, partitions)
-                if not is_coordinated(new.configs):
-                    partitions = await known_topics.above_deleted(connection, partitions)
-            elif is_coordinated(new.configs):
-                await require_coordinator(connection)
-            await creation.space.take(new.configs, {})
+            if new.topic_id and (
+                kept := await restoring.find_kept(connection, to_uuid(new.topic_id))
+            ):
+                return await self._restored(creation, kept, new)
+            return await self._made(creation, new)
         except AquiferError as error:
             return TopicResult.failed(new.name, error, _existing_id(error))
+
+    async def _made(self, creation: _Creation, given: NewTopic) -> TopicResult:
+        connection, new = creation.changes.connection, given
+        if new.topic_id is None and collision_name(new.name) not in creation.taken:
+            new = await creation.factory.with_default_mode(connection, new)
+        new = await known_topics.with_tiering(connection, new)
+        new = replace(new, configs=configs_to_store(new.configs))
+        await creation.check(new.configs)
+        if (recovered := await _find_recovered(connection, new)) is not None:
+            return await _configure_recovered(creation, recovered, given)
+        _refuse_existing(creation.taken, new.name)
+        check_new_name(new)
+        partitions = await creation.factory.of_new(connection, new)
+        new = await creation.factory.with_declared_factor(connection, new)
+        if new.topic_id is not None:
+            partitions = await known_topics.attached(connection, new, partitions)
+            if not is_coordinated(new.configs):
+                partitions = await known_topics.above_deleted(connection, partitions)
+        elif is_coordinated(new.configs):
+            await require_coordinator(connection)
+        await creation.space.take(new.configs, {})
         made = TopicInfo(
             topic_id=KafkaUuid.ZERO
             if creation.validate_only
             else new.topic_id or KafkaUuid.random(),
             name=new.name,
             partitions=partitions,
-            configs=dict(new.configs) if kept else await _initial_configs(connection, new),
+            configs=await _initial_configs(connection, new),
         )
         if not creation.validate_only:
             creation.taken[collision_name(made.name)] = made.name, made.topic_id
             creation.unwritten.append(made)
-            await self._claim_given_id(creation, new, kept)
+            if new.topic_id is not None:
+                creation.given_ids.append(to_uuid(new.topic_id))
+                await known_topics.take_deletion_back(
+                    connection, new.topic_id, now_ms=self._clock.now_ms(), trace_id=self._trace_id()
+                )
         return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
 
-    async def _claim_given_id(
-        self, creation: _Creation, new: NewTopic, kept: deleted_topics.KeptTopic | None
-    ) -> None:
-        """Records the id that a request has named, if any, and takes back the deletion of its topic."""
-        if new.topic_id is None:
-            return
-        connection, topic_id = creation.changes.connection, to_uuid(new.topic_id)
-        if kept is None:
-            creation.given_ids.append(topic_id)
-        else:
-            await deleted_topics.restore_starts(connection, topic_id)
-        if kept is None or kept.is_tiered:
-            await known_topics.take_deletion_back(
-                connection, new.topic_id, now_ms=self._clock.now_ms(), trace_id=self._trace_id()
+    async def _restored(
+        self, creation: _Creation, kept: restoring.KeptTopic, given: NewTopic
+    ) -> TopicResult:
+        """Takes a topic out of the trash, with the request's settings and further partitions. All checks precede the first write."""
+        changes, factory = creation.changes, creation.factory
+        connection = changes.connection
+        if kept.name != given.name:
+            raise InvalidRequestError(
+                f"topic id {given.topic_id} belongs to the deleted topic {kept.name!r}, which returns only under that name",
+                reason=ErrorReason.INVALID_TOPIC,
+                metadata={"topic": given.name},
             )
-        elif await known_topics.has_segments(connection, topic_id):
-            # The topic gave up its segments when tiering was disabled, which a rebuild may have forgotten.
-            await mark_topic(
-                connection,
-                topic_id,
-                new.name,
-                tiered=False,
-                now_ms=self._clock.now_ms(),
-                trace_id=self._trace_id(),
-                reason="tiering disabled",
-            )
-        if kept is not None:
-            had_logs = await known_topics.has_logs(connection, topic_id)
-            await creation.flush()
-            await deleted_topics.take_back(connection, topic_id, had_logs=had_logs)
-
-    async def _keep(
-        self,
-        connection: AsyncConnection,
-        names: Mapping[uuid.UUID, str],
-        configs: Mapping[uuid.UUID, Mapping[str, str]],
-    ) -> set[uuid.UUID]:
-        """Puts topics that are about to be deleted in the trash. Returns those that opt out of it."""
-        by_default = await connection.scalar(select(cluster.c.trash_by_default))
-        if not (grace_ms := self._trash.cluster_grace_ms(by_default=bool(by_default))):
-            return set()
-        final = {
-            topic_id
-            for topic_id, name in names.items()
-            if self._trash.has_opted_out(name, configs[topic_id])
-        }
-        await deleted_topics.keep(
-            connection, names.keys() - final, now_ms=self._clock.now_ms(), grace_ms=grace_ms
+        new = replace(given, configs=kept.configs_for(given))
+        await creation.check(new.configs)
+        _refuse_existing(creation.taken, new.name)
+        check_new_name(new)
+        partitions = await restoring.partitions_of(connection, kept, factory)
+        kept.check_partitions(given, partitions)
+        if is_coordinated(new.configs) and given.replication_factor != -1:
+            placement.check_unused_factor(given.replication_factor)
+        new = await factory.with_declared_factor(connection, new)
+        made = TopicInfo(
+            topic_id=KafkaUuid.ZERO, name=new.name, partitions=partitions, configs=dict(new.configs)
         )
-        return final
+        added: tuple[PartitionInfo, ...] = ()
+        if (count := len(given.assignments) or given.num_partitions) > len(partitions):
+            further = {n: given.assignments[n] for n in given.assignments if n >= len(partitions)}
+            more = NewPartitions(name=new.name, total_count=count, assignments=further)
+            added = await factory.of_grown(connection, made, more)
+        await creation.space.take(new.configs, {})
+        if not creation.validate_only:
+            if kept.saved:
+                now_ms, trace_id = self._clock.now_ms(), self._trace_id()
+                await restoring.hide(changes, kept, partitions, now_ms=now_ms, trace_id=trace_id)
+            made = await restoring.reveal(changes, kept, new.configs)
+            await _insert_added(changes, made, added)
+            creation.taken[collision_name(made.name)] = made.name, made.topic_id
+        made = replace(made, partitions=made.partitions + added)
+        return TopicResult(name=new.name, topic_id=made.topic_id, topic=made)
 
     async def _remove(
-        self, changes: ClusterTransaction, names: Mapping[uuid.UUID, str], tiered: set[uuid.UUID]
+        self,
+        changes: ClusterTransaction,
+        names: Mapping[uuid.UUID, str],
+        configs: Mapping[uuid.UUID, Mapping[str, str]],
     ) -> None:
-        """Deletes topics, given as names by id, and marks their remote partitions."""
-        if not names:
-            return
-        connection, remote_id = changes.connection, remote_log_partition.c.topic_id
-        remote = await connection.scalars(
-            select(remote_id).where(has_id_of(remote_id, names)).distinct()
+        """Deletes topics, given as names by id. Those with a trash go there."""
+        connection, now_ms = changes.connection, self._clock.now_ms()
+        by_default = await connection.scalar(select(cluster.c.trash_by_default))
+        rules = self._trash.rules(by_default=bool(by_default))
+        kept = {key for key, name in names.items() if rules.grace_ms_of(name, configs[key])}
+        is_hidden = bool(kept) and await deleted_topics.keep(
+            connection, kept, now_ms=now_ms, grace_ms=rules.grace_ms
         )
-        marked = sorted(tiered.union(remote))
-        for topic_id in marked:
-            await mark_topic(
-                connection,
-                topic_id,
-                names[topic_id],
-                tiered=topic_id in tiered,
-                now_ms=self._clock.now_ms(),
-                trace_id=self._trace_id(),
-            )
-        await date_finished_deletions(connection, marked, now_ms=self._clock.now_ms())
-        await keep_leader_epochs(connection, tiered)
-        await known_topics.note_deleted(connection, names)
-        for table in (partition_bounds, topic_partition, topic):
-            await connection.execute(delete(table).where(has_id_of(table.c.topic_id, names)))
-        await connection.execute(
-            delete(group_offset).where(has_text_of(group_offset.c.topic, names.values()))
+        unhosted = {key: names[key] for key in names if not (is_hidden and key in kept)}
+        tiered = {key for key in unhosted if REMOTE_STORAGE_ENABLE in configs[key]}
+        await deleted_topics.remove_partitions(
+            changes, unhosted, tiered, now_ms=now_ms, trace_id=self._trace_id()
         )
-        await connection.execute(
-            delete(share_state).where(has_id_of(share_state.c.topic_id, names))
-        )
-        changes.deleted_topic_ids.update(names)
-
-
-async def _of_kept(
-    creation: _Creation,
-    kept: deleted_topics.KeptTopic,
-    given: NewTopic,
-    new: NewTopic,
-    partitions: Sequence[PartitionInfo],
-) -> tuple[PartitionInfo, ...]:
-    """Returns the partitions of a topic that is restored from the trash. `given` is the request, and `new` its completed form."""
-    connection = creation.changes.connection
-    kept.check_request(given, new)
-    if kept.is_tiered:
-        partitions = await known_topics.attached(connection, new, partitions)
-    return kept.placed(partitions, await creation.factory.brokers(connection))
+        await deleted_topics.remove_names(changes, names)
+        await deleted_topics.make_due(connection, names.keys() - kept if rules.grace_ms else ())
 
 
 async def _configure_recovered(
@@ -476,14 +440,19 @@ async def _grown(
     if may_repeat and not is_coordinated(existing.configs):
         added = await known_topics.above_deleted(changes.connection, added)
     if not validate_only:
-        await insert_partitions(changes.connection, [(topic_id, partition) for partition in added])
-        if is_coordinated(existing.configs):
-            await start_logs(
-                changes.connection, [(topic_id, partition.partition) for partition in added]
-            )
-        changes.topic_ids.add(topic_id)
+        await _insert_added(changes, existing, added)
     grown = replace(existing, partitions=existing.partitions + added)
     return TopicResult(name=new.name, topic_id=existing.topic_id, topic=grown)
+
+
+async def _insert_added(
+    changes: ClusterTransaction, existing: TopicInfo, added: Sequence[PartitionInfo]
+) -> None:
+    topic_id = to_uuid(existing.topic_id)
+    await insert_partitions(changes.connection, [(topic_id, partition) for partition in added])
+    if is_coordinated(existing.configs):
+        await start_logs(changes.connection, [(topic_id, each.partition) for each in added])
+    changes.topic_ids.add(topic_id)
 
 
 async def _find_recovered(connection: AsyncConnection, new: NewTopic) -> TopicInfo | None:

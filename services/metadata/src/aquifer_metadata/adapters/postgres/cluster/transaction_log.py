@@ -64,16 +64,33 @@ ON CONFLICT (transactional_id, group_id, topic_id, partition) DO UPDATE SET "off
 _COUNT_PENDING: Final = select(func.count()).where(
     pending_group_offset.c.transactional_id == bindparam("id")
 )
-# The join drops the offsets of topics that were deleted during the transaction.
-_RESOLVE: Final = text("""
-WITH pending AS (DELETE FROM pending_group_offset WHERE transactional_id = :id RETURNING *)
+_COMMIT: Final = """
 INSERT INTO group_offset (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id)
 SELECT group_id, name, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id
 FROM pending JOIN topic USING (topic_id) WHERE :committed ORDER BY group_id, name COLLATE "C", partition
 ON CONFLICT (group_id, topic, partition) DO UPDATE SET "offset" = excluded."offset",
   leader_epoch = excluded.leader_epoch, metadata = excluded.metadata, commit_timestamp_ms = excluded.commit_timestamp_ms,
   retention_ms = NULL, topic_id = excluded.topic_id
+"""
+# It returns the committed offsets of topics that were deleted during the transaction.
+_RESOLVE: Final = text(f"""
+WITH pending AS (DELETE FROM pending_group_offset WHERE transactional_id = :id RETURNING *), committed AS ({_COMMIT})
+SELECT CAST(jsonb_agg(pending) AS text) FROM pending WHERE :committed AND NOT EXISTS (SELECT FROM topic WHERE topic_id = pending.topic_id)
 """).bindparams(bindparam("id", type_=ClientText))
+_LEFT: Final = "WITH pending AS (SELECT * FROM jsonb_populate_recordset(NULL::pending_group_offset, CAST(:left AS jsonb)))"
+# The second statement covers a topic that has been restored meanwhile.
+_RESOLVE_LEFT: Final = (
+    text(f"""{_LEFT}
+UPDATE deleted_topic d SET group_offsets = (
+  SELECT jsonb_agg(saved) FROM (
+    SELECT DISTINCT ON (saved -> 'group_id', saved -> 'partition') saved FROM (
+      SELECT to_jsonb(p) - 'transactional_id' || jsonb_build_object('topic', d.name), 0 FROM pending p WHERE p.topic_id = d.topic_id
+      UNION ALL SELECT jsonb_array_elements(d.group_offsets), 1) both_kinds (saved, age)
+    ORDER BY saved -> 'group_id', saved -> 'partition', age) latest)
+WHERE topic_id IN (SELECT topic_id FROM pending)
+"""),
+    text(f"{_LEFT} {_COMMIT}"),
+)
 
 
 class SqlTransactionLog:
@@ -120,7 +137,9 @@ class SqlTransactionLog:
             if version is not None and resolves_offsets:
                 # A separate statement sees the offsets whose row lock the update waited for.
                 committed = transaction.phase is TransactionPhase.PREPARE_COMMIT
-                await connection.execute(_RESOLVE, {"id": key, "committed": committed})
+                if left := await connection.scalar(_RESOLVE, {"id": key, "committed": committed}):
+                    for statement in _RESOLVE_LEFT:
+                        await connection.execute(statement, {"left": left, "committed": True})
             return version
 
         if resolves_offsets or not expected:

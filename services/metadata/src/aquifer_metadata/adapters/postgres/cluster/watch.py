@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
+from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.ports import Clock
@@ -21,13 +22,16 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.tables import broker_config, cluster
+from aquifer_metadata.domain.trash import TrashPolicy
 
 T = TypeVar("T")
 
 _MAX_WATCHERS_PER_READ: Final = 10_000
 _KEPT_DELTAS: Final = 64
 _KEPT_S: Final = 15.0
-_HEAD: Final = DriverStatement(f"SELECT version, concat(cluster_id, {SERVER_RUN}) FROM cluster")
+_HEAD: Final = DriverStatement(
+    f"SELECT version, concat(cluster_id, {SERVER_RUN}), trash_by_default FROM cluster"
+)
 
 
 class _Position(NamedTuple):
@@ -75,7 +79,10 @@ class SqlClusterWatch:
         *,
         poll_s: float = 0.2,
         heartbeat_s: float = 5.0,
+        trash: TrashPolicy | None = None,
     ) -> None:
+        self._trash = trash or TrashPolicy()
+        self._trash_rules: TrashRules | None = None
         self._database = database
         self._signal = signal
         self._clock = clock
@@ -110,7 +117,7 @@ class SqlClusterWatch:
                     last_sent_s = self._clock.monotonic_s()
                     continue
                 if self._clock.monotonic_s() - last_sent_s >= self._heartbeat_s:
-                    yield ClusterUpdate(version=version)
+                    yield ClusterUpdate(version=version, trash=self._trash_rules)
                     last_sent_s = self._clock.monotonic_s()
                 # All watchers poll at the same moments, so that one statement serves them.
                 await subscription.wait(self._poll_s - self._clock.monotonic_s() % self._poll_s)
@@ -126,7 +133,8 @@ class SqlClusterWatch:
         # All watchers wait for this read, and the signs of life that they get keep them from starting again.
         async with self._database.deadline(statements=1):
             rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
-        version, server = rows[0] if rows else (0, "")
+        version, server, has_trash = rows[0] if rows else (0, "", False)
+        self._trash_rules = self._trash.rules(by_default=has_trash)
         origin = server, self._database.connections_opened
         is_continued = origin == self._origin and version >= self._version
         recent = list(self._kept.items())[-_KEPT_DELTAS:] if is_continued else []
@@ -157,7 +165,7 @@ class SqlClusterWatch:
                         connection, version, head, accepts_partial=accepts_partial
                     )
                 ):
-                    loaded[position] = _completed(delta, head)
+                    loaded[position] = _completed(delta, head, self._trash)
             return loaded
 
         if missing:
@@ -170,6 +178,7 @@ class SqlClusterWatch:
     async def _load_snapshot(self, connection: AsyncConnection) -> ClusterUpdate:
         head = (await connection.execute(select(cluster))).one_or_none()
         configs = await connection.execute(select(broker_config))
+        topics = await self._image.load(connection)
         loaded = ClusterUpdate(
             version=head.version if head else 0,
             is_snapshot=True,
@@ -177,20 +186,23 @@ class SqlClusterWatch:
             removed_broker_epoch=head.removed_broker_epoch if head else 0,
             broker_configs={row.name: row.configs for row in configs},
             brokers=await load_brokers(connection),
-            topics=await self._image.load(connection),
+            topics=topics.existing,
+            hidden_topics=topics.hidden,
         )
-        loaded = _completed(loaded, head) if head else loaded
+        loaded = _completed(loaded, head, self._trash) if head else loaded
         # The same object is not encoded again.
-        if loaded.topics is not self._snapshot.topics or loaded != self._snapshot:
+        known = self._snapshot
+        if loaded.topics is not known.topics or (loaded, loaded.trash) != (known, known.trash):
             self._snapshot = loaded
         return self._snapshot
 
 
-def _completed(update: ClusterUpdate, head: Row[Any]) -> ClusterUpdate:
+def _completed(update: ClusterUpdate, head: Row[Any], trash: TrashPolicy) -> ClusterUpdate:
     """Adds what every update carries from the row of `cluster`."""
     return replace(
         update,
         wal_epoch=head.wal_epoch,
         wal_floor=head.wal_floor,
         defaults=tuple(ClusterDefault(**default) for default in head.defaults),
+        trash=trash.rules(by_default=head.trash_by_default),
     )

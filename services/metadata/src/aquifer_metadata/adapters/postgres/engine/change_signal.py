@@ -33,6 +33,8 @@ OLDER_LISTEN = f'LISTEN "{_CHANNEL}"'
 """The query by which `pg_stat_activity` reveals a service of release 0.3.0 or earlier, which does not know rewritten segments."""
 LISTEN_OF_0_4 = f"{OLDER_LISTEN} -- rewrites"
 """The same for release 0.4.0."""
+LISTEN_OF_0_5 = f"{OLDER_LISTEN} -- 0.5.0"
+"""The same for release 0.5.0."""
 _MAX_PAYLOAD_BYTES = 7900
 _ANY = "*"
 
@@ -144,7 +146,7 @@ class ChangeSignal:
                 logger.info("transaction_pooling", changes_of_other_replicas="polled")
                 await connection.close()
                 await asyncio.Event().wait()
-            await connection.execute(sql.SQL("LISTEN {} -- 0.5.0").format(sql.Identifier(_CHANNEL)))
+            await connection.execute(sql.SQL("LISTEN {} -- 0.6.0").format(sql.Identifier(_CHANNEL)))
             # Notifications sent while disconnected are lost.
             self._wake([_ANY])
             async for notification in connection.notifies():

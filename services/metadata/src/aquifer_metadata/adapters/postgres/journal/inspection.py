@@ -20,9 +20,10 @@ from sqlalchemy import Row, text
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.journal.coordinators import describe_coordinators
 from aquifer_metadata.adapters.postgres.wal.catalog import NOW_MS, pin_reason
-from aquifer_metadata.adapters.postgres.wal.guards import TOPIC_PAUSED
+from aquifer_metadata.adapters.postgres.wal.guards import KEEPS_WAL_FILES
 from aquifer_metadata.domain.wal import Coordinators, EpochPins
 
 _PAGE_BYTES: Final = 1 << 20
@@ -54,7 +55,7 @@ SELECT topic_id, partition, array_agg(ARRAY[first_wal_epoch, last_wal_epoch]) AS
 WHERE CAST(:topic_id AS uuid) IS NULL OR topic_id = :topic_id GROUP BY topic_id, partition
 """)
 _STATES: Final = text(f"""
-SELECT topic_id, partition, coalesce(t.name, r.topic, '') AS topic, tp.leader, r.delete_state, {TOPIC_PAUSED} AS paused,
+SELECT topic_id, partition, coalesce(t.name, r.topic, '') AS topic, tp.leader, r.delete_state, {KEEPS_WAL_FILES} AS paused,
   k.epoch > (SELECT wal_floor FROM cluster) AS recent, greatest({NOW_MS} - k.epoch, 0) AS oldest_age_ms,
   l.shard IS NOT NULL AS has_log, s.lease_expires_at > clock_timestamp() AS has_owner,
   EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = k.topic_id) AS is_in_trash
@@ -62,7 +63,7 @@ FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:epochs
 LEFT JOIN coordinated_log l USING (topic_id, partition)
 LEFT JOIN topic_partition tp USING (topic_id, partition)
 LEFT JOIN remote_log_partition r USING (topic_id, partition)
-LEFT JOIN topic t USING (topic_id)
+LEFT JOIN {HOSTED} t USING (topic_id)
 LEFT JOIN journal_shard s ON s.shard = l.shard
 ORDER BY 3, topic_id, partition
 """)

@@ -13,7 +13,8 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.sweeps import Sweeps
-from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KEEPS_WAL_FILES
 
 _BATCH_ROWS: Final = 1_000
 _MARKED: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)
@@ -21,10 +22,10 @@ _MARKED: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)
 # A deletion that is only marked can still be undone.
 _OF_DELETED_TOPIC: Final = f"""
 JOIN remote_log_partition r USING (topic_id, partition)
-WHERE r.delete_state > {_MARKED} AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = x.topic_id)"""
+WHERE r.delete_state > {_MARKED} AND NOT EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = x.topic_id)"""
 _RELEASED: Final = f"""
-JOIN coordinated_log l USING (topic_id, partition) JOIN topic t USING (topic_id)
-WHERE x.end_offset <= l.released_offset AND NOT {TOPIC_PAUSED}"""
+JOIN coordinated_log l USING (topic_id, partition) JOIN {HOSTED} t USING (topic_id)
+WHERE x.end_offset <= l.released_offset AND NOT {KEEPS_WAL_FILES}"""
 
 
 def _delete_some(table: str, condition: str) -> str:
@@ -52,7 +53,7 @@ UNION SELECT topic_id FROM remote_log_partition
 WHERE delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_FINISHED:d} AND delete_event_timestamp_ms >= :since_ms
 """)
 _PAUSED: Final = text(
-    f"SELECT topic_id FROM topic t WHERE configs ? '{EXPIRATION_PAUSED}' AND {TOPIC_PAUSED}"
+    f"SELECT topic_id FROM topic t WHERE configs ? '{EXPIRATION_PAUSED}' AND {KEEPS_WAL_FILES}"
 )
 _HAS_JOURNAL: Final = text("SELECT EXISTS (SELECT FROM journal_shard)")
 _IS_UNDOABLE: Final = text(f"""

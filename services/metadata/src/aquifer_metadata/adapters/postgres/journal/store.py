@@ -48,7 +48,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     coordinated_log,
     journal_shard,
 )
-from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KEEPS_WAL_FILES
 
 T = TypeVar("T", Chunk, StoredLog)
 
@@ -176,7 +176,7 @@ WITH saved AS (
   RETURNING l.topic_id, l.partition, l.released_offset)
 DELETE FROM coordinated_chunk c USING saved
 WHERE (c.topic_id, c.partition) = (saved.topic_id, saved.partition) AND c.end_offset <= released_offset
-  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = c.topic_id AND {TOPIC_PAUSED})
+  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = c.topic_id AND {KEEPS_WAL_FILES})
 RETURNING NULL
 """
 _SAVE_LOGS: Final = DriverStatement(_SAVE.format("n.producers", "now()"))

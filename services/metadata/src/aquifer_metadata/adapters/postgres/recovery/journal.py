@@ -20,12 +20,12 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
+from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_saved_groups
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_shards
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import StoredDecision
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
-from aquifer_metadata.adapters.postgres.recovery.trash import rewind_kept_groups
 from aquifer_metadata.domain.recovery.ports import JournalPart, KnownLog
 
 _SHARD: Final = tables.journal_shard.c
@@ -160,7 +160,13 @@ async def _store_logs(connection: AsyncConnection, part: JournalPart) -> None:
     if partitions:
         await connection.execute(_NAME_PARTITION, partitions)
         await connection.execute(_REWIND, partitions)
-        await rewind_kept_groups(connection, partitions)
+        moved = [
+            ResumedLog(row["topic_id"], row["partition"], -1, row["offset"])
+            for row in partitions
+            if row["offset"] is not None
+        ]
+        if moved:
+            await rewind_saved_groups(connection, moved)
     if continued:
         await connection.execute(_CONTINUE_PRODUCERS, continued)
 

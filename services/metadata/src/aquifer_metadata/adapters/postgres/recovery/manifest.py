@@ -24,6 +24,8 @@ from sqlalchemy import Executable, Table, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import saved_partitions
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, IS_HIDDEN
 from aquifer_metadata.adapters.postgres.recovery.decisions import (
     StoredDecision,
     recovered_decisions,
@@ -63,6 +65,12 @@ class _Gap(BaseModel):
     @property
     def gap(self) -> Gap:
         return Gap(self.partition, self.start_offset, self.end_offset, self.accepted)
+
+
+class _KeptStart(BaseModel):
+    topic_id: uuid.UUID
+    partition: int
+    start_offset: int
 
 
 class _Bounds(BaseModel):
@@ -203,6 +211,7 @@ class ClusterManifest(_Header):
     defaults: dict[str, str] = {}
     gaps: list[_Gap] = []
     bounds: list[_Bounds] = []
+    kept_starts: list[_KeptStart] = []
     decisions: list[StoredDecision] = []
 
     @property
@@ -225,9 +234,10 @@ COPIED_TABLES: Final[Mapping[str, Table]] = {
 }
 """Manifest fields that hold the rows of a table. A restore replaces the table's contents."""
 
-_LIVE_BROKERS: Final = (
-    f"SELECT broker_id FROM broker WHERE alive AND '{STATELESS_FEATURE}' <> ALL (features)"
-)
+_HAS_REPLICAS: Final = f"trim(configs ->> '{DISKLESS_MODE}') IS DISTINCT FROM 'coordinator'"
+# Those that are alive, or have a replica of a hidden topic.
+_BROKERS: Final = f"""SELECT broker_id FROM broker WHERE alive AND '{STATELESS_FEATURE}' <> ALL (features)
+  UNION SELECT unnest(replicas) FROM topic_partition JOIN deleted_topic USING (topic_id) WHERE {_HAS_REPLICAS}"""
 _DEFAULTS: Final = "SELECT coalesce(jsonb_object_agg(each ->> 'key', each -> 'value'), '{}') FROM jsonb_array_elements(defaults) each"
 # Remote partitions without a leader or a deletion were added by a rebuild, and may belong to this cluster.
 EXCLUDED: Final = text("""
@@ -238,14 +248,13 @@ UNION SELECT unnest(excluded_topic_ids) FROM cluster_recovery
 EXCEPT SELECT topic_id FROM topic ORDER BY 1
 """)
 HEADER: Final = text(f"""
-SELECT cluster_id, version, version - idle_versions AS revision, next_producer_id, forgotten_ms, ARRAY({_LIVE_BROKERS}) AS brokers,
+SELECT cluster_id, version, version - idle_versions AS revision, next_producer_id, forgotten_ms, ARRAY({_BROKERS}) AS brokers,
   ({_DEFAULTS}) AS defaults FROM cluster, producer_id_block
 """)
 _CLUSTER: Final = text(f"""
 SELECT cluster_id, version, next_producer_id, forgotten_ms,
-  ARRAY({_LIVE_BROKERS}
-        UNION SELECT unnest(replicas) FROM topic_partition JOIN topic USING (topic_id)
-          WHERE trim(configs ->> '{DISKLESS_MODE}') IS DISTINCT FROM 'coordinator' ORDER BY 1) AS brokers,
+  ARRAY({_BROKERS}
+        UNION SELECT unnest(replicas) FROM topic_partition JOIN topic USING (topic_id) WHERE {_HAS_REPLICAS} ORDER BY 1) AS brokers,
   ({_DEFAULTS}) AS defaults, ARRAY({EXCLUDED.text}) AS excluded_topic_ids
 FROM cluster, producer_id_block
 """)
@@ -270,9 +279,22 @@ SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS
 FROM partition_bounds b LEFT JOIN coordinated_log l USING (topic_id, partition)
 WHERE (b.start_offset > 0 OR b.end_offset > 0 OR b.losses <> '[]') AND {{condition}} ORDER BY topic_id, partition
 """
+# A hidden topic's ISRs can change after the export.
+_DELETED: Final = f"""
+SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {saved_partitions("CAST(ARRAY[] AS int[])")} ELSE partitions END AS partitions,
+  group_offsets, share_states, deleted_ms, kept_until_ms, restored_from
+FROM deleted_topic t WHERE {{condition}} ORDER BY topic_id
+"""
+# Without their steps, so a rebuild restarts the grace period of the records above them.
+_KEPT_STARTS: Final = f"""
+SELECT topic_id, partition, start_offset FROM kept_start JOIN {HOSTED} t USING (topic_id)
+WHERE start_offset > 0 AND {{condition}} ORDER BY topic_id, partition
+"""
 _IS_NAMED: Final = "topic_id = ANY(CAST(:topic_ids AS uuid[]))"
 SOME_TOPICS: Final = text(_TOPICS.format(condition=_IS_NAMED))
 SOME_BOUNDS: Final = text(_BOUNDS.format(condition=_IS_NAMED))
+SOME_KEPT_STARTS: Final = text(_KEPT_STARTS.format(condition=_IS_NAMED))
+SOME_DELETED: Final = text(_DELETED.format(condition=_IS_NAMED))
 
 
 async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
@@ -286,12 +308,18 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
         return fetched
 
     (fields,) = await rows(_CLUSTER)
-    for name, query in (("topics", _TOPICS), ("bounds", _BOUNDS)):
+    for name, query in (
+        ("topics", _TOPICS),
+        ("bounds", _BOUNDS),
+        ("deleted_topics", _DELETED),
+        ("kept_starts", _KEPT_STARTS),
+    ):
         fields[name] = await rows(text(query.format(condition="true")))
     fields["format"] = format_for(is_sharded=any(map(has_further_shard, fields["topics"])))
     fields["decisions"] = await recovered_decisions(connection)
     for name, table in (*COPIED_TABLES.items(), ("gaps", tables.offset_gap)):
-        fields[name] = await rows(select(table).order_by(*table.primary_key))
+        if name not in fields:
+            fields[name] = await rows(select(table).order_by(*table.primary_key))
     return ClusterManifest.model_validate(fields)
 
 

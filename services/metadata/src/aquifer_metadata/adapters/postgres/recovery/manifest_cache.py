@@ -39,7 +39,7 @@ _ROWS_PER_STEP: Final = 2000
 _SETTINGS: Final = ("broker_configs", "task_pauses", "acls", "client_quotas", "links")
 _MODELS: Final[Mapping[str, type[BaseModel]]] = {
     name: get_args(manifest.ClusterManifest.model_fields[name].annotation)[0]
-    for name in ("topics", "bounds", "gaps", *manifest.COPIED_TABLES)
+    for name in ("topics", "bounds", "gaps", "kept_starts", *manifest.COPIED_TABLES)
 }
 _ESCAPED_MARKER: Final = "\\u0001"
 
@@ -204,12 +204,15 @@ class ManifestCache:
             entries[row["name"], str(row["topic_id"])] = _json("topics", row)
             await asyncio.sleep(0)
         await self._lists["topics"].update(entries)
-        bounds = await _rows(connection, manifest.SOME_BOUNDS, values)
-        await self._replace("bounds", bounds, _topic_key, keys)
-        for name, table in (("gaps", tables.offset_gap), ("deleted_topics", tables.deleted_topic)):
-            query = select(table).where(has_id_of(table.c.topic_id, ids))
-            rows = await _rows(connection, query.order_by(*table.primary_key))
-            await self._replace(name, rows, _topic_key, keys)
+        for name, query in (
+            ("bounds", manifest.SOME_BOUNDS),
+            ("deleted_topics", manifest.SOME_DELETED),
+            ("kept_starts", manifest.SOME_KEPT_STARTS),
+        ):
+            await self._replace(name, await _rows(connection, query, values), _topic_key, keys)
+        gaps = select(tables.offset_gap).where(has_id_of(tables.offset_gap.c.topic_id, ids))
+        rows = await _rows(connection, gaps.order_by(*tables.offset_gap.primary_key))
+        await self._replace("gaps", rows, _topic_key, keys)
 
     async def _read_excluded(self, connection: AsyncConnection) -> None:
         excluded = frozenset(await connection.scalars(manifest.EXCLUDED))

@@ -78,7 +78,7 @@ ORDER BY p.number DESC, p.writer DESC, p.cluster_version DESC
 _UNCONFIRMED_EPOCH: Final = text(f"""
 SELECT number / 1000 + 1 FROM ONLY database_position WHERE writer = '{_REBUILD}' AND EXISTS (
   SELECT FROM topic WHERE trim(configs ->> '{DISKLESS_MODE}') = 'coordinator'
-    AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true')
+    AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true' AND NOT paused_by_restore)
 """)
 _ADMIT: Final = text("UPDATE cluster SET admission = 'admitted'")
 _REWRITE_A_ROW: Final = text("UPDATE producer_id_block SET next_producer_id = next_producer_id")
@@ -171,7 +171,9 @@ async def mark_outdated(changes: ClusterTransaction, state: RecoveryState) -> No
     state.outdated = True
     await save_state(changes.connection, state)
     await advance_access(changes.connection, suspended=True)
-    paused = update(topic).values(configs=topic.c.configs.concat({EXPIRATION_PAUSED: "true"}))
+    paused = update(topic).values(
+        configs=topic.c.configs.concat({EXPIRATION_PAUSED: "true"}), paused_by_restore=False
+    )
     changes.topic_ids.update(await changes.connection.scalars(paused.returning(topic.c.topic_id)))
     await changes.finish(force=True)
 

@@ -121,16 +121,16 @@ async def restore(
     if options.dry_run or (unknown and not (result.brokers or options.restores_journal)):
         return result
     await _check_may_restore(connection, result, options)
-    if newest is not current:
-        await _copy_tables(connection, newest, COPIED_TABLES)
-    elif stored is not None and await has_unmarked_offsets(connection):
+    # Hidden topics are saved in any case, because all partitions are replaced.
+    await _copy_tables(
+        connection, newest, ["deleted_topics"] if newest is current else COPIED_TABLES
+    )
+    if newest is current and stored is not None and await has_unmarked_offsets(connection):
         await _copy_tables(connection, stored, ["group_offsets"])
     await hold_trash(connection, newest)
     await resume_deletions(connection, newest)
     await _restore_topics(connection, newest, sealed)
-    await connection.execute(delete(tables.partition_bounds))
-    if bounds := [bound.model_dump() for bound in newest.bounds]:
-        await connection.execute(insert(tables.partition_bounds), bounds)
+    await _restore_bounds(connection, newest)
     defaults = [
         asdict(ClusterDefault(key=key, value=value))
         for key, value in sorted(newest.defaults.items())
@@ -273,6 +273,16 @@ async def _copy_tables(
         await connection.execute(delete(COPIED_TABLES[name]))
         if rows:
             await connection.execute(insert(COPIED_TABLES[name]), rows)
+
+
+async def _restore_bounds(connection: AsyncConnection, manifest: ClusterManifest) -> None:
+    for table, rows in (
+        (tables.partition_bounds, [bound.model_dump() for bound in manifest.bounds]),
+        (tables.kept_start, [start.model_dump() | {"steps": []} for start in manifest.kept_starts]),
+    ):
+        await connection.execute(delete(table))
+        if rows:
+            await connection.execute(insert(table), rows)
 
 
 def _restored_configs(configs: dict[str, str]) -> dict[str, str]:

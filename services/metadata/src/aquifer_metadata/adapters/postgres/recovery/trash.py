@@ -3,11 +3,9 @@
 Any of them may have been restored since the manifest was written. It then returns to the trash, so the trash must keep all its records.
 """
 
-import json
 import uuid
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
@@ -19,7 +17,7 @@ from aquifer_metadata.adapters.postgres.cluster.deleted_topics import (
     DATABASE_NOW_MS,
     restore_starts,
 )
-from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
 from aquifer_metadata.adapters.postgres.tables import deleted_topic, topic
 from aquifer_metadata.domain.recovery.ports import LogReport
@@ -42,19 +40,6 @@ _UNMARK: Final = text(f"""
 UPDATE remote_log_partition SET delete_state = NULL, delete_event_timestamp_ms = NULL, delete_broker_id = NULL
 WHERE topic_id = ANY (CAST(:topic_ids AS uuid[])) AND delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_MARKED:d}
 """)
-_MOVED_FROM: Final = "(CAST(:offsets AS jsonb) ->> (kept ->> 'partition'))::bigint"
-_REWIND: Final = text(f"""
-UPDATE deleted_topic SET
-  group_offsets = (
-    SELECT coalesce(jsonb_agg(CASE WHEN (kept ->> 'offset')::bigint > {_MOVED_FROM}
-      THEN kept || jsonb_build_object('offset', {_MOVED_FROM}, 'leader_epoch', -1) ELSE kept END), '[]')
-    FROM jsonb_array_elements(group_offsets) kept),
-  share_states = (
-    SELECT coalesce(jsonb_agg(CASE WHEN {_MOVED_FROM} IS NULL THEN kept ELSE
-      kept || jsonb_build_object('start_offset', least((kept ->> 'start_offset')::bigint, {_MOVED_FROM}), 'ranges', '[]'::jsonb) END), '[]')
-    FROM jsonb_array_elements(share_states) kept)
-WHERE topic_id = :topic_id
-""")
 
 
 async def hold_trash(connection: AsyncConnection, manifest: ClusterManifest) -> None:
@@ -70,19 +55,6 @@ async def hold_trash(connection: AsyncConnection, manifest: ClusterManifest) -> 
     )
     tiered = [kept.topic_id for kept in trash if is_true(kept.configs, REMOTE_STORAGE_ENABLE)]
     await connection.execute(_UNMARK, {"topic_ids": tiered})
-
-
-async def rewind_kept_groups(
-    connection: AsyncConnection, partitions: Sequence[Mapping[str, Any]]
-) -> None:
-    """Lowers the saved positions of groups to the `offset` from which the records of a `topic_id` and `partition` may have moved."""
-    offsets: defaultdict[uuid.UUID, dict[int, int]] = defaultdict(dict)
-    for partition in partitions:
-        offsets[partition["topic_id"]][partition["partition"]] = partition["offset"]
-    trashed = select(_KEPT.topic_id).where(has_id_of(_KEPT.topic_id, offsets))
-    for topic_id in (await connection.scalars(trashed)).all():
-        values = {"topic_id": topic_id, "offsets": json.dumps(offsets[topic_id])}
-        await connection.execute(_REWIND, values)
 
 
 async def trashed_topic_ids(connection: AsyncConnection) -> Sequence[uuid.UUID]:

@@ -12,6 +12,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 
 _MARKED = int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)
@@ -35,7 +36,7 @@ SELECT topic_id, partition, topic, delete_state, coalesce(delete_event_timestamp
 FROM remote_log_partition p
 WHERE (delete_state = {_MARKED} OR delete_state = {_STARTED})
   AND (topic_id, partition) > (:after_topic_id, :after_partition)
-  AND (delete_state = {_STARTED} OR EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id)
+  AND (delete_state = {_STARTED} OR EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = p.topic_id)
     OR coalesce(delete_event_timestamp_ms, 0) <= :marked_until_ms
       AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id))
 ORDER BY topic_id, partition LIMIT :page_size

@@ -42,7 +42,7 @@ from aquifer_metadata.adapters.postgres.remote_log.summaries import RemoteLogSum
 from aquifer_metadata.adapters.postgres.remote_log.task_pauses import SqlTaskPauses
 from aquifer_metadata.adapters.postgres.remote_log.watch import RemoteLogWatch
 from aquifer_metadata.adapters.postgres.remote_log.watch_pages import WatchPages
-from aquifer_metadata.adapters.postgres.remote_log.writes import RemoteLogWrites
+from aquifer_metadata.adapters.postgres.remote_log.writes import OnLogStart, RemoteLogWrites
 
 _DAY_MS = 24 * 3600 * 1000
 
@@ -67,6 +67,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         diskless_history_ms: int = 3 * _DAY_MS,
         prune_batch: int = 1000,
         undelete_grace_ms: int = 0,
+        on_log_start: OnLogStart | None = None,
     ) -> None:
         """Does no I/O.
 
@@ -87,7 +88,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self._runs = RemoteLogRuns(database)
         self._retention = RemoteLogRetention(database)
         self._summaries = RemoteLogSummaries(database)
-        self._writes = RemoteLogWrites(database, signal, clock, trace_id)
+        self._writes = RemoteLogWrites(database, signal, clock, trace_id, on_log_start)
         self._replacements = SqlReplacements(database, signal, clock, trace_id)
         self._deletions = RemoteLogDeletions(
             database, clock, page_size=page_size, undelete_grace_ms=undelete_grace_ms

@@ -18,6 +18,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 
 STATE_IN_USE: Final = text(f"""
@@ -25,8 +26,8 @@ SELECT configs ->> '{STATE_CONFIG}' FROM topic
 WHERE configs ? '{STATE_CONFIG}' AND configs ->> '{STATE_CONFIG}' <> '{TopicState.RETIRED}'
 """)
 # Apache Kafka clusters may share the database. They have no topic rows and record no partition deletions.
-_IS_OURS: Final = text("""
-SELECT EXISTS (SELECT FROM topic WHERE topic_id = ANY(:ids))
+_IS_OURS: Final = text(f"""
+SELECT EXISTS (SELECT FROM {HOSTED} t WHERE topic_id = ANY(:ids))
   OR EXISTS (SELECT FROM remote_log_partition WHERE topic_id = ANY(:ids) AND delete_state IS NOT NULL)
 """)
 

@@ -18,6 +18,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import LAST_REASON
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     SEGMENT_COLUMNS,
@@ -46,7 +47,7 @@ SELECT c.cluster_id, r.xmin::text AS revision, r.store_id, r.location FROM clust
 """)
 
 _OWNER: Final = text("""
-SELECT cluster_id, version, EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) AS has_topic,
+SELECT cluster_id, version, EXISTS (SELECT FROM topic WHERE topic_id = :topic_id UNION ALL SELECT FROM deleted_topic WHERE topic_id = :topic_id) AS has_topic,
   EXISTS (SELECT FROM cluster_recovery WHERE storage_claims) AS storage_claims, admission <> 'admitted' AS is_new,
   CASE WHEN EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic)
     THEN EXISTS (SELECT FROM broker WHERE alive AND lease_expires_at > now())
@@ -80,7 +81,7 @@ _BROKERS_ARE_DELETING: Final = f"""(
 _STALLED: Final = text(f"""
 SELECT p.topic, {SEGMENT_COLUMNS} FROM remote_log_segment s JOIN remote_log_partition p USING (topic_id, partition)
 WHERE s.state = {RemoteLogSegmentState.DELETE_SEGMENT_STARTED:d} AND s.segment_id > :after AND s.updated_at_ms <= :before_ms
-  AND p.delete_state IS NULL AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = s.topic_id)
+  AND p.delete_state IS NULL AND NOT EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = s.topic_id)
   AND (s.updated_at_ms <= :before_ms - 3600000 OR NOT {_BROKERS_ARE_DELETING})
 ORDER BY s.segment_id LIMIT 500
 """)

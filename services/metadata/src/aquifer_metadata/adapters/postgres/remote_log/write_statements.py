@@ -3,6 +3,7 @@
 from aquifer_core.state import RemoteLogSegmentState
 from sqlalchemy import text
 
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.remote_log.rows import SEGMENT_COLUMNS
 
 TAKE_PARTITION = text("""
@@ -128,7 +129,7 @@ DELETED_BEFORE = text("""
 SELECT delete_event_timestamp_ms IS NOT NULL FROM remote_log_partition WHERE topic_id = :topic_id AND partition = :partition
 """)
 
-TOPIC_EXISTS = text("SELECT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id)")
+TOPIC_EXISTS = text(f"SELECT EXISTS (SELECT FROM {HOSTED} t WHERE topic_id = :topic_id)")
 
 MOVE_DELETION = text("""
 WITH moved AS (

@@ -1,6 +1,6 @@
 """Segment metadata writes, serialized per partition by a row lock."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 from aquifer_core._concurrency.keyed_locks import KeyedLocks
@@ -41,13 +41,22 @@ from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
 _State = RemoteLogSegmentState
 _FORGOTTEN = RemotePartitionDeleteState.DELETE_PARTITION_FINISHED
 
+OnLogStart = Callable[[AsyncConnection, TopicIdPartition, int | None], Awaitable[None]]
+"""Is called in the transaction that moves a recorded log start, with its previous value."""
+
 
 class RemoteLogWrites:
     """Writes remote segment metadata."""
 
     def __init__(
-        self, database: Database, signal: ChangeSignal, clock: Clock, trace_id: Callable[[], str]
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        clock: Clock,
+        trace_id: Callable[[], str],
+        on_log_start: OnLogStart | None = None,
     ) -> None:
+        self._on_log_start = on_log_start
         self._database = database
         self._signal = signal
         self._clock = clock
@@ -183,6 +192,8 @@ class RemoteLogWrites:
             await connection.execute(
                 statements.MOVE_EARLIEST, values | {"version": partition["version"]}
             )
+            if self._on_log_start is not None:
+                await self._on_log_start(connection, tip, current)
             return True
 
         await self._write(tip, work)

@@ -1,11 +1,15 @@
 """`TrashStore` on PostgreSQL."""
 
+import json
 import uuid
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import structlog
 from aquifer_core.cluster_metadata._trash import Disposal
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
+from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
@@ -14,7 +18,16 @@ from sqlalchemy import delete, exists, func, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
-from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS, make_due
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import (
+    DATABASE_NOW_MS,
+    make_due,
+    remove_partitions,
+)
+from aquifer_metadata.adapters.postgres.cluster.new_partitions import (
+    PartitionFactory,
+    TopicDefaults,
+)
+from aquifer_metadata.adapters.postgres.cluster.older_processes import may_hide_topics
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import (
     CLUSTER,
@@ -22,6 +35,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import (
     partition_signal,
 )
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, IS_HIDDEN
 from aquifer_metadata.adapters.postgres.recovery.state import (
     check_not_recovering,
     load_state,
@@ -35,6 +49,8 @@ from aquifer_metadata.adapters.postgres.tables import (
     remote_log_partition,
     topic,
 )
+from aquifer_metadata.adapters.postgres.trash import restoring
+from aquifer_metadata.adapters.postgres.trash.kept_starts import kept_start_of, uncompacted_for_ms
 from aquifer_metadata.adapters.postgres.trash.reservations import reserve
 from aquifer_metadata.adapters.postgres.trash.restored_segments import append_finished
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
@@ -61,22 +77,26 @@ SELECT c.cluster_id, c.trash_by_default, t.configs, e.reason,
     AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = q.topic_id) AS is_released,
   EXISTS (SELECT FROM remote_log_segment s JOIN remote_log_partition USING (topic_id, partition)
     WHERE segment_id = q.segment_id AND end_offset < earliest_log_offset) AS is_below_start,
-  CASE WHEN t.configs ->> 'cleanup.policy' LIKE '%compact%' THEN (
-    SELECT greatest(0, {DATABASE_NOW_MS} - min(created_at_ms)) FROM remote_log_segment x
-    WHERE {_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)
-      AND coalesce((rewrite ->> 'compacted_below')::bigint, 0) <= end_offset) ELSE 0 END AS uncompacted_for_ms
+  {uncompacted_for_ms("t.configs", f"{_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)")} AS uncompacted_for_ms,
+  k.start_offset, k.steps, (SELECT end_offset FROM remote_log_segment WHERE segment_id = q.segment_id), {DATABASE_NOW_MS} AS now_ms
 FROM cluster c CROSS JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:segment_ids AS uuid[]))
   WITH ORDINALITY AS q (topic_id, partition, segment_id, place)
-LEFT JOIN topic t ON t.topic_id = q.topic_id
+LEFT JOIN {HOSTED} t ON t.topic_id = q.topic_id
+LEFT JOIN kept_start k ON (k.topic_id, k.partition) = (q.topic_id, q.partition)
 LEFT JOIN LATERAL (
   SELECT reason, from_state FROM remote_log_segment_event
   WHERE segment_id = q.segment_id AND to_state = {_DELETING} ORDER BY sequence LIMIT 1) e ON true
 ORDER BY place
 """)
 _TOPICS: Final = text(f"""
-SELECT topic_id, restored_from, name, jsonb_array_length(partitions),
+SELECT topic_id, restored_from, name, jsonb_array_length(partitions) + (SELECT count(*) FROM topic_partition p WHERE p.topic_id = d.topic_id),
   CASE WHEN :with_sizes THEN (SELECT count(DISTINCT each ->> 'group_id') FROM jsonb_array_elements(group_offsets) each) ELSE 0 END,
-  deleted_ms, kept_until_ms, sizes.*
+  deleted_ms, kept_until_ms, sizes.*, CASE WHEN :with_sizes THEN (
+    SELECT coalesce(sum(greatest(0, greatest(b.end_offset, l.end_offset) - greatest(b.start_offset, l.log_start_offset))), 0)::bigint
+    FROM (SELECT * FROM coordinated_log WHERE topic_id = d.topic_id) l FULL JOIN (
+      SELECT * FROM partition_bounds WHERE topic_id = d.topic_id UNION ALL
+      SELECT (jsonb_populate_record(NULL::partition_bounds, p -> 'bounds')).* FROM jsonb_array_elements(partitions) p
+      WHERE jsonb_typeof(p -> 'bounds') = 'object') b USING (partition)) ELSE 0 END
 FROM deleted_topic d, LATERAL (
   SELECT count(*), coalesce(sum(segment_size_bytes), 0)::bigint FROM remote_log_segment s
   WHERE :with_sizes AND s.topic_id = d.topic_id AND state = {_FINISHED}) sizes
@@ -93,6 +113,13 @@ SELECT topic_id FROM deleted_topic d WHERE NOT {DELETION_SUSPENDED}
   AND (kept_until_ms <= least(:now_ms, {DATABASE_NOW_MS}) OR EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id))
 LIMIT {_PAGE}
 """)
+_SAVED: Final = text(f"""
+SELECT topic_id FROM deleted_topic WHERE NOT ({IS_HIDDEN}) AND restored_from IS NULL AND NOT {DELETION_SUSPENDED} ORDER BY topic_id
+""")
+_UNCOMPACTED: Final = text(
+    f"""SELECT {uncompacted_for_ms("CAST(:configs AS jsonb)", f"topic_id = :topic_id AND state = {_FINISHED}")}"""
+)
+_HIDE_AGAIN_S: Final = 30.0
 
 
 class SqlTrashStore:
@@ -106,17 +133,33 @@ class SqlTrashStore:
         *,
         clock: Clock,
         trace_id: Callable[[], str],
-        max_partitions: int,
+        defaults: TopicDefaults,
     ) -> None:
         self._database = database
         self._signal = signal
         self._policy = policy
         self._clock = clock
         self._trace_id = trace_id
-        self._max_partitions = max_partitions
+        self._defaults = defaults
+        self._hide_at_s: dict[uuid.UUID, float] = {}
 
-    async def describe(self) -> TrashState:
-        return await self._database.read(self._state)
+    async def describe(
+        self,
+        name: str = "",
+        topic_id: KafkaUuid | None = None,
+        configs: Mapping[str, str] | None = None,
+    ) -> TrashState:
+        state = await self._database.read(self._state)
+        if not name:
+            return state
+        configs, rules = dict(configs or {}), self._policy.rules(by_default=state.is_on_by_default)
+        values = {"topic_id": topic_id and to_uuid(topic_id), "configs": json.dumps(configs)}
+        waited_ms = await self._database.scalar(_UNCOMPACTED, values)
+        oldest = DeletedSegment(topic=name, configs=configs, uncompacted_for_ms=waited_ms or 0)
+        return state._replace(
+            topic_keep_ms=rules.grace_ms_of(name, configs),
+            records_keep_ms=trash.keep_ms(oldest, rules),
+        )
 
     async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
         partitions = [segment_id.topic_id_partition for segment_id in segment_ids]
@@ -167,6 +210,42 @@ class SqlTrashStore:
         while await self._database.read(self._due):
             await self._release(None)
 
+    async def hide_saved(self) -> None:
+        """Hides the topics that a rebuild or an earlier release has left saved, as soon as the cluster can host them."""
+        saved = [row.topic_id for row in await self._database.rows(_SAVED)]
+        self._hide_at_s = {key: self._hide_at_s.get(key, 0.0) for key in saved}
+        if not saved or not await self._database.read(may_hide_topics):
+            return
+        for topic_id in saved:
+            if (now_s := self._clock.monotonic_s()) < self._hide_at_s[topic_id]:
+                continue
+            self._hide_at_s[topic_id] = now_s + _HIDE_AGAIN_S
+            try:
+                await self._database.write_contended(partial(self._hide, topic_id))
+            except (InvalidRequestError, PreconditionError) as error:
+                logger.warning(
+                    "deleted_topic_not_hosted",
+                    topic_id=str(from_uuid(topic_id)),
+                    error=error.message,
+                )
+            self._signal.changed(CLUSTER)
+
+    async def _hide(self, topic_id: uuid.UUID, connection: AsyncConnection) -> None:
+        changes = await change_log.begin(connection)
+        await check_not_recovering(connection)
+        kept = await restoring.find_kept(connection, topic_id)
+        if kept is None or not kept.saved:
+            return
+        replicas = kept.replicas_among(await restoring.known_brokers(connection))
+        # Empty logs would take the place of those on brokers that may return. Only a restore decides that.
+        if is_coordinated(kept.configs) or all(replicas):
+            partitions = await restoring.partitions_of(
+                connection, kept, PartitionFactory(self._defaults)
+            )
+            now_ms, trace_id = self._clock.now_ms(), self._trace_id()
+            await restoring.hide(changes, kept, partitions, now_ms=now_ms, trace_id=trace_id)
+            await changes.finish()
+
     async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
 
         async def work(connection: AsyncConnection) -> Reservation:
@@ -177,7 +256,7 @@ class SqlTrashStore:
                 name,
                 to_uuid(source) if source else None,
                 partitions=partitions,
-                max_partitions=self._max_partitions,
+                max_partitions=self._defaults.max_partitions,
                 grace_ms=grace_ms,
             )
             await changes.finish(force=True)
@@ -200,27 +279,30 @@ class SqlTrashStore:
 
     def _disposal(self, name: str, fields: dict[str, Any]) -> Disposal:
         cluster_id = fields.pop("cluster_id")
-        grace_ms = self._policy.cluster_grace_ms(by_default=fields.pop("trash_by_default"))
+        rules = self._policy.rules(by_default=fields.pop("trash_by_default"))
+        kept = kept_start_of(fields.pop("start_offset"), fields.pop("steps"))
+        kept = kept.at(min(self._clock.now_ms(), fields.pop("now_ms")))
+        if (end_offset := fields.pop("end_offset")) is not None and end_offset < kept.offset:
+            fields["is_released"] = True
         segment = DeletedSegment(topic=name, **fields)
         return Disposal(
-            keep_ms=trash.keep_ms(segment, self._policy, grace_ms),
+            keep_ms=trash.keep_ms(segment, rules),
             reason=trash.reason_of(segment),
             cluster_id=cluster_id,
-            grace_ms=grace_ms,
+            grace_ms=rules.grace_ms,
         )
 
     async def _state(self, connection: AsyncConnection) -> TrashState:
         query = select(cluster.c.cluster_id, cluster.c.trash_by_default)
         if (row := (await connection.execute(query)).one_or_none()) is None:
             raise change_log.not_initialized()
-        grace_ms = self._policy.cluster_grace_ms(by_default=row.trash_by_default)
-        final = self._policy.final_topics
+        rules = self._policy.rules(by_default=row.trash_by_default)
         return TrashState(
-            grace_ms=grace_ms,
+            grace_ms=rules.grace_ms,
             is_chosen=self._policy.grace_ms is not None,
             cluster_id=row.cluster_id,
             is_on_by_default=row.trash_by_default,
-            final_topics=final.pattern if final else "",
+            final_topics=rules.final_topics,
         )
 
     async def _due(self, connection: AsyncConnection) -> list[uuid.UUID]:
@@ -243,15 +325,21 @@ class SqlTrashStore:
                     kept.name,
                     kept.restored_from,
                     func.jsonb_array_length(kept.partitions).label("partitions"),
+                    kept.configs.has_key(REMOTE_STORAGE_ENABLE).label("is_tiered"),
                     is_live,
                     is_remote.label("is_remote"),
                 )
             )
             gone = sorted((row for row in taken if not row.is_live), key=lambda row: row.topic_id)
+            hidden = {row.topic_id: row.name for row in gone if not row.partitions}
+            tiered = {row.topic_id for row in gone if row.is_tiered} & hidden.keys()
+            await remove_partitions(
+                changes, hidden, tiered, now_ms=self._clock.now_ms(), trace_id=self._trace_id()
+            )
             for row in gone:
                 # A rebuild or a restore may have recorded segments since the deletion, and an interrupted restore may have stored
                 # some without recording them. The marks prove to a scrub and a rebuild that those are unwanted.
-                if row.is_remote or row.restored_from:
+                if row.partitions and (row.is_remote or row.restored_from):
                     await mark_topic(
                         connection,
                         row.topic_id,

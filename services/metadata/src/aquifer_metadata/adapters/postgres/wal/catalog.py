@@ -21,8 +21,9 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.journal.release import release_unknown_topic
-from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KEEPS_WAL_FILES
 
 _PAGE_SIZE: Final = 200
 NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
@@ -53,7 +54,7 @@ WHERE (epoch, name) > (:epoch, :name) AND (NOT :deletable OR (
 ORDER BY epoch, name LIMIT {_PAGE_SIZE}
 """)
 _PINS: Final = text(f"""
-SELECT p.*, tp.leader, r.delete_state, {TOPIC_PAUSED} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent,
+SELECT p.*, tp.leader, r.delete_state, {KEEPS_WAL_FILES} AS paused, p.epoch > (SELECT wal_floor FROM cluster) AS recent,
   EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = p.topic_id) AS is_in_trash
 FROM (
   SELECT topic_id, partition, min(topic) AS topic, count(*) AS files, min(epoch) AS epoch,
@@ -61,13 +62,13 @@ FROM (
   FROM wal_pin JOIN wal_file USING (epoch, name) GROUP BY topic_id, partition) p
 LEFT JOIN topic_partition tp USING (topic_id, partition)
 LEFT JOIN remote_log_partition r USING (topic_id, partition)
-LEFT JOIN topic t USING (topic_id)
+LEFT JOIN {HOSTED} t USING (topic_id)
 ORDER BY p.topic, p.partition
 """)
 # One statement, so the leader epoch is not older than the floor.
 _FLOOR_AND_LEADER_EPOCH: Final = text(f"""
-SELECT wal_floor, leader_epoch FROM cluster, topic_partition JOIN topic t USING (topic_id)
-WHERE topic_id = :topic_id AND partition = :partition AND NOT {TOPIC_PAUSED} AND NOT {DELETION_SUSPENDED}
+SELECT wal_floor, leader_epoch FROM cluster, topic_partition JOIN {HOSTED} t USING (topic_id)
+WHERE topic_id = :topic_id AND partition = :partition AND NOT {KEEPS_WAL_FILES} AND NOT {DELETION_SUSPENDED}
 """)
 _RELEASE: Final = text("""
 DELETE FROM wal_pin WHERE topic_id = :topic_id AND partition = :partition AND epoch <= :floor
@@ -78,15 +79,15 @@ _RELEASE_DELETED: Final = text(f"""
 DELETE FROM wal_pin p USING remote_log_partition r
 WHERE r.topic_id = p.topic_id AND r.partition = p.partition
   AND r.delete_state > {int(RemotePartitionDeleteState.DELETE_PARTITION_MARKED)}
-  AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = p.topic_id) AND NOT {DELETION_SUSPENDED}
+  AND NOT EXISTS (SELECT FROM {HOSTED} t WHERE t.topic_id = p.topic_id) AND NOT {DELETION_SUSPENDED}
 """)
 # A topic becomes coordinated only when all its records are tiered, and no leader is left to report that.
 _RELEASE_CONVERTED: Final = text(f"""
-DELETE FROM wal_pin p USING coordinated_log l JOIN topic t USING (topic_id)
-WHERE l.topic_id = p.topic_id AND l.partition = p.partition AND NOT {TOPIC_PAUSED} AND NOT {DELETION_SUSPENDED}
+DELETE FROM wal_pin p USING coordinated_log l JOIN {HOSTED} t USING (topic_id)
+WHERE l.topic_id = p.topic_id AND l.partition = p.partition AND NOT {KEEPS_WAL_FILES} AND NOT {DELETION_SUSPENDED}
 """)
 _MAY_EXIST: Final = text(
-    f"SELECT EXISTS (SELECT FROM topic WHERE topic_id = :topic_id) OR {DELETION_SUSPENDED}"
+    f"SELECT EXISTS (SELECT FROM {HOSTED} t WHERE topic_id = :topic_id) OR {DELETION_SUSPENDED}"
 )
 _RELEASE_TOPIC: Final = text("DELETE FROM wal_pin WHERE topic_id = :topic_id")
 _REMOVE: Final = text("""

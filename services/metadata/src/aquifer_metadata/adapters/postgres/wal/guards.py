@@ -9,3 +9,5 @@ DELETION_SUSPENDED: Final = (
 )
 TOPIC_PAUSED: Final = f"coalesce(lower(trim(t.configs ->> '{EXPIRATION_PAUSED}')) = 'true', false)"
 """True if the expiration of the topic `t` is paused."""
+KEEPS_WAL_FILES: Final = f"({TOPIC_PAUSED} AND NOT t.paused_by_restore)"
+"""True if the topic `t` keeps WAL files that it no longer needs, in case a recovery is repeated."""

@@ -13,8 +13,10 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     from_uuid,
     has_id_of,
     load_brokers,
+    load_hidden_topics,
     load_named_partitions,
     load_topics,
+    to_uuid,
 )
 from aquifer_metadata.adapters.postgres.tables import broker, broker_config, cluster_change, topic
 
@@ -54,10 +56,13 @@ async def load_delta(
             else:
                 whole.add(topic_id)
         await slices.pause()
-    partitions = await load_named_partitions(
-        connection, {topic_id: numbers[topic_id] for topic_id in sorted(numbers.keys() - whole)}
-    )
     deleted = {topic_id for row in logged for topic_id in row.deleted_topic_ids}
+    changed = whole | numbers.keys() | deleted
+    hidden = await load_hidden_topics(connection, changed) if changed else ()
+    partial = numbers.keys() - whole - {to_uuid(each.topic_id) for each in hidden}
+    partitions = await load_named_partitions(
+        connection, {topic_id: numbers[topic_id] for topic_id in sorted(partial)}
+    )
     configs: dict[str, dict[str, str]] = {name: {} for row in logged for name in row.broker_configs}
     if configs:
         query = select(broker_config).where(broker_config.c.name.in_(configs))
@@ -69,6 +74,7 @@ async def load_delta(
         removed_broker_epoch=head.removed_broker_epoch if removed else 0,
         # A topic whose deletion was undone is in both lists.
         topics=await load_topics(connection, has_id_of(topic.c.topic_id, whole)) if whole else (),
+        hidden_topics=hidden,
         deleted_topic_ids=tuple(from_uuid(topic_id) for topic_id in sorted(deleted)),
         changed_partitions={from_uuid(key): tuple(states) for key, states in partitions.items()},
         broker_configs=configs,

@@ -26,7 +26,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
-from aquifer_metadata.adapters.postgres.tables import topic
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, hosted_topic
 from aquifer_metadata.domain import homes
 from aquifer_metadata.domain.routing import Routing
 
@@ -37,7 +37,7 @@ _IS_PLAIN: Final = f"""isr = replicas AND (leader = {NO_LEADER} OR replicas = AR
 _HOMES: Final = text(f"""
 SELECT topic_id, name, coalesce(numbers, '{{}}'), coalesce(homes, '{{}}'), coalesce(unusual, '{{}}')
 FROM (
-  SELECT topic_id, name FROM topic t
+  SELECT topic_id, name FROM {HOSTED} t
   WHERE (CAST(:after AS uuid) IS NULL OR topic_id > :after) AND (
     EXISTS (SELECT FROM read_replica) OR configs ? '{LINKED}'
     OR (SELECT true FROM coordinated_log l WHERE l.topic_id = t.topic_id LIMIT 1))
@@ -115,7 +115,7 @@ async def _load(connection: AsyncConnection) -> list[_Topic]:
     after: uuid.UUID | None = None
     while rows := (await connection.execute(_HOMES, {"after": after})).all():
         configs = await load_election_configs(
-            connection, has_id_of(topic.c.topic_id, (row.topic_id for row in rows))
+            connection, has_id_of(hosted_topic.c.topic_id, (row.topic_id for row in rows))
         )
         unusual = await load_named_partitions(
             connection, {topic_id: numbers for topic_id, *_, numbers in rows}

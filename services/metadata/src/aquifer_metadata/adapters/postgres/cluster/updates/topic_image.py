@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from aquifer_core._concurrency.time_slices import TimeSlices
 from aquifer_core.cluster_metadata.topology import TopicInfo
-from sqlalchemy import text
+from sqlalchemy import TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import SERVER_RUN
@@ -20,7 +20,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_bare_topics,
     load_named_partitions,
 )
-from aquifer_metadata.adapters.postgres.tables import topic
+from aquifer_metadata.adapters.postgres.hosted_topics import IS_HIDDEN, hosted_topic
 
 _TOPICS_PER_STEP: Final = 200
 _WRITER: Final = "CAST(CAST(xmin AS text) AS bigint)"
@@ -28,16 +28,27 @@ _DIGEST: Final = f"concat(count(*), '/', sum(hashint8extended({_WRITER}, 0)))"
 # Transaction ids repeat only in another run of the server.
 _SUMMARY: Final = text(f"""
 SELECT concat({SERVER_RUN}, (SELECT cluster_id FROM cluster)),
-  concat_ws(' ', (SELECT {_DIGEST} FROM topic), (SELECT {_DIGEST} FROM topic_partition), (SELECT {_DIGEST} FROM offset_gap))
+  concat_ws(' ', (SELECT {_DIGEST} FROM topic), (SELECT {_DIGEST} FROM deleted_topic), (SELECT {_DIGEST} FROM topic_partition),
+    (SELECT {_DIGEST} FROM offset_gap))
 """)
-_STAMPS: Final = text(f"""
-SELECT topic_id, name, concat({_WRITER}, ' ', (SELECT {_DIGEST} FROM offset_gap g WHERE g.topic_id = t.topic_id)),
+
+
+def _stamps(table: str, key: str) -> TextClause:
+    return text(f"""
+SELECT topic_id, place, concat({_WRITER}, ' ', (SELECT {_DIGEST} FROM offset_gap g WHERE g.topic_id = t.topic_id)),
   coalesce(numbers, '{{}}'), coalesce(writers, '{{}}')
-FROM (SELECT topic_id, name, xmin FROM topic WHERE name > :after ORDER BY name LIMIT {_TOPICS_PER_STEP}) t, LATERAL (
+FROM (SELECT topic_id, {key} AS place, xmin FROM {table} {key} > :after ORDER BY place LIMIT {_TOPICS_PER_STEP}) t, LATERAL (
   SELECT array_agg(partition ORDER BY partition) AS numbers, array_agg({_WRITER} ORDER BY partition) AS writers
   FROM topic_partition p WHERE p.topic_id = t.topic_id) partitions
-ORDER BY name
+ORDER BY place
 """)
+
+
+# Each with a key below all others.
+_LISTINGS: Final = (
+    (_stamps("topic WHERE", "name"), ""),
+    (_stamps(f"deleted_topic WHERE {IS_HIDDEN} AND", "topic_id"), uuid.UUID(int=0)),
+)
 
 
 class _Stamp(NamedTuple):
@@ -58,17 +69,24 @@ class _Stamp(NamedTuple):
 _UNKNOWN: Final = _Stamp("", (), ())
 
 
+class Topics(NamedTuple):
+    """The topics that exist, sorted by name, and the hidden ones."""
+
+    existing: tuple[TopicInfo, ...]
+    hidden: tuple[TopicInfo, ...]
+
+
 class TopicImage:
     """All topics, as last read. A topic that has not changed stays the same object."""
 
     def __init__(self) -> None:
         self._origin = self._digest = ""
-        self._sorted: tuple[TopicInfo, ...] = ()
+        self._sorted = Topics((), ())
         self._topics: dict[uuid.UUID, TopicInfo] = {}
         self._stamps: dict[uuid.UUID, _Stamp] = {}
 
-    async def load(self, connection: AsyncConnection) -> tuple[TopicInfo, ...]:
-        """Returns the topics that a snapshot transaction sees, sorted by name.
+    async def load(self, connection: AsyncConnection) -> Topics:
+        """Returns the topics that a snapshot transaction sees.
 
         Calls must not overlap. One that is interrupted leaves less to do for the next.
         """
@@ -78,20 +96,27 @@ class TopicImage:
         if origin != self._origin:
             self._topics, self._stamps = {}, {}
         self._origin, self._digest = origin, ""
+        existing, hidden = [await self._list(connection, *listing) for listing in _LISTINGS]
+        for topic_id in self._topics.keys() - {*existing, *hidden}:
+            del self._topics[topic_id], self._stamps[topic_id]
+        find = self._topics.__getitem__
+        self._sorted = Topics(tuple(map(find, existing)), tuple(map(find, hidden)))
+        self._digest = digest
+        return self._sorted
+
+    async def _list(
+        self, connection: AsyncConnection, query: TextClause, after: object
+    ) -> list[uuid.UUID]:
         present: list[uuid.UUID] = []
-        after = ""
-        while rows := (await connection.execute(_STAMPS, {"after": after})).all():
+        while rows := (await connection.execute(query, {"after": after})).all():
             stamps = {topic_id: _Stamp(*stamp) for topic_id, _, *stamp in rows}
             present += stamps
             await self._update(
                 connection,
                 {key: stamp for key, stamp in stamps.items() if stamp != self._stamps.get(key)},
             )
-            after = rows[-1].name
-        for topic_id in self._topics.keys() - present:
-            del self._topics[topic_id], self._stamps[topic_id]
-        self._sorted, self._digest = tuple(map(self._topics.__getitem__, present)), digest
-        return self._sorted
+            after = rows[-1].place
+        return present
 
     async def _update(
         self, connection: AsyncConnection, stamps: Mapping[uuid.UUID, _Stamp]
@@ -100,7 +125,8 @@ class TopicImage:
         rewritten = [key for key in stamps if stamps[key].own != before[key].own]
         bare = {}
         if rewritten:
-            bare = await load_bare_topics(connection, has_id_of(topic.c.topic_id, rewritten))
+            is_rewritten = has_id_of(hosted_topic.c.topic_id, rewritten)
+            bare = await load_bare_topics(connection, is_rewritten, among=hosted_topic)
         changed = await load_named_partitions(
             connection, {key: stamps[key].changed_since(before[key]) for key in sorted(stamps)}
         )

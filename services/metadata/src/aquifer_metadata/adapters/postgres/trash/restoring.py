@@ -1,0 +1,262 @@
+"""Hides saved topics, and reveals hidden ones. `cluster.deleted_topics` explains the two forms."""
+
+import uuid
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.cluster_metadata.topology import NO_LEADER, NewTopic, PartitionInfo, TopicInfo
+from aquifer_core.config._linked import is_being_copied
+from aquifer_core.config.conversion import CONVERSION
+from aquifer_core.config.declared import configs_to_store
+from aquifer_core.config.definitions import refusal
+from aquifer_core.config.topic import (
+    DISKLESS_ENABLE,
+    DISKLESS_MODE,
+    REMOTE_STORAGE_ENABLE,
+    is_coordinated,
+    is_true,
+)
+from aquifer_core.errors import ErrorReason, InvalidRequestError
+from sqlalchemy import select, text, union
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres import tables
+from aquifer_metadata.adapters.postgres.cluster import deleted_topics, known_topics
+from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_saved_groups
+from aquifer_metadata.adapters.postgres.cluster.new_partitions import PartitionFactory
+from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    from_uuid,
+    insert_partitions,
+    load_hidden_topics,
+    load_topics,
+)
+from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
+from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
+from aquifer_metadata.domain import leadership
+from aquifer_metadata.domain.topic_names import collision_name
+
+# With the known bounds, the audit notices records that have not returned.
+_UNPACK: Final = text("""
+WITH bounds AS (
+  INSERT INTO partition_bounds
+  SELECT b.* FROM deleted_topic d, jsonb_array_elements(partitions) p, jsonb_populate_record(NULL::partition_bounds, nullif(p -> 'bounds', 'null')) b
+  WHERE d.topic_id = :topic_id AND b.topic_id IS NOT NULL ON CONFLICT DO NOTHING)
+UPDATE deleted_topic SET partitions = '[]' WHERE topic_id = :topic_id
+""")
+# The retention of the offsets starts anew, since their groups could not commit meanwhile.
+_TAKE_BACK: Final = text("""
+WITH taken AS (DELETE FROM deleted_topic WHERE topic_id = :topic_id RETURNING group_offsets, share_states),
+shares AS (
+  INSERT INTO share_state (group_id, topic_id, partition, start_offset, ranges)
+  SELECT group_id, topic_id, partition, start_offset, ranges FROM taken, jsonb_populate_recordset(NULL::share_state, share_states)
+  ON CONFLICT DO NOTHING)
+INSERT INTO group_offset AS o (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id)
+SELECT group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id
+FROM taken, jsonb_populate_recordset(NULL::group_offset, group_offsets)
+ON CONFLICT (group_id, topic, partition) DO UPDATE
+SET ("offset", leader_epoch, metadata, commit_timestamp_ms, retention_ms, topic_id)
+  = (excluded."offset", excluded.leader_epoch, excluded.metadata, excluded.commit_timestamp_ms, excluded.retention_ms, excluded.topic_id)
+WHERE o.topic_id <> :topic_id
+""")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptTopic:
+    """A topic in the trash.
+
+    Attributes:
+        saved: Empty if it is hidden. A partition is an empty mapping if it has never been on a broker.
+    """
+
+    topic_id: uuid.UUID
+    name: str
+    configs: Mapping[str, str]
+    saved: Sequence[Mapping[str, Any]]
+
+    def configs_for(self, given: NewTopic) -> dict[str, str]:
+        """Returns the configs with which a request restores it. Its expiration is paused, because its retention may have run out meanwhile.
+
+        Raises:
+            InvalidConfigurationError: The request changes its kind.
+        """
+        before = {**self.configs, EXPIRATION_PAUSED: "true"}
+        configs = configs_to_store({**before, **given.configs}, before, given.configs)
+        for key in (REMOTE_STORAGE_ENABLE, DISKLESS_ENABLE, CONVERSION):
+            if self.configs.get(key, "false").lower() != configs.get(key, "false").lower():
+                named = DISKLESS_MODE if key == CONVERSION else key
+                raise refusal(
+                    named,
+                    given.configs.get(named, configs.get(named, "")),
+                    "a deleted topic returns as the kind of topic that it was; change that afterwards",
+                )
+        return configs
+
+    def check_partitions(self, given: NewTopic, partitions: Sequence[PartitionInfo]) -> None:
+        """Refuses a request that would leave records behind.
+
+        Raises:
+            InvalidRequestError: It has fewer partitions or other replicas than the topic.
+        """
+        if 0 <= (len(given.assignments) or given.num_partitions) < len(partitions):
+            raise InvalidRequestError(
+                f"topic id {given.topic_id} had {len(partitions)} partitions; create enough"
+                " partitions to include them, or leave the count out",
+                reason=ErrorReason.INVALID_PARTITIONS,
+                metadata={"topic": given.name},
+            )
+        if not is_coordinated(self.configs) and (
+            given.replication_factor not in (-1, partitions[0].replication_factor)
+            or any(
+                set(given.assignments.get(each.partition, each.replicas)) != set(each.replicas)
+                for each in partitions
+            )
+        ):
+            raise InvalidRequestError(
+                f"topic id {given.topic_id} returns to the brokers that have its logs; leave the"
+                " replicas out, and reassign it afterwards",
+                reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+                metadata={"topic": given.name},
+            )
+
+    def replicas_among(self, known: Collection[int]) -> list[tuple[int, ...]]:
+        """Returns the saved replicas of each partition, without those on other brokers."""
+        return [
+            tuple(broker_id for broker_id in saved.get("replicas", ()) if broker_id in known)
+            for saved in self.saved
+        ]
+
+
+async def find_kept(connection: AsyncConnection, topic_id: uuid.UUID) -> KeptTopic | None:
+    """Returns the topic with an id if it is in the trash."""
+    kept = tables.deleted_topic.c
+    query = select(kept.topic_id, kept.name, kept.configs, kept.partitions.label("saved"))
+    row = (await connection.execute(query.where(kept.topic_id == topic_id))).one_or_none()
+    return None if row is None else KeptTopic(**row._asdict())
+
+
+async def known_brokers(connection: AsyncConnection) -> set[int]:
+    """Returns the brokers that are registered, or are expected back after a rebuild."""
+    query = union(select(tables.broker.c.broker_id), select(tables.recovery_report.c.broker_id))
+    return set(await connection.scalars(query))
+
+
+async def partitions_of(
+    connection: AsyncConnection, kept: KeptTopic, factory: PartitionFactory
+) -> tuple[PartitionInfo, ...]:
+    """Returns the partitions that a topic has, or would get from `hide`. Those return to their brokers, in epochs above the old ones.
+
+    Raises:
+        InvalidRequestError: No broker can take a partition whose own are gone.
+        PreconditionError: Remote data of the topic is being deleted, or nothing tells where its logs ended.
+    """
+    if not kept.saved:
+        (hidden,) = await load_hidden_topics(connection, [kept.topic_id])
+        return hidden.partitions
+    new = NewTopic(
+        name=kept.name,
+        topic_id=from_uuid(kept.topic_id),
+        configs=kept.configs,
+        num_partitions=len(kept.saved),
+    )
+    live = {broker.broker_id for broker in await factory.brokers(connection) if broker.alive}
+    replicas = kept.replicas_among(await known_brokers(connection))
+    has_replicas = not is_coordinated(kept.configs)
+    if has_replicas and (spare := next(filter(None, replicas), None)):
+        made = tuple(leadership.created(n, own or spare, live) for n, own in enumerate(replicas))
+    else:
+        made = await factory.of_new(connection, new)
+    if is_true(kept.configs, REMOTE_STORAGE_ENABLE):
+        made = await known_topics.attached(connection, new, made)
+    return tuple(map(partial(_returned, has_replicas=has_replicas), made, kept.saved))
+
+
+def _returned(new: PartitionInfo, saved: Mapping[str, Any], *, has_replicas: bool) -> PartitionInfo:
+    """Leaves a partition without a leader until its replicas have compared their logs, since any of them may have lost records."""
+    if not saved:
+        return new
+    new = replace(
+        new,
+        leader_epoch=max(new.leader_epoch, saved["leader_epoch"] + 1),
+        partition_epoch=saved["partition_epoch"] + 1,
+    )
+    if not has_replicas:
+        return new
+    if len(new.replicas) == 1:
+        return replace(new, leader_recovering=True)
+    in_sync = tuple(broker_id for broker_id in new.replicas if broker_id in saved["isr"])
+    return replace(new, leader=NO_LEADER, isr=(), last_known_isr=in_sync or new.replicas)
+
+
+async def hide(
+    changes: ClusterTransaction,
+    kept: KeptTopic,
+    partitions: Sequence[PartitionInfo],
+    *,
+    now_ms: int,
+    trace_id: str,
+) -> None:
+    """Gives a saved topic the rows of its partitions, so that brokers host it."""
+    connection, topic_id = changes.connection, kept.topic_id
+    await deleted_topics.restore_starts(connection, topic_id)
+    if is_true(kept.configs, REMOTE_STORAGE_ENABLE):
+        await known_topics.take_deletion_back(
+            connection, from_uuid(topic_id), now_ms=now_ms, trace_id=trace_id
+        )
+    elif await known_topics.has_segments(connection, topic_id):
+        # The topic gave up its segments when tiering was disabled, which a rebuild may have forgotten.
+        await mark_topic(
+            connection,
+            topic_id,
+            kept.name,
+            tiered=False,
+            now_ms=now_ms,
+            trace_id=trace_id,
+            reason="tiering disabled",
+        )
+    await insert_partitions(connection, [(topic_id, partition) for partition in partitions])
+    await connection.execute(_UNPACK, {"topic_id": topic_id})
+    if is_coordinated(kept.configs) and not is_being_copied(kept.configs):
+        await _continue_logs(connection, topic_id, len(partitions))
+    changes.topic_ids.add(topic_id)
+
+
+async def _continue_logs(connection: AsyncConnection, topic_id: uuid.UUID, count: int) -> None:
+    """Starts the logs that the journal lacks. They continue after their segments, so the groups may have to go back."""
+    had_logs = await known_topics.has_logs(connection, topic_id)
+    await start_logs(connection, [(topic_id, number) for number in range(count)])
+    if not had_logs:
+        logs = tables.coordinated_log.c
+        query = select(logs.topic_id, logs.partition, logs.released_epoch + 1, logs.end_offset)
+        rows = await connection.execute(query.where(logs.topic_id == topic_id))
+        await rewind_saved_groups(connection, list(map(ResumedLog._make, rows)))
+
+
+async def reveal(
+    changes: ClusterTransaction, kept: KeptTopic, configs: Mapping[str, str]
+) -> TopicInfo:
+    """Gives a hidden topic its name and its groups' offsets back."""
+    connection, topic_id = changes.connection, kept.topic_id
+    await connection.execute(
+        insert(tables.topic).values(
+            topic_id=topic_id,
+            name=kept.name,
+            collision_name=collision_name(kept.name),
+            configs=dict(configs),
+            paused_by_restore=is_true(configs, EXPIRATION_PAUSED),
+        )
+    )
+    await connection.execute(_TAKE_BACK, {"topic_id": topic_id})
+    await deleted_topics.begin_epochs(connection, [topic_id])
+    # The topic may allow an unclean election, which the trash does not hold.
+    is_own = tables.topic_partition.c.topic_id == topic_id
+    is_offline = tables.topic_partition.c.leader == NO_LEADER
+    await apply_transition(changes, is_own & is_offline, leadership.reconfigured)
+    changes.topic_ids.add(topic_id)
+    (revealed,) = await load_topics(connection, tables.topic.c.topic_id == topic_id)
+    return revealed
