@@ -255,6 +255,7 @@ async def running_server(
                 TrashRestore(objects, keys, deleter, SystemClock()),
                 storage.trash_keys,
                 storage.require_identity,
+                storage=storage,
             ),
         )
         if not settings.read_only:

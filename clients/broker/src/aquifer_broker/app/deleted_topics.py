@@ -12,17 +12,20 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.telemetry.named_counters import end_topic_series
 
-from aquifer_broker.cluster.view import ClusterChange
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.log.trash_keeper import TopicFates
 
 _DEADLINE_S: Final = 10.0
 _IDS_PER_CALL: Final = 5_000
 
 
-def end_series_of_deleted_topics(change: ClusterChange) -> None:
+def end_series_of_deleted_topics(view: ClusterView, change: ClusterChange) -> None:
     """Listens to the cluster view."""
     for topic in change.deleted_topics:
         end_topic_series(topic.name)
+    for topic in change.unhidden_topics:
+        if view.topic(topic.name) is None:
+            end_topic_series(topic.name)
 
 
 async def ask_fates(channel: Channel, topic_ids: Collection[KafkaUuid]) -> TopicFates:

@@ -10,6 +10,7 @@ from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata._links import LINK_FEATURE
+from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.cluster_metadata.identity import USED_STORE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
@@ -109,7 +110,7 @@ class BrokerNode:
         self._clock = clock or SystemClock()
         self._incarnation = str(KafkaUuid.random())
         self.view = ClusterView(self._incarnation)
-        self.view.on_change(end_series_of_deleted_topics)
+        self.view.on_change(partial(end_series_of_deleted_topics, self.view))
         self.servers: dict[str, KafkaServer] = {}
         self.stopping = asyncio.Event()
         self.skip_grace = asyncio.Event()
@@ -301,7 +302,7 @@ class BrokerNode:
         def handed_over() -> bool:
             return self.view.broker_epoch < 0 or not any(
                 len(info.isr) > 1 or not kind_of(topic.configs).is_replicated
-                for topic, info in self.view.partitions()
+                for topic, info in self.view.hosted_partitions()
                 if info.leader == self.config.node_id
             )
 
@@ -434,6 +435,7 @@ class BrokerNode:
                 DECLARED_STARTS_FEATURE,
                 DECLARED_FACTOR_FEATURE,
                 LINK_FEATURE,
+                HIDDEN_TOPICS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(
                     (COORDINATED_FEATURE, CONVERSION_FEATURE, VERIFIED_CONVERSION_FEATURE)

@@ -132,7 +132,7 @@ class GrpcClusterMetadata:
     async def watch(
         self, from_version: int, *, on_part: Callable[[], None] | None = None
     ) -> AsyncIterator[ClusterUpdate]:
-        request = watch_request(from_version)
+        request = watch_request(from_version, with_hidden=True)
         stream = call_stream(self._stub.WatchClusterMetadata, request, deadline_s=FOREVER)
         async with aclosing(whole_changes(stream, on_part)) as changes:
             async for message in changes:

@@ -42,13 +42,13 @@ class Rejoining:
             self._broker_epoch = view.broker_epoch
             self._missing = [
                 (topic.topic_id, info.partition)
-                for topic, info in view.partitions()
+                for topic, info in view.hosted_partitions()
                 if self._is_missing_from(info) and kind_of(topic.configs).is_replicated
             ]
         missing = {
             (topic_id, number): info
             for topic_id, number in self._missing
-            if (topic := view.topic_by_id(topic_id))
+            if (topic := view.hosted_topic(topic_id))
             and (info := topic.partition(number))
             and self._is_missing_from(info)
         }

@@ -341,13 +341,13 @@ def kind_of_log(log: Log) -> TopicKind:
 
 
 def has_coordinated_topics(view: ClusterView) -> bool:
-    """Whether the cluster has a coordinated topic."""
-    return any(is_coordinated(topic.configs) for topic in view.topics.values())
+    """Whether the cluster has a coordinated topic, hidden or not."""
+    return any(is_coordinated(topic.configs) for topic in view.hosted_topics())
 
 
 def shard_of(view: ClusterView, partition: TopicIdPartition) -> int:
     """The shard of a coordinated partition. The first stands in for that of a deleted one, and knows no other shard's logs."""
-    topic = view.topic_by_id(partition.topic_id)
+    topic = view.hosted_topic(partition.topic_id)
     info = topic and topic.partition(partition.partition)
     return info.shard if info else FIRST_SHARD
 

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
 from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
@@ -24,6 +25,9 @@ class ClusterChange:
     Attributes:
         missed_broker: A broker has registered and been removed without appearing in the view.
         changed_partitions: By topic id, the new states in those `topics` of which nothing else has changed.
+        deleted_topics: The topics that clients no longer see, whether they are gone or hidden.
+        hidden_topics: The hidden topics that are new or have changed.
+        unhidden_topics: The topics that are no longer hidden, because they are restored or gone.
     """
 
     version: int
@@ -34,12 +38,15 @@ class ClusterChange:
     missed_broker: bool = False
     defaults_changed: bool = False
     changed_partitions: Mapping[KafkaUuid, Sequence[PartitionInfo]] = field(default_factory=dict)
+    hidden_topics: tuple[TopicInfo, ...] = ()
+    unhidden_topics: tuple[TopicInfo, ...] = ()
 
 
 class ClusterView:
     """The newest known state; lives in the event loop's thread.
 
-    It may be stale: during a metadata outage the broker serves from its last known state.
+    It may be stale: during a metadata outage the broker serves from its last known state. Only the members with `hosted` in
+    their names find hidden topics, which are in the trash.
 
     Attributes:
         broker_epoch: The epoch of this process's registration. It is -1 until the view contains it, and
@@ -48,6 +55,7 @@ class ClusterView:
         is_draining: Whether this process has withdrawn or left, and others serve diskless topics instead.
         wal_epoch: The epoch for new WAL files.
         wal_floor: Leaders refuse batches from WAL files up to this epoch. It never decreases.
+        trash: Which topics have a trash. A change of it counts as one of the defaults.
     """
 
     def __init__(self, incarnation: str | None = None) -> None:
@@ -61,6 +69,8 @@ class ClusterView:
         self.wal_floor = -1
         self.cluster_id: str | None = None
         self.defaults: tuple[ClusterDefault, ...] = ()
+        self.trash = TrashRules()
+        self._hidden: dict[KafkaUuid, TopicInfo] = {}
         self._brokers: dict[int, BrokerInfo] = {}
         self._topics: dict[str, TopicInfo] = {}
         self._topics_by_id: dict[KafkaUuid, TopicInfo] = {}
@@ -91,6 +101,18 @@ class ClusterView:
 
     def topic_by_id(self, topic_id: KafkaUuid) -> TopicInfo | None:
         return self._topics_by_id.get(topic_id)
+
+    def hosted_topic(self, topic_id: KafkaUuid) -> TopicInfo | None:
+        """A topic, whether or not it is hidden."""
+        return self._topics_by_id.get(topic_id) or self._hidden.get(topic_id)
+
+    def hosted_topics(self) -> list[TopicInfo]:
+        """All topics, hidden ones too."""
+        return [*self._topics.values(), *self._hidden.values()]
+
+    def hosted_partitions(self) -> Iterable[tuple[TopicInfo, PartitionInfo]]:
+        """Every partition of `hosted_topics` with its topic."""
+        return [(topic, info) for topic in self.hosted_topics() for info in topic.partitions]
 
     def broker_configs(self, broker_id: int) -> dict[str, str]:
         """Dynamic settings of a broker, overriding the cluster-wide ones."""
@@ -139,13 +161,18 @@ class ClusterView:
         """Applies an update for which `can_apply` holds. A delta that is not newer is ignored."""
         self.wal_epoch = max(self.wal_epoch, update.wal_epoch)
         self.wal_floor = max(self.wal_floor, update.wal_floor)
+        has_new_rules = update.trash not in (None, self.trash)
+        self.trash = update.trash or self.trash
         if not update.is_snapshot and update.version <= self.version:
-            return ClusterChange(version=self.version)
+            if not has_new_rules:
+                return ClusterChange(version=self.version)
+            update = ClusterUpdate(version=self.version)
         changed, deleted = self._apply_topics(update)
+        hidden, unhidden = self._apply_hidden(update)
         missed_broker = 0 < self.version < update.removed_broker_epoch
         brokers_changed = self._apply_brokers(update) or missed_broker
         configs_changed = self._apply_broker_configs(update)
-        defaults_changed = update.defaults not in ((), self.defaults)
+        defaults_changed = has_new_rules or update.defaults not in ((), self.defaults)
         self.defaults = update.defaults or self.defaults
         self.version = update.version
         if update.cluster_id is not None:
@@ -159,8 +186,11 @@ class ClusterView:
             missed_broker=missed_broker,
             defaults_changed=defaults_changed,
             changed_partitions=update.changed_partitions,
+            hidden_topics=tuple(hidden),
+            unhidden_topics=tuple(unhidden),
         )
-        if changed or deleted or brokers_changed or configs_changed or defaults_changed:
+        has_topics = changed or deleted or hidden or unhidden
+        if has_topics or brokers_changed or configs_changed or defaults_changed:
             for listener in tuple(self._listeners):
                 listener(change)
         waiters, self._waiters = self._waiters, []
@@ -188,6 +218,18 @@ class ClusterView:
             self._topics[topic.name] = topic
             self._topics_by_id[topic.topic_id] = topic
         return changed, deleted
+
+    def _apply_hidden(self, update: ClusterUpdate) -> tuple[list[TopicInfo], list[TopicInfo]]:
+        changed = [t for t in update.hidden_topics if self._hidden.get(t.topic_id) != t]
+        named = [*update.deleted_topic_ids, *(topic.topic_id for topic in update.topics)]
+        staying = {topic.topic_id for topic in update.hidden_topics}
+        left = [
+            self._hidden.pop(topic_id)
+            for topic_id in (list(self._hidden) if update.is_snapshot else named)
+            if topic_id in self._hidden and topic_id not in staying
+        ]
+        self._hidden |= {topic.topic_id: topic for topic in changed}
+        return changed, left
 
     def _forget(self, topic_ids: Iterable[KafkaUuid]) -> Iterable[TopicInfo]:
         for topic_id in topic_ids:

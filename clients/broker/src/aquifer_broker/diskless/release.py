@@ -15,12 +15,12 @@ _TIMEOUT_S: Final = 10.0
 
 def is_release_due(log: Log) -> bool:
     """Whether local hints suggest that `refresh_release` would make progress."""
-    hint = max(log.log_start_offset, log.highest_offset_in_remote_storage + 1)
+    hint = max(log.kept_start_offset, log.highest_offset_in_remote_storage + 1)
     return bool(log.diskless.segments) and hint > log.diskless.released_offset
 
 
 async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
-    """Releases what is below the recorded log start, then what finished segments of this lineage cover without a gap.
+    """Releases what is below the recorded log start and not kept for the trash, then what finished segments of this lineage cover without a gap.
 
     Raises:
         AquiferError: The metadata is unavailable; progress so far is kept.
@@ -41,11 +41,11 @@ async def refresh_release(log: Log, metadata: RemoteLogMetadataManager) -> None:
                 )
                 start = max(shared, log.log_start_offset)
             log.diskless.recorded_start = start
-            log.diskless.release(start)
-            log.waiters.note_change()
             await log.increase_log_start_offset(
                 min(start, log.high_watermark), reason="recorded log start"
             )
+            log.diskless.release(min(start, log.kept_start_offset))
+            log.waiters.note_change()
             while await _release_next_segment(log, metadata):
                 pass
     except TimeoutError as error:

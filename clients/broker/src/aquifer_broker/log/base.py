@@ -77,6 +77,26 @@ class Log(ABC):
         return self._state.local_log_start_offset
 
     @property
+    def kept_start_offset(self) -> int:
+        """See `BaseState.kept_start_offset`."""
+        return self._state.kept_start_offset
+
+    @property
+    def held_start_offset(self) -> int:
+        """See `BaseState.held_start_offset`."""
+        return self._state.held_start_offset
+
+    @property
+    def undecided_deleted_offset(self) -> int | None:
+        """The first offset of a deleted transaction that is open, and keeps its records from being tiered for the trash."""
+        state = self._state
+        unstable = state.producers.first_unstable_offset
+        is_deleted = (
+            unstable is not None and state.kept_start_offset <= unstable < state.log_start_offset
+        )
+        return unstable if is_deleted else None
+
+    @property
     def high_watermark(self) -> int:
         """Offset after the last record that consumers see."""
         return self._state.high_watermark
@@ -161,6 +181,7 @@ class Log(ABC):
         """Records the highest copied offset; never decreases."""
         if offset > self._state.highest_offset_in_remote_storage:
             self._state.highest_offset_in_remote_storage = offset
+            self._forget_deleted()
             self.waiters.note_change()
 
     @property
@@ -246,7 +267,7 @@ class Log(ABC):
     async def increase_log_start_offset(self, offset: int, *, reason: str = "") -> bool:
         """Raises the log start (DeleteRecords, retention); a lower value does nothing. Idempotent.
 
-        Local segments wholly below it are deleted by the next retention pass.
+        Local segments wholly below it are deleted by the next retention pass or, if the topic has a trash, once they are tiered.
 
         Raises:
             OffsetOutOfRangeError: above the high watermark.
@@ -393,8 +414,14 @@ class Log(ABC):
     def _advance_log_start(self, offset: int) -> None:
         state = self._state
         state.log_start_offset = offset
-        state.first_local_offset = max(state.first_local_offset, offset)
         state.producers.truncate_start(offset)
+        self._forget_deleted()
+
+    def _forget_deleted(self) -> None:
+        """Drops the leader epochs below the kept start. A log on disk finds that start by them when it is opened."""
+        state = self._state
+        offset = state.kept_start_offset
+        state.first_local_offset = max(state.first_local_offset, offset)
         if state.leader_epochs.truncate_from_start(offset):
             self._epochs_changed()
 

@@ -21,7 +21,7 @@ class BaseState:
 
     Attributes:
         log_start_offset: The first offset, including the remote part. Only the log assigns it and `first_local_offset`.
-        first_local_offset: Where the local part starts; counts only when the topic is tiered.
+        first_local_offset: Where the local part starts, deleted records included; counts only when the topic is tiered.
         highest_offset_in_remote_storage: The last offset that is known to be copied, or -1.
         wal_floor: Placeholders of this WAL epoch and earlier ones are refused.
         wal_released_offset: Batches below it no longer need their WAL files.
@@ -45,6 +45,23 @@ class BaseState:
         if self.first_local_offset > self.log_start_offset and self.config.tiered:
             return self.first_local_offset
         return self.log_start_offset
+
+    @property
+    def kept_start_offset(self) -> int:
+        """The log start or, while deleted records wait to be tiered for the trash, the first of them."""
+        if (
+            self.first_local_offset >= self.log_start_offset
+            or not self.config.tiers_deleted_records
+        ):
+            return self.log_start_offset
+        untiered = max(self.highest_offset_in_remote_storage + 1, self.wal_released_offset)
+        return min(self.log_start_offset, max(self.first_local_offset, untiered))
+
+    @property
+    def held_start_offset(self) -> int:
+        """The first offset that a follower or a copy can get from this broker."""
+        kept = self.kept_start_offset
+        return kept if kept < self.log_start_offset else self.local_log_start_offset
 
     @property
     def last_stable_offset(self) -> int:
@@ -75,9 +92,11 @@ class BaseState:
             )
         )
 
-    def check_local(self, offset: int) -> None:
+    def check_local(self, offset: int, isolation: FetchIsolation) -> None:
         """Raises `OffsetOutOfRangeError` unless a read may begin at an offset."""
-        start, end = self.local_log_start_offset, self.log_end_offset
+        is_follower = isolation is FetchIsolation.LOG_END
+        start = self.held_start_offset if is_follower else self.local_log_start_offset
+        end = self.log_end_offset
         if not start <= offset <= end:
             raise OffsetOutOfRangeError(
                 f"offset {offset} of {self.topic_id_partition} is outside the local log {start}..{end}",

@@ -54,6 +54,13 @@ class LogConfig:
     remote_log_retention_bytes: int | None = None
     is_converting: bool = False
     is_linked: bool = False
+    is_hidden: bool = False
+    has_trash: bool = False
+
+    @property
+    def tiers_deleted_records(self) -> bool:
+        """Whether records below the log start stay until they are tiered, so that the trash gets them."""
+        return self.has_trash and self.copied_to_remote and not self.is_linked
 
     @property
     def compact(self) -> bool:

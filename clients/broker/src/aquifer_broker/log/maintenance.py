@@ -18,6 +18,7 @@ from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
+from aquifer_broker.log.trash_keeper import TrashKeeper
 
 logger = structlog.get_logger(__name__)
 
@@ -56,7 +57,9 @@ class LogMaintenance:
         dirs: LogDirSet,
         cleaner: FileCleaner,
         settings: LogManagerSettings,
+        trash: TrashKeeper | None,
     ) -> None:
+        self._trash = trash
         self._logs = logs
         self._find = find
         self._tails = tails
@@ -178,10 +181,13 @@ class LogMaintenance:
     async def write_checkpoints(self) -> None:
         """Writes recovery points, log start offsets and high watermarks of every online dir."""
         for log_dir in self._dirs.online:
-            here = [log for log in self._logs() if log.directory.parent == log_dir.path]
+            named = (log for log in self._logs() if not log.config.is_hidden)
+            here = [log for log in named if log.directory.parent == log_dir.path]
             with log_dir.guard:
                 log_dir.checkpoints.take(here)
                 await on_disk(log_dir.checkpoints.save)
+        if self._trash:
+            await self._trash.write_checkpoints()
 
     async def _attempt(self, log: PartitionLog, action: Callable[[], Awaitable[None]]) -> bool:
         try:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self
 
@@ -30,13 +31,15 @@ from aquifer_broker.log.resources import DeclareStarts, LogResources, declare_no
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 from aquifer_broker.log.segments.open_files import needs_free_file
 from aquifer_broker.log.tail.log import Tail
-from aquifer_broker.log.trash_keeper import AskFates, TrashKeeper
+from aquifer_broker.log.trash_keeper import AskFates, TrashKeeper, close_for_trash
 
 logger = structlog.get_logger(__name__)
 
 _LOGS_CLOSED_AT_ONCE: Final = 8
 
 _Key = tuple[str, int]
+_Slot = str | KafkaUuid
+"""A topic's name, or its id while it is hidden."""
 
 
 class LogManager:
@@ -45,6 +48,8 @@ class LogManager:
     An async context manager: entering locks and reads the log dirs, leaving flushes and closes
     every log. A log is loaded (and recovered if it has to be) by `open_log`, when its topic's
     configuration is known: its start offset depends on whether it is tiered.
+
+    The log of a hidden topic is open in the trash, which leaves its name to another topic. Methods that take a name do not find it.
     """
 
     def __init__(
@@ -78,26 +83,30 @@ class LogManager:
             lost=lost_log_dirs,
         )
         self._logs: dict[_Key, PartitionLog] = {}
-        self._tails: dict[_Key, Tail] = {}
-        self._by_topic: dict[str, set[Log]] = {}
+        self._tails: dict[tuple[_Slot, int], Tail] = {}
+        self._by_topic: dict[_Slot, set[Log]] = {}
         self._growth_listeners: list[Callable[[int], None]] = []
         # Held while a log is opened, is deleted or starts to move.
         self._locks: KeyedLocks[_Key] = KeyedLocks()
         self._recent = RecentAppends()
         self._cleaner = FileCleaner(self._clock)
         self._trash = ask_fates and TrashKeeper(ask_fates, self._cleaner)
+        self._hidden = self._trash.open_logs if self._trash else {}
+        self._given_up = self._trash.given_up if self._trash else set()
         self._offline_listeners: list[Callable[[Path], None]] = []
         self._config_listeners: list[Callable[[str], None]] = []
         self._maintenance = LogMaintenance(
-            logs=lambda: tuple(self._logs.values()),
-            find=lambda tip: self._logs.get((tip.topic, tip.partition)),
-            tails=self.tails,
+            logs=lambda: (*self._logs.values(), *self._hidden.values()),
+            find=lambda tip: self._hidden.get(tip) or self._logs.get((tip.topic, tip.partition)),
+            tails=lambda: tuple(self._tails.values()),
+            trash=self._trash,
             dirs=self._dirs,
             cleaner=self._cleaner,
             settings=settings or LogManagerSettings(),
         )
         self._moves = LogMoves(resources_of=self._resources, moved=self._moved)
         self._may_have_lost_records = False
+        self.on_given_up(self._unlist_hidden)
         self._running = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -130,7 +139,13 @@ class LogManager:
                     logger.exception("log_not_closed", partition=str(log.topic_id_partition))
                     failed.add(log.directory.parent)
 
-        await asyncio.gather(*map(close, self._logs.values()))
+        async def close_hidden(partition: TopicIdPartition) -> None:
+            async with slots:
+                await self._close_hidden(partition, is_needed=True)
+
+        await asyncio.gather(
+            *map(close, self._logs.values()), *map(close_hidden, list(self._hidden))
+        )
         await self._cleaner.remove_all()
         await on_disk(self._dirs.close, tuple(self._logs.values()), failed)
         for tail in self._tails.values():
@@ -141,7 +156,11 @@ class LogManager:
 
     def previous_broker_epoch(self) -> int:
         """The broker epoch of the last clean shutdown; -1 if a log opened since is missing or shorter."""
-        return -1 if self._may_have_lost_records else self._dirs.previous_broker_epoch()
+        return (
+            -1
+            if self._may_have_lost_records or self._given_up
+            else self._dirs.previous_broker_epoch()
+        )
 
     def registered_as(self, broker_epoch: int) -> None:
         """Sets the broker epoch that a clean shutdown records (KIP-966)."""
@@ -162,16 +181,36 @@ class LogManager:
         return self._tails.get((topic, partition)) or self.get(topic, partition)
 
     def has(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Whether `find` has a log with exactly this topic id."""
-        log = self.find(topic_id_partition.topic, topic_id_partition.partition)
-        return log is not None and log.topic_id_partition == topic_id_partition
+        """Whether a tail or a log with exactly this topic id is open, hidden or not. Raises like `log_of`."""
+        return (
+            self._tail_key(topic_id_partition) is not None
+            or self.log_of(topic_id_partition) is not None
+        )
+
+    def log_of(self, topic_id_partition: TopicIdPartition) -> PartitionLog | None:
+        """Returns the open log on disk with exactly this topic id, hidden or not.
+
+        Raises:
+            LogStorageError: It is in an offline log dir, or was given up.
+        """
+        self._check_not_given_up(topic_id_partition)
+        if self._trash and (trashed := self._trash.get(topic_id_partition)):
+            trashed.log_dir.guard.check()
+            return self._hidden.get(topic_id_partition)
+        log = self.get(topic_id_partition.topic, topic_id_partition.partition)
+        return log if log and log.topic_id_partition == topic_id_partition else None
+
+    def accept_loss(self, topic_id_partition: TopicIdPartition) -> None:
+        """Lets a log that was given up begin again. Call it once the cluster counts the replica as offline."""
+        self._given_up.discard(topic_id_partition)
 
     def logs(self) -> Iterable[PartitionLog]:
         """Every open log in an online log dir."""
         return tuple(log for key, log in self._logs.items() if self._dirs.dir_of(key).guard.online)
 
     def tails(self) -> Collection[Tail]:
-        return tuple(self._tails.values())
+        """Every tail that is not hidden."""
+        return tuple(tail for tail in self._tails.values() if not tail.config.is_hidden)
 
     async def open_log(
         self,
@@ -196,6 +235,9 @@ class LogManager:
             LogStorageError: its log dir is offline, or all are; or it may be in a dir that is missing, or is in several.
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
+        self._check_not_given_up(topic_id_partition)
+        if config is not None and config.is_hidden:
+            return await self._open_hidden(topic_id_partition, config)
         async with self._locks.hold(key):
             log = self._logs.get(key)
             if key in self._tails or (log and log.topic_id_partition != topic_id_partition):
@@ -203,19 +245,19 @@ class LogManager:
                 log = None
             if log is None:
                 restored = await self._restore(topic_id_partition)
-                chosen = restored or self._choose_dir(topic_id_partition, log_dir, is_new=is_new)
+                chosen = (
+                    restored.log_dir
+                    if restored
+                    else self._choose_dir(topic_id_partition, log_dir, is_new=is_new)
+                )
                 log = await self._load(
                     topic_id_partition,
                     config or self._default_config,
                     chosen,
-                    was_closed=chosen.was_clean and not restored,
+                    was_closed=restored.is_clean if restored else chosen.was_clean,
                 )
                 self._logs[key] = log
-                self._by_topic.setdefault(key[0], set()).add(log)
-                if log.recovery_point < log.active_base_offset:
-                    # Segments that a crash left in the page cache need a flush, like newly rolled
-                    # ones.
-                    self._maintenance.rolled(topic_id_partition)
+                self._opened(key[0], log)
             else:
                 self._dirs.check_online(key)
                 if config is not None:
@@ -226,14 +268,17 @@ class LogManager:
     async def create_tail(self, topic_id_partition: TopicIdPartition, config: LogConfig) -> Tail:
         """Creates an empty tail, which replaces any open log of that name."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
+        slot = topic_id_partition.topic_id if config.is_hidden else topic_id_partition.topic
         async with self._locks.hold(key):
-            if key in self._logs and not self.has(topic_id_partition):
+            if config.is_hidden:
+                self._close_tail(self._tail_key(topic_id_partition))
+            elif key in self._logs and self._logs[key].topic_id_partition != topic_id_partition:
                 await self._discard(key)
             elif key in self._logs or key in self._tails:
                 await self._remove(key, DELETE_SUFFIX)
             tail = Tail(topic_id_partition, config, self._clock, self._maintenance.announce)
-            self._tails[key] = tail
-            self._by_topic.setdefault(key[0], set()).add(tail)
+            self._tails[slot, key[1]] = tail
+            self._by_topic.setdefault(slot, set()).add(tail)
             return tail
 
     async def delete_log(self, topic: str, partition: int) -> None:
@@ -241,13 +286,39 @@ class LogManager:
         async with self._locks.hold((topic, partition)):
             await self._remove((topic, partition), DELETE_SUFFIX)
 
-    async def discard_log(self, topic: str, partition: int) -> None:
-        """Moves the log of a deleted topic to the trash; idempotent."""
-        async with self._locks.hold((topic, partition)):
-            await self._discard((topic, partition))
+    async def delete_exactly(self, topic_id_partition: TopicIdPartition) -> None:
+        """Deletes the open log with exactly this topic id, hidden or not; idempotent. Raises like `log_of`."""
+        self._close_tail(self._tail_key(topic_id_partition))
+        if (log := self.log_of(topic_id_partition)) is None:
+            return
+        if self._trash and (trashed := self._trash.get(topic_id_partition)):
+            await self._close_hidden(topic_id_partition, is_needed=False)
+            await self._trash.erase(trashed, log.config.file_delete_delay_ms)
+        else:
+            await self.delete_log(topic_id_partition.topic, topic_id_partition.partition)
+
+    async def set_aside(
+        self, topic_id_partition: TopicIdPartition, *, is_needed: bool = False
+    ) -> bool:
+        """Closes the log with exactly this topic id and leaves it in the trash. Returns whether one was open.
+
+        Args:
+            is_needed: It will be opened again, so a flush is worth its time.
+        """
+        key = (topic_id_partition.topic, topic_id_partition.partition)
+        async with self._locks.hold(key):
+            if (log := self._logs.get(key)) and log.topic_id_partition == topic_id_partition:
+                await self._discard(key, is_needed=is_needed)
+                return True
+            return self._close_tail(self._tail_key(topic_id_partition)) or await self._close_hidden(
+                topic_id_partition, is_needed=is_needed
+            )
 
     async def delete_strays(
-        self, known: Iterable[TopicIdPartition], topic_ids: Container[KafkaUuid] | None = None
+        self,
+        known: Iterable[TopicIdPartition],
+        topic_ids: Container[KafkaUuid] | None = None,
+        hidden_ids: Container[KafkaUuid] = (),
     ) -> list[TopicIdPartition]:
         """Renames logs that are not assigned to this broker to `*-stray`. Nothing is deleted.
 
@@ -265,7 +336,7 @@ class LogManager:
             async with self._locks.hold(key):
                 logger.warning("stray_log_put_aside", topic=key[0], partition=key[1])
                 if self._trash and topic_id and topic_ids is not None and topic_id not in topic_ids:
-                    await self._discard(key, is_proven=False)
+                    await self._discard(key, is_proven=topic_id in hidden_ids)
                 else:
                     await self._remove(key, STRAY_SUFFIX)
             strays.append(TopicIdPartition(topic_id or KafkaUuid.ZERO, *key))
@@ -307,14 +378,14 @@ class LogManager:
         """Moves in progress, for DescribeLogDirs."""
         return self._moves.future_logs()
 
-    def update_topic_config(self, topic: str, config: LogConfig) -> None:
+    def update_topic_config(self, topic: _Slot, config: LogConfig) -> None:
         """Applies a changed configuration to the topic's open logs."""
         outdated = [log for log in self._by_topic.get(topic, ()) if log.config != config]
         for log in outdated:
             log.update_config(config)
         if outdated:
             for listener in self._config_listeners:
-                listener(topic)
+                listener(outdated[0].topic_id_partition.topic)
 
     def log_dir_states(self) -> Sequence[tuple[Path, KafkaUuid, bool]]:
         """(path, directory id, online) in the order configured."""
@@ -336,6 +407,11 @@ class LogManager:
         """Calls the listener once for each log dir that fails; it must not block."""
         self._offline_listeners.append(listener)
 
+    def on_given_up(self, listener: Callable[[TopicIdPartition], None]) -> None:
+        """Calls the listener when a log in the trash is given up, as for lack of space; it must not block."""
+        if self._trash:
+            self._trash.listeners.append(listener)
+
     def seconds_since_success(self) -> dict[str, float]:
         """Age of the last success of each maintenance loop."""
         return self._maintenance.seconds_since_success()
@@ -348,8 +424,78 @@ class LogManager:
         for listener in self._growth_listeners:
             listener(size_bytes)
 
-    async def _restore(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
-        """Discards logs of other topics under the partition's name. If the partition then has no log, restores one from the trash and returns its dir."""
+    def _opened(self, slot: _Slot, log: PartitionLog) -> None:
+        self._by_topic.setdefault(slot, set()).add(log)
+        if log.recovery_point < log.active_base_offset:
+            # Segments that a crash left in the page cache need a flush, like newly rolled ones.
+            self._maintenance.rolled(log.topic_id_partition)
+
+    def _unlist(self, slot: _Slot, log: Log) -> None:
+        if (logs := self._by_topic.get(slot)) is not None:
+            logs.discard(log)
+            if not logs:
+                del self._by_topic[slot]
+
+    def _check_not_given_up(self, topic_id_partition: TopicIdPartition) -> None:
+        if topic_id_partition in self._given_up:
+            raise LogStorageError(f"the log of {topic_id_partition} was given up in the trash")
+
+    def _tail_key(self, topic_id_partition: TopicIdPartition) -> tuple[_Slot, int] | None:
+        for slot in (topic_id_partition.topic_id, topic_id_partition.topic):
+            tail = self._tails.get(key := (slot, topic_id_partition.partition))
+            if tail is not None and tail.topic_id_partition == topic_id_partition:
+                return key
+        return None
+
+    def _close_tail(self, key: tuple[_Slot, int] | None) -> bool:
+        if key is None or (tail := self._tails.pop(key, None)) is None:
+            return False
+        self._unlist(key[0], tail)
+        tail.close()
+        return True
+
+    async def _open_hidden(
+        self, topic_id_partition: TopicIdPartition, config: LogConfig
+    ) -> PartitionLog:
+        if not self._trash:
+            raise LogStorageError(f"{topic_id_partition} is in the trash, and this broker has none")
+        key = (topic_id_partition.topic, topic_id_partition.partition)
+        async with self._locks.hold(key):
+            if self._dirs.has(key) and self._dirs.topic_id_of(key) == topic_id_partition.topic_id:
+                await self._discard(key, is_needed=True)
+            if (trashed := self._trash.get(topic_id_partition)) is None:
+                self._may_have_lost_records = True
+                try:
+                    log_dir, path = await on_disk(self._dirs.prepare_stray, topic_id_partition)
+                except LogStorageError:
+                    self._trash.give_up(topic_id_partition)
+                    raise
+                trashed = TrashedLog(
+                    topic_id_partition=topic_id_partition,
+                    log_dir=log_dir,
+                    directory=path,
+                    log_start_offset=0,
+                )
+                await self._trash.add(trashed)
+            log = await self._trash.open(topic_id_partition, config, self._resources)
+            self._may_have_lost_records |= log.log_end_offset < trashed.checkpointed_recovery_point
+            self._opened(topic_id_partition.topic_id, log)
+            return log
+
+    async def _close_hidden(self, topic_id_partition: TopicIdPartition, *, is_needed: bool) -> bool:
+        if not self._trash or (log := self._hidden.get(topic_id_partition)) is None:
+            return False
+        self._unlist(topic_id_partition.topic_id, log)
+        await self._trash.close(topic_id_partition, is_needed=is_needed)
+        self._trash.loop.wake()
+        return True
+
+    def _unlist_hidden(self, topic_id_partition: TopicIdPartition) -> None:
+        if (log := self._hidden.get(topic_id_partition)) is not None:
+            self._unlist(topic_id_partition.topic_id, log)
+
+    async def _restore(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
+        """Discards logs of other topics under the partition's name. If the partition then has no log, restores one from the trash and returns it."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
         if key in self._dirs.unsettled():
             await on_disk(self._dirs.settle, topic_id_partition)
@@ -358,6 +504,7 @@ class LogManager:
                 return None
             logger.warning("log_of_other_topic_deleted", partition=str(topic_id_partition))
             await self._discard(key)
+        self._unlist_hidden(topic_id_partition)
         return await self._trash.put_back(topic_id_partition) if self._trash else None
 
     def _choose_dir(
@@ -411,42 +558,42 @@ class LogManager:
             gone = await on_disk(source.put_aside, left, DELETE_SUFFIX)
         self._cleaner.schedule([gone], log.config.file_delete_delay_ms)
 
-    async def _discard(self, key: _Key, *, is_proven: bool = True) -> None:
+    async def _discard(self, key: _Key, *, is_proven: bool = True, is_needed: bool = False) -> None:
         await self._moves.cancel(key)
         topic_id = self._dirs.topic_id_of(key) if self._dirs.has(key) else None
         if not self._trash or topic_id is None:
             await self._remove(key, DELETE_SUFFIX)
             return
         log_dir, log = self._dirs.dir_of(key), self._logs.get(key)
-        offsets = log or log_dir.checkpoints.of(key, clean_shutdown=False)
-        partition, start_offset = TopicIdPartition(topic_id, *key), offsets.log_start_offset or 0
-        config = log.config if log else self._default_config
+        stored = log_dir.checkpoints.of(key, clean_shutdown=log_dir.was_clean)
+        trashed = TrashedLog(
+            topic_id_partition=TopicIdPartition(topic_id, *key),
+            log_dir=log_dir,
+            directory=log_dir.path / partition_directory(*key),
+            log_start_offset=stored.log_start_offset or 0,
+            checkpointed_recovery_point=stored.recovery_point,
+            high_watermark=stored.high_watermark,
+            is_clean=stored.clean_shutdown,
+            delete_delay_ms=(log.config if log else self._default_config).file_delete_delay_ms,
+            is_proven=is_proven,
+        )
+        if log is not None:
+            is_clean = is_needed and await close_for_trash(log, log_dir)
+            trashed = trashed.with_offsets(log, is_clean=is_clean)
         if is_proven and log_dir.guard.online:
-            directory = log_dir.path / partition_directory(*key)
-            await on_disk(write_note, directory, partition, start_offset)
+            await on_disk(write_note, trashed)
         if path := await self._remove(key, STRAY_SUFFIX):
-            trashed = TrashedLog(
-                topic_id_partition=partition,
-                log_dir=log_dir,
-                directory=path,
-                log_start_offset=start_offset,
-                delete_delay_ms=config.file_delete_delay_ms,
-                is_proven=is_proven,
-            )
-            await self._trash.add(trashed)
+            await self._trash.add(replace(trashed, directory=path))
+        elif is_needed:
+            self._trash.give_up(trashed.topic_id_partition)
 
     async def _remove(self, key: _Key, suffix: str) -> Path | None:
         await self._moves.cancel(key)
-        log, tail = self._logs.pop(key, None), self._tails.pop(key, None)
-        if (removed := log or tail) is not None:
-            self._by_topic[key[0]].remove(removed)
-            if not self._by_topic[key[0]]:
-                del self._by_topic[key[0]]
-        if log is not None:
-            await log.retire()
-        elif tail is not None:
-            tail.close()
+        if self._close_tail(key):
             return None
+        if (log := self._logs.pop(key, None)) is not None:
+            self._unlist(key[0], log)
+            await log.retire()
         try:
             path = await on_disk(self._dirs.put_aside, key, suffix)
         except (LogStorageError, TooManyOpenFilesError):

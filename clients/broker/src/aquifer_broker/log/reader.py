@@ -29,7 +29,7 @@ async def read_log(
         OffsetOutOfRangeError: The offset is outside the local log.
         OSError: The disk failed.
     """
-    state.check_local(fetch_offset)
+    state.check_local(fetch_offset, isolation)
     offsets = state.offsets()
     aborted: Sequence[AbortedTransaction] | None = None
     if isolation is FetchIsolation.TXN_COMMITTED:

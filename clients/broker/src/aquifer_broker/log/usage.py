@@ -95,7 +95,7 @@ class LogUsage:
 
 def wal_usage(state: BaseState, segments: Iterable[WalBatches]) -> WalUsage | None:
     """See `Usage.wal`."""
-    released = max(state.wal_released_offset, state.log_start_offset)
+    released = max(state.wal_released_offset, state.kept_start_offset)
     start_offset, end_offset, size_bytes = LONG_MAX, 0, 0
     for segment in segments:
         if batches := range(segment.number_of(released), len(segment.files)):

@@ -229,7 +229,7 @@ class FetchSessions:
         session.remove(key)
         if topic_id is None:
             return ErrorCode.unknown_topic_id
-        partition = self._partitions.leader_by_id(
+        partition = self._partitions.hosted_leader(
             KafkaUuid(topic_id.bytes), position.partition, epoch
         )
         if isinstance(partition, ErrorCode):
@@ -341,7 +341,7 @@ def _rejection(session: _Session, entry: _Entry) -> ErrorCode | EpochEndOffset |
         if epoch < 0:
             return ErrorCode.offset_out_of_range
         return {"epoch": epoch, "end_offset": end_offset}
-    if not log.local_log_start_offset <= offset <= log.log_end_offset:
+    if not log.held_start_offset <= offset <= log.log_end_offset:
         return _range_error(entry)
     return None
 
@@ -356,7 +356,12 @@ def _range_error(entry: _Entry) -> ErrorCode:
 def _reject(
     session: _Session, entry: _Entry, response: _Response, reason: ErrorCode | EpochEndOffset
 ) -> None:
-    if isinstance(reason, ErrorCode):
+    if reason is ErrorCode.offset_out_of_range:
+        # The follower starts there, so that it also has the deleted records that await tiering.
+        response.add_entry(entry, reason)["log_start_offset"] = (
+            entry.partition.log.kept_start_offset
+        )
+    elif isinstance(reason, ErrorCode):
         response.add_entry(entry, reason)
     else:
         response.add_entry(entry)["diverging_epoch"] = reason

@@ -1,7 +1,8 @@
 """Changes to a follower's log on its leader's instruction, each fenced by the leader epoch."""
 
+import struct
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 from aquifer_core.errors import OffsetOutOfRangeError, StaleLeaderEpochError, UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches
@@ -13,11 +14,16 @@ from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.synced_epoch import read_log_end, save_synced_epoch
 from aquifer_broker.log.values import SYNCED_EPOCH_NAME, AppendOrigin
 from aquifer_broker.peers.client import Peer
+from aquifer_broker.peers.messages import RequestKind
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.replication.partition import Role
 from aquifer_broker.replication.replica import Replica
 
 _EARLIEST_LOCAL_TIMESTAMP = -4
+LOCAL_START_REQUEST: Final = struct.Struct(">16sii")
+"""A topic id, a partition and its leader epoch."""
+LOCAL_START_ANSWER: Final = struct.Struct(">qi")
+"""The local log start, and the leader epoch of the offset before it."""
 
 
 class RemoteBootstrap(Protocol):
@@ -146,11 +152,7 @@ class FollowerLog:
                 f"{self.log.topic_id_partition} is tiered on its leader but not on this broker;"
                 " check remote.log.storage.enable"
             )
-        local_start, epoch = await self._earliest_local(leader)
-        if epoch > 0:
-            previous_epoch, end_offset = await self._end_of_epoch(leader, epoch - 1)
-            if end_offset >= local_start:
-                epoch = previous_epoch
+        local_start, epoch = await self._local_start(leader)
         await bootstrap(
             self.log,
             offset=local_start - 1,
@@ -167,6 +169,22 @@ class FollowerLog:
         if log.config.flush_messages == 1:
             await on_disk(fsync_path, log.directory / SYNCED_EPOCH_NAME)
             await on_disk(fsync_directory, log.directory)
+
+    async def _local_start(self, leader: Peer) -> tuple[int, int]:
+        """Asks for the fields of `LOCAL_START_ANSWER`. Kafka's requests do that by name, which a hidden topic does not own."""
+        if self.log.config.is_hidden:
+            tip = self.log.topic_id_partition
+            request = LOCAL_START_REQUEST.pack(tip.topic_id.raw, tip.partition, self.leader_epoch)
+            answer = await leader.call(RequestKind.FIND_LOCAL_START, request)
+            self._check(ErrorCode.none if answer else ErrorCode.not_leader_or_follower)
+            local_start, epoch = LOCAL_START_ANSWER.unpack(answer)
+            return local_start, epoch
+        local_start, epoch = await self._earliest_local(leader)
+        if epoch > 0:
+            previous_epoch, end_offset = await self._end_of_epoch(leader, epoch - 1)
+            if end_offset >= local_start:
+                epoch = previous_epoch
+        return local_start, epoch
 
     async def _earliest_local(self, leader: Peer) -> tuple[int, int]:
         tip = self.log.topic_id_partition

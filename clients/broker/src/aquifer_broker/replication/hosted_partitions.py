@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, TypeVar
 
@@ -21,6 +22,7 @@ from kio.schema.errors import ErrorCode
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.topic_config import effective_log_config
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
@@ -43,6 +45,9 @@ _PARTITIONS_PER_STEP: Final = 32
 _CONCURRENT_LOGS: Final = 16
 """Opening a log mostly waits for fsync, and concurrent calls share journal commits."""
 
+_Slot = str | KafkaUuid
+"""What a topic is hosted under: its name, or its id while it is hidden. No request can name the latter."""
+
 CatchUp = Callable[[Collection[TopicIdPartition]], Awaitable[Collection[TopicIdPartition]]]
 """Waits until tails have all that the journal had at the call; returns the partitions that do not."""
 
@@ -54,7 +59,7 @@ class LeadershipListener:
     on_hosted: Callable[[Partition], None]
     """The partition is new, has another leader, or its topic's configuration may have changed."""
     on_stopped: Callable[[TopicIdPartition, bool], None]
-    """The partition has left this broker. The flag says whether the topic was deleted."""
+    """The partition has left this broker. The flag says whether the topic is gone for good."""
 
 
 class HostedPartitions:
@@ -62,6 +67,8 @@ class HostedPartitions:
 
     A recovering leader stays inactive until its log has been checked, `ReplicaReporter` has reported
     where it resumes, and the view shows the recovery as complete.
+
+    A hidden topic is replicated and tiered like any other, and nothing in it expires. Only `find`, `hosted_leader` and the listings have it.
 
     Attributes:
         awaited: Logs that are not hosted yet because remote storage may have records that they
@@ -96,13 +103,14 @@ class HostedPartitions:
         self._view = view
         self._logs = logs
         self._defaults = defaults
-        self._hosted: dict[tuple[str, int], Partition] = {}
+        self._hosted: dict[tuple[_Slot, int], Partition] = {}
         # What each active partition was last brought in line with.
         self._applied: dict[TopicIdPartition, tuple[PartitionInfo, LogConfig]] = {}
         # By topic, the partitions to apply; None for all.
-        self._dirty: dict[str, set[int] | None] = {}
+        self._dirty: dict[_Slot, set[int] | None] = {}
         # Tails to open although their home is elsewhere.
         self._demanded: set[TopicIdPartition] = set()
+        # Topics as they were before they left their slots.
         self._deleted: list[TopicInfo] = []
         self._listeners: list[LeadershipListener] = []
         self._role_listeners: list[Callable[[Partition], None]] = []
@@ -123,6 +131,7 @@ class HostedPartitions:
             "hosted partitions", self._apply, interval_s=_INTERVAL_S, backoff_max_s=_RETRY_S
         )
         view.on_change(self._changed)
+        logs.on_given_up(self._given_up)
 
     def add_listener(self, listener: LeadershipListener) -> None:
         """Notify the listener of the hosted partitions and of every later change."""
@@ -149,6 +158,25 @@ class HostedPartitions:
     def get(self, topic: str, partition: int) -> Partition | None:
         """A partition with a replica or a tail here."""
         return self._hosted.get((topic, partition))
+
+    def find(self, topic_id_partition: TopicIdPartition) -> Partition | None:
+        """The partition with exactly this topic id, hidden or not."""
+        topic_id, topic, partition = (
+            topic_id_partition.topic_id,
+            topic_id_partition.topic,
+            topic_id_partition.partition,
+        )
+        hosted = self._hosted.get((topic_id, partition)) or self._hosted.get((topic, partition))
+        return hosted if hosted and hosted.topic_id_partition == topic_id_partition else None
+
+    def hosted_leader(
+        self, topic_id: KafkaUuid, partition: int, expected_epoch: int = -1
+    ) -> Replica | ErrorCode:
+        """As `leader_by_id`, but a hidden partition will do as well."""
+        hosted = self._hosted.get((topic_id, partition))
+        if isinstance(hosted, Replica) and hosted.is_leader:
+            return _in_epoch(hosted, expected_epoch)
+        return self.leader_by_id(topic_id, partition, expected_epoch)
 
     def leader(self, topic: str, partition: int, expected_epoch: int = -1) -> Replica | ErrorCode:
         """The replica if this broker leads it (in the epoch the client expects, -1: any),
@@ -218,24 +246,27 @@ class HostedPartitions:
 
     async def start(self) -> None:
         """Opens the logs that the view assigns to this broker and puts all others aside."""
-        known = [
-            topic.id_of(info.partition)
-            for topic in self._view.topics.values()
+        topics = self._view.hosted_topics()
+        known = {
+            topic.id_of(info.partition): topic.is_hidden
+            for topic in topics
             if kind_of(topic.configs).is_replicated
             for info in topic.partitions
             if self._node_id in info.replicas
-        ]
+        }
         self._known_at_start = frozenset(known)
         await self._logs.delete_strays(
-            known, {topic.topic_id for topic in self._view.topics.values()}
+            (partition for partition, is_hidden in known.items() if not is_hidden),
+            {topic.topic_id for topic in topics if not topic.is_hidden},
+            {topic.topic_id for topic in topics if topic.is_hidden},
         )
-        self._dirty.update(dict.fromkeys(self._view.topics))
+        self._mark_all()
         await self._apply()
 
     def update_defaults(self, defaults: LogConfig) -> None:
         """Applies new topic config defaults."""
         self._defaults = defaults
-        self._dirty.update(dict.fromkeys(self._view.topics))
+        self._mark_all()
         self.loop.wake()
 
     async def wait_settled(self, timeout_s: float) -> bool:
@@ -266,13 +297,13 @@ class HostedPartitions:
             self._settled.clear()
             self.awaited.discard(tip)
             self._applied.pop(tip, None)
-            self._dirty[tip.topic] = None
+            self._dirty[_slot_of_log(awaited.log)] = None
             self.loop.wake()
 
     def host_read_only(self, log: RemoteOnlyLog) -> ReadOnlyPartition | None:
         """Adds an inactive partition of a read replica, until `discard_tail`; None if its topic is gone."""
         tip = log.topic_id_partition
-        if (info := self._current(tip)) is None:
+        if (info := self._current(tip, is_hidden=False)) is None:
             return None
         hosted = ReadOnlyPartition(log, info, self._context)
         self._hosted[tip.topic, tip.partition] = hosted
@@ -289,11 +320,11 @@ class HostedPartitions:
     def discard_tail(self, hosted: Partition, *, reopen: bool) -> None:
         """Stops serving a tail at once, and deletes it. The partition's home always gets an empty one."""
         tip = hosted.topic_id_partition
-        if self._hosted.get((tip.topic, tip.partition)) is hosted:
+        if self.find(tip) is hosted:
             self._notify_stopped(tip, was_hosted=self._forget(tip), deleted=False)
-            if reopen:
+            if reopen and not hosted.log.config.is_hidden:
                 self._demanded.add(tip)
-            self._mark(tip.topic, [tip.partition])
+            self._mark(_slot_of_log(hosted.log), [tip.partition])
             self.loop.wake()
 
     async def write_checkpoints(self) -> None:
@@ -309,9 +340,16 @@ class HostedPartitions:
             self._mark(topic_id_partition.topic, [topic_id_partition.partition])
             self.loop.wake()
 
-    def _mark(self, topic: str, partitions: Iterable[int]) -> None:
-        if (marked := self._dirty.setdefault(topic, set())) is not None:
+    def _mark(self, slot: _Slot, partitions: Iterable[int]) -> None:
+        if (marked := self._dirty.setdefault(slot, set())) is not None:
             marked.update(partitions)
+
+    def _mark_all(self) -> None:
+        self._dirty.update(dict.fromkeys(map(_slot_of, self._view.hosted_topics())))
+
+    def _given_up(self, topic_id_partition: TopicIdPartition) -> None:
+        was_hosted = self._forget(topic_id_partition)
+        self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=False)
 
     def _has_unreported_recovery(self) -> bool:
         return any(
@@ -336,17 +374,20 @@ class HostedPartitions:
 
     def _changed(self, change: ClusterChange) -> None:
         self._settled.clear()
-        self._deleted.extend(change.deleted_topics)
-        for topic in change.deleted_topics:
+        for topic in (*change.deleted_topics, *change.unhidden_topics):
+            self._deleted.append(topic)
             for info in topic.partitions:
                 self._demanded.discard(topic.id_of(info.partition))
                 self._forget(topic.id_of(info.partition))
         if change.defaults_changed:
-            self._dirty.update(dict.fromkeys(self._view.topics))
-        topics, changed_partitions = change.topics, change.changed_partitions
+            self._mark_all()
+        topics, changed_partitions = (
+            [*change.topics, *change.hidden_topics],
+            change.changed_partitions,
+        )
         if self._broker_epoch != self._view.broker_epoch:
             self._broker_epoch = self._view.broker_epoch
-            topics, changed_partitions = tuple(self._view.topics.values()), {}
+            topics, changed_partitions = self._view.hosted_topics(), {}
         # Open logs change roles at once; only work on the disk is left to the loop.
         for topic in topics:
             self._update(topic, changed_partitions.get(topic.topic_id))
@@ -357,12 +398,13 @@ class HostedPartitions:
 
     def _update(self, topic: TopicInfo, changed: Sequence[PartitionInfo] | None) -> None:
         """Passes on the `changed` partitions of a topic, or all if anything may have changed."""
+        slot = _slot_of(topic)
         if changed is None:
-            self._dirty[topic.name] = None
+            self._dirty[slot] = None
         else:
-            self._mark(topic.name, (info.partition for info in changed))
+            self._mark(slot, (info.partition for info in changed))
         for info in changed or topic.partitions:
-            if (hosted := self._hosted.get((topic.name, info.partition))) is not None:
+            if (hosted := self._hosted.get((slot, info.partition))) is not None:
                 hosted.update(info)
                 self._start_if_ready(hosted)
 
@@ -422,10 +464,10 @@ class HostedPartitions:
             if self._deleted:
                 topic = self._deleted[0]
                 for info in topic.partitions:
-                    await self._remove(topic.id_of(info.partition), deleted=True)
+                    await self._vacate(topic.id_of(info.partition))
                 self._deleted.pop(0)
-                # It may have been restored, and its logs opened, before their removal.
-                self._dirty[topic.name] = None
+                # It may have returned, and its logs opened, before their removal.
+                self._dirty |= dict.fromkeys((topic.name, topic.topic_id))
                 await asyncio.sleep(0)
                 continue
             # A topic that changes while it is applied has to be applied again.
@@ -437,7 +479,7 @@ class HostedPartitions:
                 raise
         self._settled.set()
 
-    async def _apply_topics(self, names: Mapping[str, Collection[int] | None]) -> None:
+    async def _apply_topics(self, names: Mapping[_Slot, Collection[int] | None]) -> None:
         pending = self._configured_partitions(names)
 
         async def work() -> None:
@@ -450,38 +492,56 @@ class HostedPartitions:
         await gather_all(work() for _ in range(_CONCURRENT_LOGS))
 
     def _configured_partitions(
-        self, names: Mapping[str, Collection[int] | None]
+        self, names: Mapping[_Slot, Collection[int] | None]
     ) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
-        for name, numbers in names.items():
-            topic = self._view.topic(name)
-            if topic is not None and not is_replica_topic(topic.configs):
-                config = effective_log_config(topic.configs, self._defaults, self._view.defaults)
-                self._logs.update_topic_config(name, config)
-                every = (info.partition for info in topic.partitions)
-                for number in every if numbers is None else sorted(numbers):
-                    yield topic.id_of(number), config
+        view = self._view
+        for slot, numbers in names.items():
+            topic = view.topic(slot) if isinstance(slot, str) else view.hosted_topic(slot)
+            if topic is None or _slot_of(topic) != slot or is_replica_topic(topic.configs):
+                continue
+            if topic.is_hidden and is_being_copied(topic.configs):
+                continue  # All its records are in the bucket.
+            config = self._log_config(topic)
+            self._logs.update_topic_config(
+                topic.topic_id if topic.is_hidden else topic.name, config
+            )
+            every = (info.partition for info in topic.partitions)
+            for number in every if numbers is None else sorted(numbers):
+                yield topic.id_of(number), config
+
+    def _log_config(self, topic: TopicInfo) -> LogConfig:
+        config = effective_log_config(topic.configs, self._defaults, self._view.defaults)
+        return replace(
+            config,
+            has_trash=self._view.trash.grace_ms_of(topic.name, topic.configs) > 0,
+            is_hidden=topic.is_hidden,
+            aquifer_expiration_paused=config.aquifer_expiration_paused or topic.is_hidden,
+        )
 
     async def _apply_partition(
         self, topic_id_partition: TopicIdPartition, config: LogConfig
     ) -> None:
         # The view moves on while logs are opened, and a replica must never be deleted on a stale assignment.
-        info = self._current(topic_id_partition)
+        info = self._current(topic_id_partition, is_hidden=config.is_hidden)
         if info is None or self._applied.get(topic_id_partition) == (info, config):
             return
         now = self._configs_of(topic_id_partition)
         if (config.is_coordinated, config.is_linked) != (is_coordinated(now), is_being_copied(now)):
             return  # It was converted or promoted meanwhile, and will be applied again.
         self._applied.pop(topic_id_partition, None)
-        key = topic_id_partition.topic, topic_id_partition.partition
+        key = _key_of(topic_id_partition, config)
+        is_loss_known = self._node_id in info.offline_replicas or self._node_id not in info.replicas
+        if is_loss_known and not config.is_hidden:
+            self._logs.accept_loss(topic_id_partition)
         has_log = isinstance(self._hosted.get(key), Replica) or topic_id_partition in self.awaited
         was_linked = isinstance(self._hosted.get(key), LinkedPartition) and not config.is_linked
         if (config.is_coordinated and has_log) or was_linked:
             # The topic was converted or promoted, so all records of this log are tiered.
-            await self._remove(topic_id_partition, deleted=False)
+            await self._remove(topic_id_partition)
         is_wanted = topic_id_partition in self._demanded or key in self._hosted
         has_readers = config.is_coordinated and is_wanted
         if self._node_id not in info.replicas and not has_readers:
-            await self._remove(topic_id_partition, deleted=False)
+            await self._remove(topic_id_partition)
             return
         host = self._host_tail if config.is_coordinated else self._host
         try:
@@ -494,10 +554,10 @@ class HostedPartitions:
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
         """As `_host`, for a coordinated partition. It stays until `discard_tail`, wherever its home moves."""
-        key = (topic_id_partition.topic, topic_id_partition.partition)
+        key = _key_of(topic_id_partition, config)
         if (hosted := self._hosted.get(key)) is None:
             log = await self._logs.create_tail(topic_id_partition, config)
-            if (current := self._current(topic_id_partition)) is None:
+            if (current := self._current(topic_id_partition, is_hidden=config.is_hidden)) is None:
                 return False
             log.losses.gaps = partial(self._gaps_of, topic_id_partition)
             kind = LinkedPartition if config.is_linked else CoordinatedPartition
@@ -513,7 +573,7 @@ class HostedPartitions:
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
         """Opens a replica's log and gives it its role. Returns whether the partition now leads or follows."""
-        key = (topic_id_partition.topic, topic_id_partition.partition)
+        key = _key_of(topic_id_partition, config)
         if isinstance(hosted := self._hosted.get(key), Replica):
             log = hosted.log
         else:
@@ -523,7 +583,10 @@ class HostedPartitions:
             )
             log.losses.gaps = partial(self._gaps_of, topic_id_partition)
         await log.wait_restructured()
-        if self._current(topic_id_partition) != info:
+        if (
+            self._current(topic_id_partition, is_hidden=config.is_hidden) != info
+            or not log.is_online
+        ):
             # It changed concurrently and will be applied again.
             return False
         hosted = self._hosted.get(key)
@@ -556,31 +619,38 @@ class HostedPartitions:
         return hosted.role is not Role.INACTIVE
 
     def _gaps_of(self, topic_id_partition: TopicIdPartition) -> Sequence[Gap]:
-        topic = self._view.topic_by_id(topic_id_partition.topic_id)
+        topic = self._view.hosted_topic(topic_id_partition.topic_id)
         gaps = topic.gaps if topic else ()
         return [gap for gap in gaps if gap.partition == topic_id_partition.partition]
 
     def _configs_of(self, topic_id_partition: TopicIdPartition) -> Mapping[str, str]:
-        topic = self._view.topic_by_id(topic_id_partition.topic_id)
+        topic = self._view.hosted_topic(topic_id_partition.topic_id)
         return {} if topic is None else topic.configs
 
-    def _current(self, topic_id_partition: TopicIdPartition) -> PartitionInfo | None:
-        topic = self._view.topic_by_id(topic_id_partition.topic_id)
-        return None if topic is None else topic.partition(topic_id_partition.partition)
+    def _current(
+        self, topic_id_partition: TopicIdPartition, *, is_hidden: bool
+    ) -> PartitionInfo | None:
+        topic = self._view.hosted_topic(topic_id_partition.topic_id)
+        if topic is None or topic.is_hidden != is_hidden:
+            return None
+        return topic.partition(topic_id_partition.partition)
 
-    async def _remove(self, topic_id_partition: TopicIdPartition, *, deleted: bool) -> None:
-        topic, partition = topic_id_partition.topic, topic_id_partition.partition
+    async def _remove(self, topic_id_partition: TopicIdPartition) -> None:
+        """Deletes the log of a partition that is no longer on this broker."""
         was_hosted = self._forget(topic_id_partition)
-        try:
-            has_log = self._logs.has(topic_id_partition)
-        except LogStorageError:
-            # If the log dir comes back, the log in it is a stray. Remote data must not wait for that.
-            self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
-            return
-        if not (has_log or was_hosted):
-            return
-        await (self._logs.discard_log if deleted else self._logs.delete_log)(topic, partition)
-        self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=deleted)
+        # If a failed log dir comes back, the log in it is a stray.
+        with suppress(LogStorageError):
+            await self._logs.delete_exactly(topic_id_partition)
+        self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=False)
+
+    async def _vacate(self, topic_id_partition: TopicIdPartition) -> None:
+        """Closes the log of a topic that is deleted, hidden or restored, and leaves it to the broker's trash."""
+        was_hosted = self._forget(topic_id_partition)
+        is_gone = self._view.hosted_topic(topic_id_partition.topic_id) is None
+        had_log = await self._logs.set_aside(topic_id_partition, is_needed=not is_gone)
+        self._notify_stopped(
+            topic_id_partition, was_hosted=was_hosted or had_log, deleted=is_gone and had_log
+        )
 
     def _notify_stopped(
         self, topic_id_partition: TopicIdPartition, *, was_hosted: bool, deleted: bool
@@ -592,13 +662,23 @@ class HostedPartitions:
     def _forget(self, topic_id_partition: TopicIdPartition) -> bool:
         self.awaited.discard(topic_id_partition)
         self._applied.pop(topic_id_partition, None)
-        key = (topic_id_partition.topic, topic_id_partition.partition)
-        hosted = self._hosted.get(key)
-        if hosted is None or hosted.topic_id_partition != topic_id_partition:
+        if (hosted := self.find(topic_id_partition)) is None:
             return False
-        del self._hosted[key]
+        del self._hosted[_slot_of_log(hosted.log), topic_id_partition.partition]
         hosted.close()
         return True
+
+
+def _slot_of(topic: TopicInfo) -> _Slot:
+    return topic.topic_id if topic.is_hidden else topic.name
+
+
+def _slot_of_log(log: Log) -> _Slot:
+    return _key_of(log.topic_id_partition, log.config)[0]
+
+
+def _key_of(partition: TopicIdPartition, config: LogConfig) -> tuple[_Slot, int]:
+    return partition.topic_id if config.is_hidden else partition.topic, partition.partition
 
 
 def _in_epoch(hosted: _P, expected_epoch: int) -> _P | ErrorCode:

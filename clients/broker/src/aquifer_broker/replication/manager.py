@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Final, Self
 
+from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
@@ -14,7 +15,11 @@ from aquifer_broker.peers.client import Peer
 from aquifer_broker.replication import metrics
 from aquifer_broker.replication.fetch_sessions import FetchSessions
 from aquifer_broker.replication.fetcher import FetcherContext, ReplicaFetcher
-from aquifer_broker.replication.follower import RemoteBootstrap
+from aquifer_broker.replication.follower import (
+    LOCAL_START_ANSWER,
+    LOCAL_START_REQUEST,
+    RemoteBootstrap,
+)
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition, Role
 from aquifer_broker.replication.replica import Replica
@@ -88,6 +93,16 @@ class ReplicaManager:
         """Handles `RequestKind.INTERRUPT_FETCH`."""
         self.sessions.interrupt(replica_id)
         return b""
+
+    async def find_local_start(self, _replica_id: int, payload: memoryview) -> bytes:
+        """Handles `RequestKind.FIND_LOCAL_START`. The answer is empty unless this broker leads in the given epoch."""
+        topic_id, partition, leader_epoch = LOCAL_START_REQUEST.unpack(payload)
+        leader = self._partitions.hosted_leader(KafkaUuid(topic_id), partition, leader_epoch)
+        if not isinstance(leader, Replica):
+            return b""
+        offset = leader.log.local_log_start_offset
+        epoch = leader.log.leader_epochs.epoch_for_offset(offset - 1)
+        return b"" if epoch is None else LOCAL_START_ANSWER.pack(offset, epoch)
 
     def max_lag(self) -> int:
         """The most records by which a follower trails a partition led here."""

@@ -69,7 +69,7 @@ class ReplicationThrottle:
 
     def _is_listed(self, partition: Replica) -> bool:
         """Whether the topic lists this broker's replica as throttled."""
-        topic = self._view.topic_by_id(partition.topic_id_partition.topic_id)
+        topic = self._view.hosted_topic(partition.topic_id_partition.topic_id)
         listed = topic.configs.get(self._replicas_key, "").strip() if topic is not None else ""
         return listed == "*" or (partition.info.partition, self._node_id) in _replicas(listed)
 

@@ -201,7 +201,7 @@ class Conversions:
             task.stop_verifying()
             task.target_offset, task.is_announced = await log.roll_active(), False
         target = log.log_end_offset if is_sealed else task.target_offset
-        tiered = min(max(log.log_start_offset, log.highest_offset_in_remote_storage + 1), target)
+        tiered = min(max(log.kept_start_offset, log.highest_offset_in_remote_storage + 1), target)
         if log.high_watermark < target:
             return _progress(task, Wait.REPLICAS, tiered, target)
         if log.last_stable_offset < target:

@@ -142,10 +142,14 @@ class HangingTransactions:
         return abandoned
 
     async def _behind(self, transactions: set[OpenTransaction]) -> set[OpenTransaction]:
-        """The transactions in tails that cannot catch up with their journal, which may have the marker."""
-        names = {txn: (txn.partition.topic, txn.partition.partition) for txn in transactions}
+        """The transactions that cannot be judged now: in tails that cannot catch up with their journal, and in hidden topics."""
+        hosted = {txn: self._partitions.find(txn.partition) for txn in transactions}
+        hidden = {txn for txn, found in hosted.items() if found and found.log.config.is_hidden}
+        names = {
+            txn: (txn.partition.topic, txn.partition.partition) for txn in transactions - hidden
+        }
         behind = await self._partitions.catch_up((topic, [n]) for topic, n in names.values())
-        return {transaction for transaction, name in names.items() if name in behind}
+        return hidden | {transaction for transaction, name in names.items() if name in behind}
 
     async def _restore_recorded(
         self, abandoned: Mapping[OpenTransaction, Partition]

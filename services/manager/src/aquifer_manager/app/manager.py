@@ -41,6 +41,7 @@ from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from aquifer_manager.adapters.index_cache import DiskIndexCache
+from aquifer_manager.adapters.kept_starts import find_kept_start
 from aquifer_manager.adapters.links.leases import CLAIM_INTERVAL_S, Links
 from aquifer_manager.adapters.links.parts import LinkParts
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
@@ -200,6 +201,7 @@ class Manager:
             telemetry=self._telemetry,
             require_store=require_store,
             declare_starts=SharedDeclarations(channels[0]).declare if channels else None,
+            find_kept_start=partial(find_kept_start, channels[0]) if channels else None,
         )
         parts = factory.build()
         self.pool = pool = ReaderPool(

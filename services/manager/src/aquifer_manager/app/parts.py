@@ -42,7 +42,7 @@ from aquifer_manager.domain.rewrite.inputs import Inputs
 from aquifer_manager.domain.rewrite.replacer import Replacer
 from aquifer_manager.domain.rewrite.run import RewriteParts
 from aquifer_manager.domain.rewrite.successors import Successors
-from aquifer_manager.domain.rewrite.task import RewriteTask
+from aquifer_manager.domain.rewrite.task import FindKeptStart, RewriteTask
 from aquifer_manager.domain.scheduling.lane import LaneSettings, TaskRunner
 from aquifer_manager.domain.scheduling.pauses import PausedTasks
 from aquifer_manager.domain.scheduling.scheduler import Scheduler
@@ -77,6 +77,7 @@ class PartsFactory:
         telemetry: Telemetry,
         require_store: Callable[[], Awaitable[None]] | None = None,
         declare_starts: DeclareStarts | None = None,
+        find_kept_start: FindKeptStart | None = None,
     ) -> None:
         """`require_store` raises if storage uses the wrong store. `declare_starts` tells the audit which log starts retention raises."""
         self._settings = settings
@@ -89,6 +90,7 @@ class PartsFactory:
         self._clock = clock
         self._telemetry = telemetry
         self._require_store = require_store
+        self._find_kept_start = find_kept_start
         self._overrides = RetentionOverrides(
             minutes=settings.retention_minutes, size_bytes=settings.retention_bytes
         )
@@ -214,6 +216,7 @@ class PartsFactory:
             metadata,
             overrides=self._overrides,
             may_merge=settings.merge_segments,
+            find_kept_start=self._find_kept_start,
         )
 
     def scratch_file(self) -> IO[bytes]:

@@ -181,7 +181,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     ) -> AsyncIterator[pb.CheckStoreResponse]:
         if self._read_only:
             refuse_write()
-        async with aclosing(self._store_check.run()) as results:
+        async with aclosing(self._store_check.run(request.names)) as results:
             async for result in results:
                 yield check_result_to_pb(result)
 

@@ -9,11 +9,13 @@ from aquifer.storage.v1 import segment_trash_service_pb2 as pb
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceServicer
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ports import RemoteStorageManager
 from aquifer_rpc import convert
 
 from aquifer_storage.domain.object_key import check_topic_name
 from aquifer_storage.domain.trash.data_keys import TrashKeys
 from aquifer_storage.domain.trash.entries import TrashEntries
+from aquifer_storage.domain.trash.parts import Part, copy_parts
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
 from aquifer_storage.domain.trash.totals import TrashedSegments, totals_of
@@ -31,7 +33,10 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
         restore: TrashRestore,
         keys: TrashKeys,
         require_identity: Callable[[], Awaitable[None]],
+        *,
+        storage: RemoteStorageManager,
     ) -> None:
+        self._storage = storage
         self._entries = entries
         self._purge = purge
         self._restore = restore
@@ -66,8 +71,12 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
         )
         if wanted.topic_id == wanted.target_topic_id or not request.cluster_id:
             raise InvalidRequestError("give a cluster_id, and a target with an id of its own")
+        parts = [_part_from_pb(part, wanted) for part in request.parts]
         await self._require_identity()
-        async with aclosing(self._restore.restore(wanted)) as pages:
+        results = (
+            copy_parts(self._storage, wanted, parts) if parts else self._restore.restore(wanted)
+        )
+        async with aclosing(results) as pages:
             async for page in pages:
                 yield pb.RestoreSegmentsResponse(
                     segments=(
@@ -107,3 +116,13 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
 def _totals_to_pb(totals: TrashedSegments) -> pb.TrashedSegments:
     values = {field.name: getattr(totals, field.name) for field in fields(totals)}
     return pb.TrashedSegments(**values | {"partition": convert.tip_to_pb(totals.partition)})
+
+
+def _part_from_pb(part: pb.DeletedPart, wanted: Restoration) -> Part:
+    segment = convert.segment_metadata_from_pb(part.metadata)
+    where = segment.topic_id_partition
+    if (where.topic, where.topic_id) != (wanted.topic, wanted.topic_id):
+        raise InvalidRequestError(
+            f"segment {segment.segment_id.id} is not of the topic that is restored"
+        )
+    return segment, min(segment.end_offset, part.log_start_offset - 1)

@@ -158,6 +158,11 @@ class Materialiser:
         """Records an unreadable batch. A loss that an operator has accepted takes effect only now, so that a file that was put back is still read."""
         log, last_offset = self._log, segment.offsets[number + 1] - 1
         lost = [gap.offsets for gap in log.losses.gaps() if gap.accepted]
+        if last_offset < log.log_start_offset:
+            # Deleted records must not hold up the tiering of those that follow.
+            deleted = range(segment.number_of(log.log_start_offset))
+            same = (n for n in deleted if segment.files[n] == segment.files[number])
+            lost = [range(segment.offsets[n], segment.offsets[n + 1]) for n in same]
         if any(last_offset in offsets for offsets in lost):
             log.diskless.give_up(segment, lost)
         else:
@@ -165,7 +170,7 @@ class Materialiser:
             self._has_loss = True
 
     def _check_local(self, segment: WalBatches, number: int) -> None:
-        if segment.offsets[number + 1] <= self._log.local_log_start_offset:
+        if segment.offsets[number + 1] <= self._log.held_start_offset:
             raise OffsetOutOfRangeError(
                 f"offset {segment.offsets[number]} has left the local log of {self._log.topic_id_partition}"
             )

@@ -29,7 +29,7 @@ from aquifer_core.formats.log_dir.segment_files import (
     parse_partition_directory,
     partition_directory,
 )
-from aquifer_core.ids import KafkaUuid
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 from aquifer_broker.log.dirs.checkpoints import DirCheckpoints
@@ -137,6 +137,17 @@ class LogDir:
         path.mkdir(exist_ok=True)
         if read_topic_id(path) != topic_id:
             write_atomically(path / PARTITION_METADATA_NAME, format_partition_metadata(topic_id))
+        fsync_directory(self.path)
+        return path
+
+    def create_stray(self, partition: TopicIdPartition) -> Path:
+        """Creates the directory of a new replica of a hidden topic. Blocks."""
+        name = partition_directory(partition.topic, partition.partition)
+        path = self.path / unique_name(name, STRAY_SUFFIX)
+        path.mkdir()
+        write_atomically(
+            path / PARTITION_METADATA_NAME, format_partition_metadata(partition.topic_id)
+        )
         fsync_directory(self.path)
         return path
 

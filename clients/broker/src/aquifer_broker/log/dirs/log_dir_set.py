@@ -18,6 +18,7 @@ from aquifer_broker.log.dirs.log_dir import LogDir, read_topic_id
 from aquifer_broker.log.dirs.move_markers import MOVING_TO_NAME, has_marker
 from aquifer_broker.log.dirs.trash import NOTE_NAME
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
+from aquifer_broker.log.segments.open_files import needs_free_file
 
 logger = structlog.get_logger(__name__)
 
@@ -202,6 +203,18 @@ class LogDirSet:
         self._topic_ids[key] = topic_id_partition.topic_id
         self._refused.pop(key, None)
         return path
+
+    def prepare_stray(self, topic_id_partition: TopicIdPartition) -> tuple[LogDir, Path]:
+        """Creates an empty `*-stray` directory for a partition, in the dir with the fewest partitions. Blocks.
+
+        Raises:
+            LogStorageError: The log may be in an unreadable dir, or no dir can take it.
+        """
+        if self._missing or not self.online:
+            raise LogStorageError(f"{topic_id_partition} may be in a log dir that is offline")
+        log_dir = min(self.online, key=lambda online: len(self._load[online]))
+        with log_dir.guard, needs_free_file(log_dir.path):
+            return log_dir, log_dir.create_stray(topic_id_partition)
 
     def put_aside(self, key: _Key, suffix: str) -> Path | None:
         """Renames a partition's directory and forgets it; None when there is none. Blocks.

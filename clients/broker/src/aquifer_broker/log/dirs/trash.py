@@ -1,31 +1,41 @@
 """Keeps the logs of deleted topics while those can be restored.
 
-Such a log is a `*-stray` directory with a note in it. Kafka and releases up to 0.4.0 leave strays alone, and a recovery can adopt them. The note
+Such a log is a `*-stray` directory with a note in it, which takes the place of the log dir's checkpoints. Kafka and releases up to 0.4.0 leave strays alone, and a recovery can adopt them. The note
 is written before the directory leaves its place and removed after it has returned, so that a crash leaves no stray without one.
 """
 
 import json
 import shutil
+import time
 from collections import defaultdict
 from collections.abc import Collection, Container, Iterable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
 import structlog
 from aquifer_core.formats.log_dir.segment_files import partition_directory
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
+from aquifer_broker.log.dirs.checkpoints import CheckpointedLog
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir, read_topic_id
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
+from aquifer_broker.log.recovery.loader import LogCheckpoints
 
 logger = structlog.get_logger(__name__)
 
 NOTE_NAME: Final = "aquifer-trash"
 _MIN_FREE: Final = 0.1
 """Below this share of free space, a disk gives up its trash."""
+_NOTED: Final = {
+    "log_start_offset": int,
+    "checkpointed_recovery_point": int,
+    "high_watermark": int,
+    "is_clean": bool,
+    "since_s": float,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +45,8 @@ class TrashedLog:
     Attributes:
         delete_delay_ms: How long its files stay for readers once it is erased.
         is_proven: The topic is known to be deleted. Otherwise the broker has only found it missing, and never erases the log.
+        is_clean: It was closed cleanly, and has not been opened since.
+        since_s: When it was set aside.
     """
 
     topic_id_partition: TopicIdPartition
@@ -45,19 +57,53 @@ class TrashedLog:
     is_proven: bool = True
     checkpointed_recovery_point: int = 0
     high_watermark: int = 0
+    is_clean: bool = False
+    since_s: float = field(default_factory=time.time)
+
+    @property
+    def checkpoints(self) -> LogCheckpoints:
+        """What is needed to open it."""
+        return LogCheckpoints(
+            clean_shutdown=self.is_clean,
+            recovery_point=self.checkpointed_recovery_point,
+            log_start_offset=self.log_start_offset,
+            high_watermark=self.high_watermark,
+        )
+
+    def with_offsets(self, log: CheckpointedLog, *, is_clean: bool) -> Self:
+        """Returns it with the offsets of the open log."""
+        return replace(
+            self,
+            log_start_offset=log.log_start_offset,
+            checkpointed_recovery_point=log.checkpointed_recovery_point,
+            high_watermark=log.high_watermark,
+            is_clean=is_clean,
+        )
 
 
-def write_note(directory: Path, partition: TopicIdPartition, log_start_offset: int) -> None:
-    """Marks a log as one of a deleted topic. A failure does not take the dir offline, since deleting a topic is how a full disk is freed. Blocks."""
-    note = {
-        "topic": partition.topic,
-        "partition": partition.partition,
-        "log_start_offset": log_start_offset,
-    }
+def write_note(log: TrashedLog) -> bool:
+    """Marks a log as one of a deleted topic, and returns whether that has worked. Blocks.
+
+    A failure does not take the dir offline, since deleting a topic is how a full disk is freed.
+    """
+    partition = log.topic_id_partition
+    note = {"topic": partition.topic, "partition": partition.partition}
+    note |= {name: getattr(log, name) for name in _NOTED}
     try:
-        write_atomically(directory / NOTE_NAME, json.dumps(note).encode())
+        write_atomically(log.directory / NOTE_NAME, json.dumps(note).encode())
     except (OSError, TooManyOpenFilesError) as error:
-        logger.warning("trash_note_not_written", path=str(directory), error=str(error))
+        logger.warning("trash_note_not_written", path=str(log.directory), error=str(error))
+        return False
+    return True
+
+
+def lacking_bytes(log_dir: LogDir) -> float:
+    """Returns how much a disk lacks of the free space below which it gives up its trash. Blocks."""
+    try:
+        usage = shutil.disk_usage(log_dir.path)
+    except OSError:
+        return 0
+    return max(0, usage.total * _MIN_FREE - usage.free)
 
 
 class LogTrash:
@@ -74,19 +120,19 @@ class LogTrash:
         """Returns the trashed logs of these topics."""
         return [log for key, log in tuple(self._logs.items()) if key.topic_id in topic_ids]
 
-    def has(self, topic_id_partition: TopicIdPartition) -> bool:
-        """Whether a partition has a log here."""
-        return topic_id_partition in self._logs
+    def get(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
+        """Returns a partition's log, if it has one here."""
+        return self._logs.get(topic_id_partition)
 
     def load(self, log_dirs: Iterable[LogDir]) -> None:
         """Finds the trashed logs that earlier processes have left. Blocks."""
-        dated_logs: list[tuple[float, TrashedLog]] = []
+        logs: list[TrashedLog] = []
         for log_dir in log_dirs:
             with suppress(LogStorageError), log_dir.guard:
-                dated_logs += filter(
+                logs += filter(
                     None, (_read(log_dir, path) for path in log_dir.path.glob(f"*{STRAY_SUFFIX}"))
                 )
-        for _, log in sorted(dated_logs, key=lambda pair: pair[0]):
+        for log in sorted(logs, key=lambda log: log.since_s):
             self._logs[log.topic_id_partition] = log
 
     def add(self, log: TrashedLog) -> None:
@@ -97,7 +143,7 @@ class LogTrash:
         """Marks the logs of these topics as proven, because the topics are in the cluster's trash. Blocks."""
         for log in self.of_topics(topic_ids):
             if not log.is_proven:
-                write_note(log.directory, log.topic_id_partition, log.log_start_offset)
+                write_note(log)
                 self.add(replace(log, is_proven=True))
 
     def disown(self, topic_ids: Container[KafkaUuid], known: Container[TopicIdPartition]) -> None:
@@ -108,8 +154,8 @@ class LogTrash:
                 with suppress(LogStorageError), log.log_dir.guard:
                     (log.directory / NOTE_NAME).unlink(missing_ok=True)
 
-    def put_back(self, topic_id_partition: TopicIdPartition) -> LogDir | None:
-        """Renames a trashed log into place and returns its log dir, or None if there is none. Its note is removed when the log is opened. Blocks.
+    def put_back(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
+        """Renames a trashed log into place and returns it, or None if there is none. Its note is removed when the log is opened. Blocks.
 
         Raises:
             LogStorageError: The disk failed.
@@ -127,13 +173,14 @@ class LogTrash:
                 log.directory.rename(log_dir.path / name)
                 fsync_directory(log_dir.path)
         del self._logs[topic_id_partition]
-        return log_dir if is_there else None
+        return log if is_there else None
 
     def give_up(self, log: TrashedLog) -> Path | None:
         """Forgets a log. If it is proven, it is renamed for deletion, and its new path is returned. Blocks."""
-        if self._logs.get(log.topic_id_partition) is not log:
+        known = self._logs.get(log.topic_id_partition)
+        if known is None or known.directory != log.directory:
             return None
-        del self._logs[log.topic_id_partition]
+        log = self._logs.pop(log.topic_id_partition)
         with suppress(LogStorageError), log.log_dir.guard:
             if log.is_proven and log.directory.exists():
                 name = log.directory.name.removesuffix(STRAY_SUFFIX)
@@ -149,8 +196,7 @@ class LogTrash:
         chosen = []
         for log_dir, logs in by_dir.items():
             with suppress(OSError):
-                usage = shutil.disk_usage(log_dir.path)
-                lacking = usage.total * _MIN_FREE - usage.free
+                lacking = lacking_bytes(log_dir)
                 for log in logs:
                     if lacking <= 0:
                         break
@@ -159,18 +205,21 @@ class LogTrash:
         return chosen
 
 
-def _read(log_dir: LogDir, path: Path) -> tuple[float, TrashedLog] | None:
-    """Returns the modification time of a stray's note and its `TrashedLog`, or None if it has no valid note."""
+def _read(log_dir: LogDir, path: Path) -> TrashedLog | None:
+    """Returns the log in a stray directory, or None if that has no valid note."""
     try:
-        note = json.loads((path / NOTE_NAME).read_bytes())
+        # Release 0.5.0 noted only the log start.
+        note = {"since_s": (path / NOTE_NAME).stat().st_mtime}
+        note |= json.loads((path / NOTE_NAME).read_bytes())
         if (topic_id := read_topic_id(path)) is None:
             return None
-        log = TrashedLog(
-            topic_id_partition=TopicIdPartition(topic_id, note["topic"], int(note["partition"])),
+        return TrashedLog(
+            topic_id_partition=TopicIdPartition(
+                topic_id, str(note["topic"]), int(note["partition"])
+            ),
             log_dir=log_dir,
             directory=path,
-            log_start_offset=int(note["log_start_offset"]),
+            **{name: kind(note[name]) for name, kind in _NOTED.items() if name in note},
         )
     except (FileNotFoundError, NotADirectoryError, ValueError, KeyError, TypeError):
         return None
-    return (path / NOTE_NAME).stat().st_mtime, log

@@ -118,7 +118,10 @@ def _load(
     if not config.tiered:
         start = max(start, first_base)
     epochs.truncate_from_end(end_offset)
-    epochs.truncate_from_start(start)
+    kept = start
+    if config.tiers_deleted_records and epochs.earliest is not None:
+        kept = min(start, max(first_base, epochs.earliest.start_offset))
+    epochs.truncate_from_start(kept)
     remove_snapshots_above(directory, end_offset)
     remove_stray_snapshots(directory, {segment.base_offset for segment in segments})
     producers = rebuild_producer_state(directory, segments, end_offset)
@@ -138,7 +141,7 @@ def _load(
         producers=producers,
         leader_epochs=epochs,
         log_start_offset=start,
-        first_local_offset=max(start, first_base),
+        first_local_offset=max(kept, first_base),
         log_end_offset=end_offset,
         high_watermark=high_watermark,
         recovery_point=min(checkpoints.recovery_point, end_offset) if recovered else end_offset,

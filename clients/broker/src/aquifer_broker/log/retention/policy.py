@@ -34,6 +34,7 @@ class LocalRetentionPolicy:
         delete: whether time and size retention apply (`cleanup.policy`).
         copied_to_remote: segments may be deleted only once they are in remote storage or below the
             log start.
+        log_start_offset: the kept start, below which nothing has to be copied.
         start_offset: local log start when segments are copied, else log start.
         size_bytes: of all local segments together.
     """
@@ -73,7 +74,7 @@ def local_policy(state: BaseState, size_bytes: int) -> LocalRetentionPolicy:
         # Deleting the local copy of a remote segment loses nothing, so neither a pause nor the policy stops it.
         delete=config.copied_to_remote or (config.delete and not config.aquifer_expiration_paused),
         copied_to_remote=config.copied_to_remote,
-        log_start_offset=state.log_start_offset,
+        log_start_offset=state.kept_start_offset,
         start_offset=(
             state.local_log_start_offset if config.copied_to_remote else state.log_start_offset
         ),

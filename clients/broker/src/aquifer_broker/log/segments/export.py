@@ -57,7 +57,7 @@ def describe_rolled_segments(
 ) -> Sequence[RolledSegment]:
     """Every segment but the active one, from the one that may hold an offset on; at most `limit`."""
     if state.segments.diskless:
-        from_offset = max(from_offset, state.local_log_start_offset)
+        from_offset = max(from_offset, state.held_start_offset)
     segments = state.segments.from_offset(from_offset)
     if limit is not None:
         segments = segments[: limit + 1]

@@ -206,7 +206,7 @@ class Tail(Log):
             await self._unfolded(fetch_offset)
         if not self._is_online:
             raise NotLeaderError(f"{self.topic_id_partition} is no longer on this broker")
-        self._state.check_local(fetch_offset)
+        self._state.check_local(fetch_offset, isolation)
         if (located := self.diskless.locate(fetch_offset, isolation)) is None:
             is_committed = isolation is FetchIsolation.TXN_COMMITTED
             return LogRead(b"", self._state.offsets(), () if is_committed else None)
@@ -236,7 +236,7 @@ class Tail(Log):
     def rolled_segments(
         self, from_offset: int = 0, limit: int | None = None
     ) -> Sequence[RolledSegment]:
-        from_offset = max(from_offset, self._state.local_log_start_offset)
+        from_offset = max(from_offset, self._state.held_start_offset)
         return [
             describe_from(
                 segment,

@@ -186,6 +186,9 @@ def _describe(
     if query.max_segments > 0:
         active = log.usage.active_segment(diskless_segment_ms)
         segments = log.copyable_segments(query.segments_from_offset, limit=query.max_segments)
+        if (undecided := log.undecided_deleted_offset) is not None:
+            segments = [segment for segment in segments if segment.end_offset < undecided]
+    kept = log.kept_start_offset
     return LogDescription(
         topic_id_partition=query.topic_id_partition,
         leader=hosted.is_leader,
@@ -205,6 +208,7 @@ def _describe(
         active_segment=active,
         released_offset=log.rewritable_below,
         layout=layout_of(hosted),
+        deleted_from_offset=kept if kept < offsets.log_start_offset else None,
     )
 
 

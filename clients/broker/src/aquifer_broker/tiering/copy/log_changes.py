@@ -71,6 +71,7 @@ def layout_of(partition: Partition) -> int:
             log.latest_epoch or 0,
             log.log_start_offset,
             log.local_log_start_offset,
+            log.undecided_deleted_offset is None,
             log.highest_offset_in_remote_storage,
             log.rewritable_below,
             log.copyable_below,

@@ -40,6 +40,7 @@ class LogUsages:
             partition.log
             for partition in self._hosted()
             if topic in ("", partition.topic_id_partition.topic)
+            and not partition.log.config.is_hidden
         ]
         cached_share = self._cached_share()
         for start in range(0, len(logs) or 1, _PAGE_LOGS):

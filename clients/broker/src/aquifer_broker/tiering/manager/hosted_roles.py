@@ -49,10 +49,7 @@ class HostedRoles:
 
     def find(self, topic_id_partition: TopicIdPartition) -> Partition | None:
         """The partition with exactly this topic id."""
-        hosted = self._partitions.get(topic_id_partition.topic, topic_id_partition.partition)
-        if hosted is None or hosted.topic_id_partition != topic_id_partition:
-            return None
-        return hosted
+        return self._partitions.find(topic_id_partition)
 
     def _config(self, config: LogConfig) -> TopicConfig:
         # A linked log starts where its source does.

@@ -47,8 +47,8 @@ class ReleasedTails:
     ) -> None:
         """Truncates the released placeholders at the log's end that are neither remote nor known to be committed. Idempotent.
 
-        No readable record is dropped. A file before it may have been lost instead of released, and after a crash the high
-        watermark is too old to tell.
+        It stops at the last placeholder whose file is pinned for the partition or, if the catalog lacks it, exists. A file before that
+        may have been lost instead of released, and after a crash the high watermark is too old to tell.
 
         Raises:
             AquiferError, TimeoutError: The catalog or the store is unavailable; nothing was changed.

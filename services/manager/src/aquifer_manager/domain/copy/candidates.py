@@ -7,9 +7,9 @@ from aquifer_core.remote_log.local_log import LogDescription, RolledSegment
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 
-def first_offset_to_copy(copied_offset: int, log_start_offset: int) -> int:
-    """The offset after the remote data, or the log start offset if that is higher."""
-    return max(copied_offset + 1, log_start_offset)
+def first_offset_to_copy(copied_offset: int, kept_start_offset: int) -> int:
+    """The offset after the remote data, or the first one that the leader keeps if that is higher."""
+    return max(copied_offset + 1, kept_start_offset)
 
 
 def select_candidates(

@@ -93,7 +93,7 @@ class CopyTask:
         if copied_offset is None:
             # Leadership changed during the lookup; the next run starts over.
             return TaskOutcome(more_work=True)
-        from_offset = first_offset_to_copy(copied_offset, log.log_start_offset)
+        from_offset = first_offset_to_copy(copied_offset, log.kept_start_offset)
         if from_offset > copied_offset + 1:
             log = await self._logs.describe(
                 assignment,

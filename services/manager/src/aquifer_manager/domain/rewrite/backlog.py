@@ -26,6 +26,7 @@ class Backlog:
     """The rewrites that a partition needs.
 
     Attributes:
+        kept_start_offset: Rewrites drop only the deleted records below it, because the trash owes the others.
         compaction: The stretches that the due compaction pass covers; empty if none is due.
         merges: The inputs of each merge that is due. A single one is rewritten without its deleted records.
         abandoned: Outputs that were never committed.
@@ -38,6 +39,7 @@ class Backlog:
     log: LogDescription
     limits: Limits
     stretches: Sequence[Stretch]
+    kept_start_offset: int
     compaction: Sequence[Stretch] = ()
     merges: list[Sequence[Stretch]] = field(default_factory=list)
     abandoned: Sequence[RemoteLogSegmentMetadata] = ()
@@ -66,9 +68,18 @@ def plan_rewrites(
     now_ms: int,
     *,
     may_merge: bool = True,
+    kept_start_offset: int | None = None,
 ) -> Backlog:
-    """Plans for a partition's segments in all states, ordered by start offset."""
-    backlog = Backlog(log=log, limits=limits, stretches=find_stretches(listed, log))
+    """Plans for a partition's segments in all states, ordered by start offset. Without a trash, the kept start is the log start."""
+    stretches = find_stretches(listed, log)
+    kept = log.log_start_offset if kept_start_offset is None else kept_start_offset
+    kept = max([kept, *(first.rewrite.deleted_below for first in stretches[:1])])
+    backlog = Backlog(
+        log=log,
+        limits=limits,
+        stretches=stretches,
+        kept_start_offset=min(kept, log.log_start_offset),
+    )
     unfinished = [
         segment
         for segment in listed
@@ -133,11 +144,18 @@ def _plan_trim(backlog: Backlog, now_ms: int) -> None:
     first = backlog.stretches[0]
     if backlog.merges and backlog.merges[0][0] is first:
         return
-    is_cut = max(first.start, first.rewrite.deleted_below) < backlog.log.log_start_offset
-    if is_cut and first.rewrite.generation and first.is_in_lineage:
-        written_ms = first.segments[0].event_timestamp_ms
-        if backlog.is_due(written_ms + trim_interval_ms(backlog.limits), now_ms):
+    if not (first.rewrite.generation and first.is_in_lineage):
+        return
+    stored_from, interval_ms = (
+        max(first.start, first.rewrite.deleted_below),
+        trim_interval_ms(backlog.limits),
+    )
+    if stored_from < backlog.kept_start_offset:
+        if backlog.is_due(first.segments[0].event_timestamp_ms + interval_ms, now_ms):
             backlog.merges.insert(0, [first])
+    elif stored_from < backlog.log.log_start_offset:
+        # Nothing announces the end of the grace period, which an operator can bring forward.
+        backlog.is_due(now_ms + max(interval_ms, 1), now_ms)
 
 
 def trim_interval_ms(limits: Limits) -> int:

@@ -56,14 +56,14 @@ class RewriteRun:
         self._inputs = parts.inputs
         self._limits = backlog.limits
         self._tip = backlog.log.topic_id_partition
-        self._log_start = backlog.log.log_start_offset
+        self._kept_start = backlog.kept_start_offset
         self._generation = max(
             (segment.generation for stretch in backlog.stretches for segment in stretch.segments),
             default=0,
         )
 
     async def merge(self, group: Sequence[Stretch]) -> None:
-        """Joins adjacent stretches. Every batch that reaches the log start keeps its bytes."""
+        """Joins adjacent stretches. Every batch that reaches the kept start keeps its bytes."""
         with self._span("merge segments", group), self._parts.scratch() as file:
             aborted = [entry for stretch in group for entry in await self._inputs.aborted(stretch)]
             output = await self._write(group, aborted, file, None)
@@ -89,7 +89,7 @@ class RewriteRun:
     async def _may_have_open_transactions(self, output: Output) -> bool:
         """Whether a transaction may be open at the end of an input. If none is after the first, only a later batch can open one."""
         first = output.inputs[0]
-        if output.has_transactions or self._log_start > first.stop:
+        if output.has_transactions or self._kept_start > first.stop:
             return True
         return await self._inputs.open_at_end(first) != OpenAtEnd()
 
@@ -126,7 +126,7 @@ class RewriteRun:
         )
         await asyncio.to_thread(batches.index, (), start, self._parts.buffer_bytes)
         dirty = [stretch for stretch in stretches if stretch.stop > start]
-        async with closing(self._inputs.batches(dirty, max(start, self._log_start))) as read:
+        async with closing(self._inputs.batches(dirty, max(start, self._kept_start))) as read:
             async for some in read:
                 await asyncio.to_thread(batches.index_more, some, start)
                 if batches.end_offset < end:
@@ -148,7 +148,7 @@ class RewriteRun:
         for stretch in reversed(clean):
             if batches.last_batch_offset >= 0:
                 return
-            async with closing(self._inputs.batches([stretch], self._log_start)) as read:
+            async with closing(self._inputs.batches([stretch], self._kept_start)) as read:
                 async for some in read:
                     await asyncio.to_thread(note, some)
 
@@ -178,9 +178,9 @@ class RewriteRun:
         file: IO[bytes],
         rule: BatchRule | None,
     ) -> Output:
-        kept = (entry for entry in aborted if entry.last_offset >= self._log_start)
+        kept = (entry for entry in aborted if entry.last_offset >= self._kept_start)
         output = Output(group, kept, file, self._limits.config.index_interval_bytes)
-        async with closing(self._inputs.batches(group, self._log_start)) as read:
+        async with closing(self._inputs.batches(group, self._kept_start)) as read:
             async for some in read:
                 await asyncio.to_thread(output.add, some, rule)
         return output
@@ -198,7 +198,7 @@ class RewriteRun:
                 f"the leader of {self._tip} is no longer registered with this manager"
             )
         erased_after = rewrite.erased_after or await self._inputs.erased_after(group)
-        rewrite = replace(rewrite, deleted_below=self._log_start, erased_after=erased_after)
+        rewrite = replace(rewrite, deleted_below=self._kept_start, erased_after=erased_after)
         replacement = Replacement(
             output=output.metadata(rewrite, leader.broker_id, parts.clock.now_ms()),
             input_ids=[segment.segment_id.id for stretch in group for segment in stretch.segments],

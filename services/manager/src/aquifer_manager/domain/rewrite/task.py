@@ -1,6 +1,7 @@
 """Merges and compacts the remote segments of a diskless partition that a broker leads."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Final
 
@@ -11,6 +12,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteLogMetadataManager
 from aquifer_core.runtime._streams import closing
 from aquifer_core.runtime.checked_clock import expiry_time_ms
@@ -37,6 +39,9 @@ _MERGES_PER_RUN: Final = 16
 _LARGE_COMPACTION_OFFSETS: Final = 100_000
 """Compactions with more new offsets than this run one at a time, which bounds the memory for keys."""
 
+FindKeptStart = Callable[[TopicIdPartition, int], Awaitable[int]]
+"""Returns the offset from which the trash owes the records of a partition with this log start."""
+
 
 class RewriteTask:
     """Runs a partition's rewrites. It lists the segments only when something may be due, because most runs have nothing to do."""
@@ -49,8 +54,10 @@ class RewriteTask:
         *,
         overrides: RetentionOverrides,
         may_merge: bool,
+        find_kept_start: FindKeptStart | None = None,
     ) -> None:
-        """If `may_merge` is False, the task only compacts."""
+        """If `may_merge` is False, the task only compacts. Without `find_kept_start`, there is no trash."""
+        self._find_kept_start = find_kept_start
         self._parts = parts
         self._logs = logs
         self._metadata = metadata
@@ -91,8 +98,17 @@ class RewriteTask:
         async with closing(listed_segments(self._metadata, tip)) as listing:
             listed = [segment async for segment in listing]
         now_ms = expiry_time_ms(self._parts.clock)
+        kept = start = log.log_start_offset
+        if self._find_kept_start and listed and listed[0].start_offset < start:
+            kept = await self._find_kept_start(tip, start)
         backlog = await asyncio.to_thread(
-            plan_rewrites, listed, log, limits, now_ms, may_merge=self.may_merge
+            plan_rewrites,
+            listed,
+            log,
+            limits,
+            now_ms,
+            may_merge=self.may_merge,
+            kept_start_offset=kept,
         )
         obstacle = await self._obstacle(backlog)
         is_paused = backlog.due and config.expiration_paused

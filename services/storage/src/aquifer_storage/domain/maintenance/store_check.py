@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final
@@ -117,10 +117,11 @@ class StoreCheck:
         self._deadline_s = deadline_s
         self._largest_body_bytes = largest_body_bytes
 
-    async def run(self) -> AsyncGenerator[CheckResult, None]:
-        """Run the checks; a failing store is a result, not an error. Safe to run concurrently with anything."""
+    async def run(self, names: Collection[str] = ()) -> AsyncGenerator[CheckResult, None]:
+        """Runs the named checks, or all. A failing store is a result, not an error. Safe to run concurrently with anything."""
         run = f"{self._prefix}{self._clock.now_ms()}-{uuid4().hex}/"
-        total = len(self._checks) + 2
+        checks = [check for check in self._checks if not names or check.name in names]
+        total = len(checks) + 2
         context = CheckContext(
             self._objects, self._tested, self._clock, self._prefix, run, self._largest_body_bytes
         )
@@ -130,7 +131,7 @@ class StoreCheck:
             return
         is_over = False
         try:
-            for number, check in enumerate(self._checks, start=2):
+            for number, check in enumerate(checks, start=2):
                 own = replace(context, folder=f"{run}{check.name}/")
                 yield await self._check(check, own, number, total)
             is_over = True
