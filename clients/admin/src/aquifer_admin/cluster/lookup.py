@@ -10,8 +10,9 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.topic import is_true
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.text.escaping import shell_arguments
 
-from aquifer_admin.services.metadata import Metadata, Snapshot
+from aquifer_admin.services.metadata import IN_TRASH, Metadata, Snapshot
 from aquifer_admin.services.peer import if_supported
 
 T = TypeVar("T")
@@ -94,11 +95,20 @@ def topic_in(snapshot: Snapshot, name: str) -> TopicInfo:
     for topic in snapshot.topics:
         if topic.name == name:
             return topic
+    remedy = "does not exist; see `aquifer topics list`"
+    if any(topic.name == name for topic in snapshot.hidden_topics):
+        remedy = f"is in the trash; `aquifer trash restore {shell_arguments(name)}` brings it back"
     raise RemoteResourceNotFoundError(
-        f"topic {name!r} does not exist; see `aquifer topics list`",
+        f"topic {name!r} {remedy}",
         reason=ErrorReason.TOPIC_NOT_FOUND,
         metadata={"topic": name},
     )
+
+
+def hosted_topics(snapshot: Snapshot) -> dict[str, TopicInfo]:
+    """Returns the topics that brokers host, by name. That of a hidden one has `IN_TRASH` and its id added."""
+    hidden = {f"{topic.name}{IN_TRASH}{topic.topic_id}": topic for topic in snapshot.hidden_topics}
+    return {topic.name: topic for topic in snapshot.topics} | hidden
 
 
 def partitions_of(topic: TopicInfo, partition: int | None = None) -> list[TopicIdPartition]:

@@ -1,6 +1,7 @@
 """`aquifer topics`: list, describe, create, alter and delete topics."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Annotated
@@ -21,16 +22,22 @@ from aquifer_core.config.topic import (
     REMOTE_STORAGE_ENABLE,
     may_have_placeholders,
 )
-from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.errors import (
+    AquiferError,
+    ErrorReason,
+    InvalidRequestError,
+    RemoteResourceNotFoundError,
+)
 from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import shell_arguments
 
-from aquifer_admin.cluster.lookup import has_broker_nodes
+from aquifer_admin.cluster.lookup import has_broker_nodes, is_expiration_paused
 from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents, read_extents
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_configs
+from aquifer_admin.recovery.deleted_topic import resume_notice
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.in_turn import in_turn
@@ -52,6 +59,7 @@ from aquifer_admin.terminal.render import (
 from aquifer_admin.terminal.units import topic_config_value
 from aquifer_admin.topics.changes import Alteration, alter_topic, delete_topics
 from aquifer_admin.topics.creation import create_topic
+from aquifer_admin.trash.contents import hint_for
 from aquifer_admin.trash.losses import change_text, deletion_texts
 from aquifer_admin.views.cluster_view import ClusterView
 from aquifer_admin.views.lookup import Clusters, find_view, read_clusters
@@ -217,7 +225,7 @@ async def create(
     login = partial(ClientSettings.read, file=command_config)
     made = await create_topic(session, new, topic_id, validate_only=validate_only, login=login)
     report = _outcomes("Would be created" if validate_only else "Created", [made.result])
-    report = with_notices(report, made.notices)
+    report = with_notices(report, [*made.notices, *await _trash_notices(session, made.result)])
     if topic_id is None or validate_only or report.exit_code:
         return report
     # The topic exists now. Only a loss fails the command, not a broker or a manager that has yet to start.
@@ -237,7 +245,41 @@ async def delete(
         confirm(
             f"Delete {', '.join(topics)} with all remote data?", sentences(texts) if texts else None
         )
-    return _outcomes("Deleted", await delete_topics(session.metadata, topics, topic_id))
+    results = await delete_topics(session.metadata, topics, topic_id)
+    return _outcomes("Deleted", [await _with_hint(session, result) for result in results])
+
+
+@command(app, "restore", hidden=True)
+async def restore(
+    _session: Session, topic: Annotated[str | None, typer.Argument(metavar="[TOPIC]")] = None
+) -> Report:
+    """Point to the command that restores a deleted topic."""
+    raise InvalidRequestError(
+        f"the command for that is `aquifer trash restore {shell_arguments(topic or 'TOPIC')}`"
+    )
+
+
+async def _with_hint(session: Session, result: TopicResult) -> TopicResult:
+    """Says of a missing topic that it is in the trash."""
+    if result.reason is ErrorReason.TOPIC_NOT_FOUND:
+        with suppress(AquiferError):
+            return replace(result, message=await hint_for(session, result.name) or result.message)
+    return result
+
+
+async def _trash_notices(session: Session, created: TopicResult) -> list[str]:
+    """Says how a restored topic's expiration is resumed, or that a new topic is in the way of a deleted one."""
+    if created.topic is None or created.reason:
+        return []
+    if is_expiration_paused(created.topic):
+        return list(filter(None, [resume_notice(await session.metadata.snapshot(), created.topic)]))
+    with suppress(AquiferError):
+        if any(
+            page.topics for page in await session.metadata.list_trashed_topics(topic=created.name)
+        ):
+            command = f"aquifer trash restore {shell_arguments(created.name, options='--replace')}"
+            return [f"The trash has an earlier topic of this name, which `{command}` brings back."]
+    return []
 
 
 @command(app, "alter", kafka_tool="kafka-configs.sh or kafka-topics.sh")

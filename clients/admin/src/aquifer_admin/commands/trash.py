@@ -1,21 +1,32 @@
 """`aquifer trash`: list, restore and erase deleted topics and segments."""
 
+import dataclasses
 from dataclasses import asdict
 from typing import Annotated, Final
 
 import typer
 from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.errors import AquiferError
 from aquifer_core.text.amounts import as_bytes
-from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 from rich.console import RenderableType
 
 from aquifer_admin.output import documents
 from aquifer_admin.output.values import as_count, as_time, counted
-from aquifer_admin.recovery.from_trash import choose_topic, restore_segments, restore_topic
+from aquifer_admin.recovery.deleted_topic import (
+    await_leaders,
+    check_groups,
+    choose_topic,
+    find_missing_objects,
+    restore_topic,
+    resume_notice,
+)
+from aquifer_admin.recovery.from_trash import restore_segments
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
-from aquifer_admin.terminal.columns import END, PARTITION, SIZE, START, TOPIC, TOPIC_ID
+from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.terminal.columns import END, PARTITION, START, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
 from aquifer_admin.terminal.kafka_options import TopicArgument
@@ -30,13 +41,14 @@ from aquifer_admin.terminal.render import (
     with_notices,
 )
 from aquifer_admin.trash.contents import DeletedTopic, Trash, grace_text, read_trash
-from aquifer_admin.trash.emptying import erase, to_erase
+from aquifer_admin.trash.emptying import erase, kept_by_store, nothing_to_erase, to_erase
 from aquifer_admin.trash.losses import loss_by_deletion
 
 app = typer.Typer(help="List, restore and erase deleted topics and segments.", no_args_is_help=True)
 
 _NAMED: Final = (TOPIC, TOPIC_ID)
 _COUNT: Final = Column(key="segments", header="SEGMENTS", show=as_count, justify="right")
+_OFFSETS: Final = Column(key="offsets", header="OFFSETS", show=as_count, justify="right")
 _UNTIL: Final = Column(key="kept_until_ms", header="KEPT UNTIL", show=as_time)
 _RANGE: Final = (START, END)
 _SHAPE: Final = (
@@ -46,15 +58,16 @@ _SHAPE: Final = (
 )
 _TOPICS: Final = (
     *_SHAPE,
+    _OFFSETS,
     _COUNT,
-    SIZE,
+    Column(key="total_bytes", header="SIZE", show=as_bytes, justify="right"),
     Column(key="deleted_ms", header="DELETED", show=as_time),
     _UNTIL,
 )
 _SEGMENTS: Final = (
     Column(key="reason", header="REASON"),
     _COUNT,
-    Column(key="offsets", header="OFFSETS", show=as_count, justify="right"),
+    _OFFSETS,
     Column(key="stored_bytes", header="SIZE", show=as_bytes, justify="right"),
     Column(key="last_deleted_ms", header="LAST DELETED", show=as_time),
     _UNTIL,
@@ -82,7 +95,7 @@ async def list_trash(session: Session, topic: AnyTopic = None) -> Report:
     )
 
 
-@command(app, "restore")
+@command(app, "restore", asks_kafka=True)
 async def restore(
     session: Session,
     topic: TopicArgument,
@@ -93,7 +106,7 @@ async def restore(
         typer.Option(
             "--as",
             metavar="NAME",
-            help="Give TOPIC's deleted segments to a new topic of this name.",
+            help="Give TOPIC's deleted records to a new topic of this name.",
         ),
     ] = None,
     reasons: Annotated[
@@ -109,9 +122,9 @@ async def restore(
     ] = False,
     yes: YesOption = False,
 ) -> Report:
-    """Bring a deleted topic back with its settings and group offsets, or with --as the segments that a topic has lost.
+    """Bring a deleted topic back with its settings and group offsets, or with --as the records that a topic has lost.
 
-    Records keep their offsets, and none is copied.
+    Records keep their offsets, and the topic's expiration is paused. The exit code is 1 if any record is missing.
     """
     if (reasons and new_name is None) or (replace and new_name is not None):
         raise typer.BadParameter("--reason needs --as, and --replace cannot be used with it")
@@ -129,9 +142,19 @@ async def restore(
         return await _restore_segments(
             session, whole, next(source, topic), deleted.restored_from, new_name=topic, reasons=[]
         )
-    for newer in (live for live in snapshot.topics if replace and live.name == topic):
-        confirm_loss((await loss_by_deletion(session, snapshot, newer)).text, yes=yes)
-    return await _restore_topic(session, deleted, replace=replace)
+    newer = [live for live in snapshot.topics if live.name == topic]
+    for live in newer if replace else ():
+        confirm_loss((await loss_by_deletion(session, snapshot, live)).text, yes=yes)
+    has_namesake = (
+        replace if newer else any(other.deleted_ms > deleted.deleted_ms for other in trash.topics)
+    )
+    idle = await check_groups(session, snapshot, topic) if has_namesake else []
+    report = await _restore_topic(session, snapshot, deleted, replace=replace)
+    notice = (
+        f"{counted(len(idle), 'group')} without members, such as {shortened(min(idle, default=''))!r}, had offsets in the replaced topic."
+        " Restart any consumer that assigns its own partitions, or it goes on at its position there."
+    )
+    return with_notices(report, [notice] if idle else [])
 
 
 @command(app, "empty")
@@ -141,18 +164,30 @@ async def empty(
     """Erase deleted topics and segments now. That cannot be undone."""
     await session.metadata.snapshot()  # refuses a read replica
     chosen = to_erase(await read_trash(session, topic or ""), topic_id)
+    if not (chosen.topics or chosen.segments) and (topic or topic_id):
+        raise nothing_to_erase(topic, topic_id)
     if (chosen.topics or chosen.segments) and not yes:
         offsets = sum(row.offsets for row in chosen.segments)
         confirm(
-            f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'record')} in deleted segments, for good?",
+            f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'deleted record')}, for good?",
             _tables(chosen, by_partition=False),
         )
     segments, stored_bytes = await erase(session, chosen, topic or "", topic_id)
-    texts = [f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}."]
+    texts = (
+        [f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}."]
+        if segments
+        else []
+    )
     if chosen.topics:
         texts.append(
             f"Managers and brokers now erase the records of {counted(len(chosen.topics), 'deleted topic')}."
         )
+    if in_place := sum(row.offsets for row in chosen.segments if not row.segments):
+        texts.append(
+            f"{counted(in_place, 'deleted record')} in segments that topics still have can no longer be restored."
+            " They leave the bucket when those segments are rewritten or deleted."
+        )
+    kept = await kept_by_store(session) if texts else None
     return Report(
         document={
             "topics": [
@@ -160,8 +195,10 @@ async def empty(
             ],
             "segments": segments,
             "stored_bytes": stored_bytes,
+            "offsets_in_place": in_place,
+            "kept_by_store": kept,
         },
-        body=stacked(*texts),
+        body=stacked(*texts or ["The trash is empty."], *filter(None, [kept])),
     )
 
 
@@ -170,13 +207,19 @@ def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
     columns = [*_NAMED, *((PARTITION, *_RANGE) if by_partition else ()), *_SEGMENTS]
     if not all(row.is_own for row in segments):
         columns.append(_OWN)
+    topics = [
+        asdict(topic) | {"total_bytes": topic.size_bytes + topic.wal_bytes + topic.disk_bytes}
+        for topic in trash.topics
+    ]
     return stacked(
-        table("Deleted topics", _TOPICS, list(map(asdict, trash.topics))),
+        table("Deleted topics", _TOPICS, topics),
         table("Deleted segments", columns, list(map(asdict, segments))),
     )
 
 
-async def _restore_topic(session: Session, deleted: DeletedTopic, *, replace: bool) -> Report:
+async def _restore_topic(
+    session: Session, snapshot: Snapshot, deleted: DeletedTopic, *, replace: bool
+) -> Report:
     made = await restore_topic(session, deleted, replace=replace)
     row = asdict(deleted) | {"configs": documents.topic(made)["configs"]}
     shown = {column.key: row[column.key] for column in _SHAPE} | {"configs": row["configs"]}
@@ -184,7 +227,35 @@ async def _restore_topic(session: Session, deleted: DeletedTopic, *, replace: bo
         document=shown,
         body=details("Restored", (*_SHAPE, Column(key="configs", header="SETTINGS")), shown),
     )
-    return with_audit(report, await audit_returned_topic(session, deleted.topic))
+    report = with_notices(report, list(filter(None, [resume_notice(snapshot, made)])))
+    report = await _checked(session, report, deleted.topic, deleted.topic_id)
+    scrub = f"`aquifer scrub {shell_arguments(made.name)}`"
+    try:
+        missing = await find_missing_objects(session, made)
+    except AquiferError as error:
+        notice = (
+            f"Its segments could not be compared with the store ({error.message}); run {scrub}."
+        )
+        return with_notices(report, [notice])
+    if not missing:
+        return report
+    first = missing[0]
+    lacking = (
+        f"{made.name} is restored, but the store lacks {counted(len(missing), 'segment')} of it, such as that with offsets"
+        f" {first.start_offset}-{first.end_offset} of partition {first.topic_id_partition.partition}; see {scrub}"
+    )
+    return dataclasses.replace(report, exit_code=1, errors=[*report.errors, lacking])
+
+
+async def _checked(session: Session, report: Report, topic: str, topic_id: str) -> Report:
+    """Adds the audit of a restored topic. A partition that nobody serves cannot be audited, and its records count as missing."""
+    if waiting := await await_leaders(session, topic_id):
+        error = (
+            f"{topic} is restored, but {counted(len(waiting), 'partition')} of it, such as {waiting[0]}, cannot be read,"
+            " so records may be missing; `aquifer status` names the brokers to start, and then reports any loss"
+        )
+        report = dataclasses.replace(report, exit_code=1, errors=[*report.errors, error])
+    return with_audit(report, await audit_returned_topic(session, topic))
 
 
 async def _restore_segments(
@@ -222,5 +293,8 @@ async def _restore_segments(
     if done.kafka_cluster_id:
         notice = f"Read replicas of Apache Kafka cluster {done.kafka_cluster_id} serve {new_name}; Kafka itself does not know it."
         return with_notices(report, [notice])
-    notice = f"{new_name} keeps its records until you run `aquifer topics delete {shell_arguments(new_name)}`."
-    return with_audit(with_notices(report, [notice]), await audit_returned_topic(session, new_name))
+    notice = (
+        f"{new_name} keeps its records until you run `aquifer topics delete {shell_arguments(new_name)}`. Its expiration is paused; for a retention,"
+        f" set one and run `aquifer metadata confirm --topic={shell_word(new_name)} --apply`."
+    )
+    return await _checked(session, with_notices(report, [notice]), new_name, done.topic_id)

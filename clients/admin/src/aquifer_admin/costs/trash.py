@@ -33,7 +33,7 @@ async def read_trash_costs(
     sizes: Counter[str] = Counter()
     for topic in trash.topics:
         segments[topic.topic] += topic.segments
-        sizes[topic.topic] += topic.size_bytes
+        sizes[topic.topic] += topic.size_bytes + topic.wal_bytes
     for row in (row for row in trash.segments if row.is_own):
         segments[row.topic] += row.segments
         sizes[row.topic] += row.stored_bytes

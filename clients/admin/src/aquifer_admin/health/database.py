@@ -52,7 +52,7 @@ def _of_topics(snapshot: Snapshot) -> Iterator[Finding]:
     if count := sum(map(is_expiration_paused, snapshot.topics)):
         yield FindingCode.EXPIRATION_PAUSED.found(
             "topics",
-            f"retention of {counted(count, 'topic')} is paused after a recovery",
+            f"retention of {counted(count, 'topic')} is paused after a recovery or a restore",
             "review it with `aquifer metadata confirm`, then add `--apply`",
         )
     for name in (topic.name for topic in snapshot.topics if topic.name in INTERNAL_TOPICS):

@@ -33,6 +33,7 @@ from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_sta
 from aquifer_admin.health.replicas import (
     UnhealthyPartition,
     count_leaderless,
+    hidden_replica_findings,
     is_under_replicated,
     move_findings,
     replica_findings,
@@ -174,6 +175,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
             *health.findings,
             *apache_findings(clusters.apache, snapshot),
             *tiering_findings(due),
+            *hidden_replica_findings(snapshot),
             *default_findings(snapshot.defaults, snapshot.topics),
             *(await _conversions(session, snapshot) if is_trusted else ()),
             *(await _links(session) if is_trusted and health.has_nodes else ()),

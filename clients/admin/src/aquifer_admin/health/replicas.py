@@ -98,6 +98,26 @@ def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Findin
             )
 
 
+def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
+    """Yields a finding if topics in the trash lack replicas. No client waits for them, so it is a warning even without a leader."""
+    lacking = [
+        (topic, partition)
+        for topic in snapshot.hidden_topics
+        if not is_coordinated(topic.configs)
+        for partition in topic.partitions
+        if partition.leader < 0 or is_under_replicated(partition)
+    ]
+    if lacking:
+        awaited = sorted({number for pair in lacking for number in _waiting_for(*pair)})
+        yield FindingCode.PARTITION_UNDER_REPLICATED.found(
+            "trash",
+            f"{counted(len(lacking), 'partition')} in the trash, such as {lacking[0][0].name}-{lacking[0][1].partition},"
+            f" {'lacks' if len(lacking) == 1 else 'lack'} replicas",
+            f"start broker{'s' * (len(awaited) != 1)} {', '.join(map(str, awaited))}, or wait while the replicas there catch up."
+            " A nearly full disk gives up its trash",
+        )
+
+
 def withdrawal_findings(snapshot: Snapshot) -> Iterator[Finding]:
     """Yields a finding for each running broker that has left its diskless partitions to others."""
     for broker in snapshot.brokers:

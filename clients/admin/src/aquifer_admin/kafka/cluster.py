@@ -366,6 +366,7 @@ class KafkaCluster:
             return RemoteResourceNotFoundError(
                 f"{subject} does not exist; {self._missing_topic_hint}",
                 reason=ErrorReason.TOPIC_NOT_FOUND,
+                metadata={"topic": shortened(described.name)},
             )
         if described.error_code:
             return refusal(subject, described.error_code)

@@ -8,9 +8,10 @@ from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG, THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.errors import DeadlineExceededError, UnavailableError
 
+from aquifer_admin.cluster.lookup import hosted_topics
 from aquifer_admin.moves.progress import MoveInProgress, read_moves, throttle_of
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import IN_TRASH, Metadata
 
 _PARTITIONS_PER_CALL = 1_000
 _POLL_S = 1.0
@@ -27,7 +28,11 @@ async def set_throttle(metadata: Metadata, bytes_per_s: int) -> None:
 async def lift_unused_throttle(metadata: Metadata) -> None:
     """Removes the limit, unless a partition is moving."""
     snapshot = await metadata.snapshot()
-    is_moving = any(info.target_replicas for topic in snapshot.topics for info in topic.partitions)
+    is_moving = any(
+        info.target_replicas
+        for topic in hosted_topics(snapshot).values()
+        for info in topic.partitions
+    )
     if throttle_of(snapshot) is not None and not is_moving:
         await metadata.set_broker_config("", THROTTLE_CONFIG, None)
 
@@ -92,7 +97,8 @@ def _has_advanced(before: Sequence[MoveInProgress], left: Sequence[MoveInProgres
 
 async def elect_preferred(metadata: Metadata, partitions: Sequence[TopicPartition]) -> int:
     """Hands leadership to the first replicas, where they are in sync; returns how many took it."""
-    return sum([await metadata.elect_preferred_leaders(batch) for batch in _batches(partitions)])
+    served = [partition for partition in partitions if IN_TRASH not in partition.topic]
+    return sum([await metadata.elect_preferred_leaders(batch) for batch in _batches(served)])
 
 
 def named(partitions: Sequence[TopicPartition | MoveInProgress]) -> str:

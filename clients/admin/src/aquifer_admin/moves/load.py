@@ -9,6 +9,7 @@ from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.config.topic import is_coordinated, is_true
 
+from aquifer_admin.cluster.lookup import hosted_topics
 from aquifer_admin.moves.log_sizes import Replica, read_log_sizes, total_size
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
@@ -44,8 +45,8 @@ async def read_broker_loads(
 ) -> list[BrokerLoad]:
     """The brokers, by rack and id. `sizes` asks each one about all its logs; without it nothing is called."""
     everything = (
-        (topic.name, partition.partition, broker_id)
-        for topic in snapshot.topics
+        (name, partition.partition, broker_id)
+        for name, topic in hosted_topics(snapshot).items()
         if not is_coordinated(topic.configs)
         for partition in topic.partitions
         for broker_id in partition.replicas
@@ -60,14 +61,14 @@ def broker_loads(snapshot: Snapshot, sizes: Mapping[Replica, int | None]) -> lis
     hosted: defaultdict[int, list[Replica]] = defaultdict(list)
     leaders: Counter[int] = Counter()
     homes: Counter[int] = Counter()
-    for topic in snapshot.topics:
+    for name, topic in hosted_topics(snapshot).items():
         if is_coordinated(topic.configs):
             homes.update(partition.leader for partition in topic.partitions)
             continue
         for partition in topic.partitions:
             leaders[partition.leader] += 1
             for broker_id in partition.replicas:
-                hosted[broker_id].append((topic.name, partition.partition, broker_id))
+                hosted[broker_id].append((name, partition.partition, broker_id))
     drained = drained_brokers(snapshot)
 
     def load(broker: BrokerInfo) -> BrokerLoad:

@@ -7,6 +7,7 @@ from aquifer_core.config.topic import diskless_mode
 from aquifer_core.remote_log.local_log import LogQuery
 
 from aquifer_admin.cluster.logs import describe_logs
+from aquifer_admin.cluster.lookup import hosted_topics
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 
@@ -25,7 +26,8 @@ async def read_log_sizes(
     A replica is left out if its size is unknown: its broker does not answer, or runs without remote
     storage and so has no log service.
     """
-    topics = {topic.name: topic for topic in snapshot.topics}
+    topics = hosted_topics(snapshot)
+    names = {topic.topic_id: name for name, topic in topics.items()}
     sizes: dict[Replica, int] = {}
     queries = []
     for name, number, broker_id in replicas:
@@ -37,7 +39,7 @@ async def read_log_sizes(
         session, snapshot, queries, logs_per_request=_LOGS_PER_REQUEST, retry=False
     ):
         where = log.topic_id_partition
-        sizes[where.topic, where.partition, broker_id] = log.local_bytes
+        sizes[names[where.topic_id], where.partition, broker_id] = log.local_bytes
     return sizes
 
 

@@ -8,12 +8,13 @@ from typing import TypeAlias
 from aquifer_core.cluster_metadata.topology import ConfigChange, TopicPartition
 from aquifer_core.config.declared import REPLICATION_FACTOR
 
+from aquifer_admin.cluster.lookup import hosted_topics
 from aquifer_admin.moves import execution
 from aquifer_admin.moves.execution import named
 from aquifer_admin.moves.progress import MoveInProgress, read_moves
 from aquifer_admin.moves.proposal import Proposal
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.services.metadata import IN_TRASH, Snapshot
 
 OnProgress: TypeAlias = Callable[[Sequence[MoveInProgress]], None]
 """Gets the moves that are left."""
@@ -104,6 +105,11 @@ def _left_out(proposal: Proposal) -> list[str]:
     return [
         f"{named(leaderless)} cannot move without a leader to copy from; start the brokers that"
         " `aquifer status` lists for them, then run this again"
+        + (
+            ". `aquifer trash empty TOPIC` gives up a deleted topic"
+            if any(IN_TRASH in name.topic for name in leaderless)
+            else ""
+        )
     ]
 
 
@@ -111,9 +117,9 @@ def _overruled(snapshot: Snapshot, proposal: Proposal) -> list[str]:
     """Returns an error if another client has cancelled or replaced a move meanwhile."""
     changed = [
         name
-        for topic in snapshot.topics
+        for hosted_as, topic in hosted_topics(snapshot).items()
         for partition in topic.partitions
-        if (name := TopicPartition(topic=topic.name, partition=partition.partition))
+        if (name := TopicPartition(topic=hosted_as, partition=partition.partition))
         in proposal.targets
         and (partition.target_replicas or partition.replicas) != proposal.targets[name]
     ]

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from aquifer_core.cluster_metadata.moves import THROTTLE_CONFIG
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicPartition
 
+from aquifer_admin.cluster.lookup import hosted_topics
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
@@ -37,8 +38,8 @@ class MoveInProgress:
 async def read_moves(session: Session, snapshot: Snapshot) -> list[MoveInProgress]:
     """The moves, by topic and partition. Only the brokers that take part are called."""
     moving = [
-        (topic.name, partition, _out_of_sync(partition))
-        for topic in sorted(snapshot.topics, key=lambda topic: topic.name)
+        (name, partition, _out_of_sync(partition))
+        for name, topic in sorted(hosted_topics(snapshot).items())
         for partition in topic.partitions
         if partition.target_replicas
     ]

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
@@ -16,7 +16,7 @@ from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import InvalidRequestError
 
-from aquifer_admin.cluster.lookup import topic_in
+from aquifer_admin.cluster.lookup import hosted_topics, topic_in
 from aquifer_admin.moves.execution import named
 from aquifer_admin.moves.load import drained_brokers
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
@@ -110,7 +110,13 @@ async def propose(
         InvalidRequestError: the goal cannot be reached.
     """
     brokers = [broker for broker in snapshot.brokers if not broker.is_stateless]
-    topics = list(snapshot.topics)
+    # A topic in the trash is worth moving only to keep its replicas.
+    topics = [
+        replace(topic, name=name) if topic.is_hidden else topic
+        for name, topic in hosted_topics(snapshot).items()
+        if not topic.is_hidden
+        or any(goal.drained.intersection(info.replicas) for info in topic.partitions)
+    ]
     plan = plan_moves(brokers, topics, goal)
     _check_remote_storage(brokers, topics, plan)
     partitions = _with_replicas(topics)

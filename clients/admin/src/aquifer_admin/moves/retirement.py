@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 
@@ -88,12 +89,20 @@ async def remove_broker(session: Session, broker_id: int) -> None:
         RemoteResourceNotFoundError: it is not registered.
         InvalidRequestError: it is stateless, has replicas or is running.
     """
-    [broker] = await _named(session, await session.metadata.snapshot(), [broker_id])
+    snapshot = await session.metadata.snapshot()
+    [broker] = await _named(session, snapshot, [broker_id])
     if broker.stateless:
         raise InvalidRequestError(f"broker {broker_id} is stateless; stopping it removes it")
     if broker.replicas:
+        trashed = [
+            topic.name
+            for topic in snapshot.hidden_topics
+            if not is_coordinated(topic.configs)
+            and any(broker_id in info.replicas for info in topic.partitions)
+        ]
         raise InvalidRequestError(
-            f"broker {broker_id} still has {counted(broker.replicas, 'replica')};"
+            f"broker {broker_id} still has {counted(broker.replicas, 'replica')}"
+            f"{f', also of {trashed[0]!r} in the trash' if trashed else ''};"
             f" first run `aquifer brokers drain {broker_id} --apply`"
         )
     if broker.state != "down":

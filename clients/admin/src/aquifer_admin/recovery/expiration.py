@@ -14,12 +14,14 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+from aquifer_core.text.amounts import as_duration
 
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, topic_in
 from aquifer_admin.cluster.managed import find_manager
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.trash.losses import records_keep_ms
 
 _RESUME: Final = ConfigChange(key=EXPIRATION_PAUSED, value=None, operation=ConfigOperation.DELETE)
 
@@ -75,8 +77,16 @@ async def confirm(
             sum(partition.records or 0 for partition in losing),
             {partition.topic for partition in losing},
         )
+        losers = [info for info in paused if info.name in topics]
+        kept_ms = await in_parallel(records_keep_ms(session, info) for info in losers)
+        final = [info.name for info, keep_ms in zip(losers, kept_ms, strict=True) if not keep_ms]
         ask(
-            f"Retention deletes {counted(records, 'record')} of {counted(len(topics), 'topic')} now, such as {min(topics)}."
+            f"Retention deletes {counted(records, 'record')} of {counted(len(topics), 'topic')} now, such as {min(topics)}. "
+            + (
+                f"That cannot be undone in {counted(len(final), 'topic')}, such as {min(final)}."
+                if final
+                else f"They stay in the trash for {as_duration(min(kept_ms))}."
+            )
         )
     for name in resumed:
         await session.metadata.alter_topic_configs(name, [_RESUME])

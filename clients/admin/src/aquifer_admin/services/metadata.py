@@ -76,6 +76,8 @@ Snapshot: TypeAlias = ClusterUpdate
 """The brokers, topics and dynamic configs of a cluster at one moment."""
 _GAPS_PER_REQUEST: Final = 10_000
 _COUNTING_S: Final = 600.0
+IN_TRASH: Final = "@trash:"
+"""Joins the name and the id of a hidden topic, where it must differ from the topic that has the name now."""
 
 
 class Metadata(Peer):
@@ -213,6 +215,9 @@ class Metadata(Peer):
             segments.UpdateRemoteLogSegmentMetadata,
             segments_pb.UpdateRemoteLogSegmentMetadataRequest,
         )
+        self.update_earliest_log_offset = Unary(
+            self, segments.UpdateEarliestLogOffset, segments_pb.UpdateEarliestLogOffsetRequest
+        )
         self.get_highest_offset_for_epoch = Unary(
             self, segments.GetHighestOffsetForEpoch, segments_pb.GetHighestOffsetForEpochRequest
         )
@@ -247,6 +252,10 @@ class Metadata(Peer):
 
         trash = TrashServiceStub(self.channel)
         self.describe_trash = Unary(self, trash.DescribeTrash, trash_pb.DescribeTrashRequest)
+        self.list_kept_records = Stream(
+            self, trash.ListKeptRecords, trash_pb.ListKeptRecordsRequest
+        )
+        self.raise_kept_starts = Unary(self, trash.RaiseKeptStarts, trash_pb.RaiseKeptStartsRequest)
         self.list_trashed_topics = Stream(
             self, trash.ListTrashedTopics, trash_pb.ListTrashedTopicsRequest
         )
@@ -278,7 +287,9 @@ class Metadata(Peer):
             InvalidRequestError: it is a read replica, `refuses_read_replica` is set, and the caller does not allow one.
         """
         watch = ClusterMetadataServiceStub(self.channel).WatchClusterMetadata
-        async with aclosing(whole_changes(self.read(watch, watch_request()))) as changes:
+        async with aclosing(
+            whole_changes(self.read(watch, watch_request(with_hidden=True)))
+        ) as changes:
             async for change in changes:
                 if change.HasField("snapshot"):
                     snapshot = self._convert_snapshot(change)
@@ -299,7 +310,11 @@ class Metadata(Peer):
             topics[encoded] = self._converted_topics.get(encoded) or topic_from_pb(message)
         self._converted_topics = topics
         change.snapshot.ClearField("topics")
-        return replace(update_from_pb(change), topics=tuple(topics.values()))
+        return replace(
+            update_from_pb(change),
+            topics=tuple(topic for topic in topics.values() if not topic.is_hidden),
+            hidden_topics=tuple(topic for topic in topics.values() if topic.is_hidden),
+        )
 
     async def create_topic(
         self, new: NewTopic, topic_id: str | None, *, validate_only: bool = False
@@ -356,10 +371,17 @@ class Metadata(Peer):
         self, targets: Mapping[TopicPartition, Sequence[int]]
     ) -> list[PartitionResult]:
         """Starts reassignments, and returns one result for each. An empty target cancels one."""
-        moves = [
-            pb.PartitionReassignment(topic=name.topic, partition=name.partition, replicas=replicas)
-            for name, replicas in targets.items()
-        ]
+        moves = []
+        for name, replicas in targets.items():
+            topic, _, hidden_topic_id = name.topic.partition(IN_TRASH)
+            moves.append(
+                pb.PartitionReassignment(
+                    topic=topic,
+                    partition=name.partition,
+                    replicas=replicas,
+                    hidden_topic_id=hidden_topic_id,
+                )
+            )
         response = await self._reassign_partitions(reassignments=moves, per_partition=True)
         return list(map(partition_result_from_pb, response.results))
 

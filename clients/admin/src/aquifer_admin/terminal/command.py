@@ -228,7 +228,7 @@ async def _trash_hint(session: Session, error: AquiferError) -> str | None:
     """Adds to the error about a missing topic that it was deleted, and how to restore it."""
     if error.reason is ErrorReason.TOPIC_NOT_FOUND and (name := error.metadata.get("topic")):
         with suppress(AquiferError):
-            return await hint_for(session.metadata, name)
+            return await hint_for(session, name)
     return None
 
 

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict, replace
 from typing import Final
 
-from aquifer_core.health.audit import LOSSES
-from aquifer_core.health.findings import Finding
+from aquifer_core.health.audit import LOSSES, MOVED_BOUNDS
+from aquifer_core.health.findings import Finding, FindingCode
 
 from aquifer_admin.output.documents import Document
 from aquifer_admin.terminal.render import Report, stacked
@@ -35,7 +35,11 @@ def finding_lines(findings: Sequence[Finding]) -> list[str]:
 
 def with_audit(report: Report, findings: Sequence[Finding]) -> Report:
     """Adds findings to the report of a command that has done its work. Only a certain loss makes it fail."""
-    is_lost = any(finding.is_error and finding.code in LOSSES for finding in findings)
+    is_lost = any(
+        (finding.is_error and finding.code in LOSSES | MOVED_BOUNDS)
+        or finding.code is FindingCode.LOG_END_FELL
+        for finding in findings
+    )
     return replace(
         report,
         document=report.document

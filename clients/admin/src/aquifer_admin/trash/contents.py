@@ -1,21 +1,25 @@
-"""Reads what the trash holds: deleted topics from the metadata service, and deleted segments from the store."""
+"""Reads what the trash holds: deleted topics, deleted segments, and the deleted records that are still in place."""
 
 from collections import defaultdict
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer.metadata.v1 import trash_service_pb2 as topics_pb2
 from aquifer.storage.v1.segment_trash_service_pb2 import TrashedSegments
+from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.database_position import cluster_digest
-from aquifer_core.errors import AquiferError, PreconditionError
+from aquifer_core.config.topic import diskless_mode
+from aquifer_core.errors import AquiferError, PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.text.amounts import as_duration
-from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.escaping import shell_arguments, shell_word
 
+from aquifer_admin.cluster.lookup import partitions_of
 from aquifer_admin.output.values import as_time, counted
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.metadata import Metadata, Snapshot
 from aquifer_admin.services.peer import is_unsupported
+from aquifer_admin.trash.in_place import Starts, describe_leaders, read_starts
 
 GRACE_VARIABLE: Final = "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S"
 WHOLE_TRASH_S: Final = 24 * 3600.0
@@ -24,7 +28,11 @@ WHOLE_TRASH_S: Final = 24 * 3600.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeletedTopic:
-    """A topic of broker nodes that can be restored; see the message of this name."""
+    """A topic of broker nodes that can be restored; see the message of this name.
+
+    Attributes:
+        wal_bytes, disk_bytes: The records that are not tiered, in WAL files and on its leaders' disks.
+    """
 
     topic: str
     topic_id: str
@@ -35,6 +43,9 @@ class DeletedTopic:
     deleted_ms: int
     kept_until_ms: int
     restored_from: str | None = None
+    offsets: int = 0
+    wal_bytes: int = 0
+    disk_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +55,7 @@ class DeletedSegments:
     Attributes:
         partition: None for a total over partitions, which has no first and last offset either.
         is_own: This cluster deleted them, and not another one that shares the key prefix.
+        segments: 0 for records that are still in place, whose bytes are an estimate.
     """
 
     topic: str
@@ -68,6 +80,7 @@ class Trash:
     state: topics_pb2.DescribeTrashResponse
     topics: Sequence[DeletedTopic]
     segments: Sequence[DeletedSegments]
+    starts: Sequence[Starts] = ()
 
     @property
     def segments_by_topic(self) -> list[DeletedSegments]:
@@ -80,7 +93,7 @@ class Trash:
     @property
     def stored_bytes(self) -> int:
         """What this cluster's part takes in the bucket. Deleted topics count with their size before compression."""
-        return sum(topic.size_bytes for topic in self.topics) + sum(
+        return sum(topic.size_bytes + topic.wal_bytes for topic in self.topics) + sum(
             row.stored_bytes for row in self.segments if row.is_own
         )
 
@@ -88,7 +101,10 @@ class Trash:
 def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
     """Returns a sentence that says how long deletions can be undone."""
     if state.grace_ms:
-        return f"Deleted topics and remote segments stay in the trash for {as_duration(state.grace_ms)}."
+        return (
+            f"Deleted topics, and the deleted records of tiered and diskless topics, stay in the trash for {as_duration(state.grace_ms)}."
+            " Retention and DeleteRecords in other topics are final."
+        )
     if state.is_chosen:
         return f"Deletions are final, because {GRACE_VARIABLE} is 0."
     return (
@@ -111,6 +127,7 @@ async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[Delete
             deleted_ms=topic.deleted_ms,
             kept_until_ms=topic.kept_until_ms,
             restored_from=topic.restored_from or None,
+            offsets=topic.offsets,
         )
         for page in pages
         for topic in page.topics
@@ -134,24 +151,108 @@ async def read_trash(session: Session, name: str = "") -> Trash:
                 "a service predates the trash; upgrade the metadata and storage services"
             ) from error
         raise
+    snapshot = await session.metadata.snapshot()
+    starts = await read_starts(session, snapshot, name)
+    topics = await _with_logs(session, snapshot, topics)
     own = cluster_digest(state.cluster_id)
-    segments = [_segments(entry, own) for page in pages for entry in page.entries]
+    kept = {
+        (str(each.where.topic_id), each.where.partition): each.recorded.kept_start_offset
+        for each in starts
+    }
+    segments = [_segments(entry, own, kept) for page in pages for entry in page.entries]
+    segments += (_in_place(each) for each in starts if each.offsets)
     segments.sort(key=lambda row: (row.topic, row.topic_id, row.partition, row.start_offset))
-    return Trash(state=state, topics=topics, segments=segments)
+    return Trash(state=state, topics=topics, segments=segments, starts=starts)
 
 
-async def hint_for(metadata: Metadata, name: str) -> str | None:
-    """Returns a clause about the latest deleted topic of a name, if the trash has one."""
-    for topic in await read_deleted_topics(metadata, name):
+async def hint_for(session: Session, name: str) -> str | None:
+    """Returns a clause about the latest deleted topic of a name, or about its segments, if the trash has any."""
+    for topic in await read_deleted_topics(session.metadata, name):
         return (
             f"topic {name!r} with id {topic.topic_id} and {counted(topic.partitions, 'partition')} was deleted at"
             f" {as_time(topic.deleted_ms)}; `aquifer trash restore {shell_arguments(name)}` brings it back"
             f" until {as_time(topic.kept_until_ms)}"
         )
+    pages = await session.storage.list_trash(topic=name)
+    if any(page.entries for page in pages):
+        return f"topic {name!r} does not exist, but the trash has segments of it; {restore_command(name)} gives them a new topic"
     return None
 
 
-def _segments(found: TrashedSegments, own_digest: str) -> DeletedSegments:
+def restore_command(name: str) -> str:
+    """Returns the command that restores a topic's deleted records, in backticks."""
+    options = f"--as {shell_word(name[:240] + '-restored')}"
+    return f"`aquifer trash restore {shell_arguments(name, options=options)}`"
+
+
+def nothing_in_trash(name: str, topic_id: str | None) -> RemoteResourceNotFoundError:
+    """Returns the error for a name that matches nothing."""
+    with_id = f" with id {topic_id}" if topic_id else ""
+    return RemoteResourceNotFoundError(
+        f"the trash has nothing of that kind from a topic {name!r}{with_id}; see `aquifer trash list`"
+    )
+
+
+async def _with_logs(
+    session: Session, snapshot: Snapshot, topics: Sequence[DeletedTopic]
+) -> list[DeletedTopic]:
+    """Adds what the leaders of hidden topics know. The metadata service has only the offsets of the last audit or checkpoint."""
+    listed = {topic.topic_id for topic in topics}
+    hidden = {
+        str(each.topic_id): each for each in snapshot.hidden_topics if str(each.topic_id) in listed
+    }
+    partitions = (where for topic in hidden.values() for where in partitions_of(topic))
+    logs = await describe_leaders(session, snapshot, partitions)
+
+    def completed(topic: DeletedTopic) -> DeletedTopic:
+        if (info := hidden.get(topic.topic_id)) is None:
+            return topic
+        own = [logs[where] for where in partitions_of(info) if where in logs]
+        offsets = sum(log.log_end_offset - log.log_start_offset for log in own)
+        untiered_bytes = sum(log.local_only_bytes for log in own)
+        is_diskless = diskless_mode(info.configs) is not None
+        return replace(
+            topic,
+            offsets=offsets if len(own) == len(info.partitions) else max(offsets, topic.offsets),
+            wal_bytes=untiered_bytes * is_diskless,
+            disk_bytes=untiered_bytes * (not is_diskless),
+        )
+
+    return list(map(completed, topics))
+
+
+def _in_place(starts: Starts) -> DeletedSegments:
+    recorded, offsets = starts.recorded, starts.offsets
+    untiered_bytes = 0
+    if (log := starts.log) and starts.untiered:
+        untiered_bytes = (
+            log.local_only_bytes
+            * len(starts.untiered)
+            // (log.log_end_offset - log.kept_start_offset)
+        )
+    return DeletedSegments(
+        topic=starts.where.topic,
+        topic_id=str(starts.where.topic_id),
+        partition=starts.where.partition,
+        reason=TrashReason.BELOW_LOG_START,
+        is_own=True,
+        segments=0,
+        stored_bytes=recorded.size_bytes + untiered_bytes,
+        offsets=len(offsets),
+        start_offset=offsets.start,
+        end_offset=offsets.stop - 1,
+        first_deleted_ms=recorded.first_deleted_ms,
+        last_deleted_ms=recorded.last_deleted_ms,
+        kept_until_ms=recorded.kept_until_ms,
+    )
+
+
+def _segments(
+    found: TrashedSegments, own_digest: str, kept_starts: Mapping[tuple[str, int], int]
+) -> DeletedSegments:
+    """Leaves out the first records of a segment that were restored or erased before it was deleted."""
+    start = kept_starts.get((found.partition.topic_id, found.partition.partition), 0)
+    start = start if found.start_offset < start <= found.end_offset else found.start_offset
     return DeletedSegments(
         topic=found.partition.topic,
         topic_id=found.partition.topic_id,
@@ -160,8 +261,8 @@ def _segments(found: TrashedSegments, own_digest: str) -> DeletedSegments:
         is_own=found.cluster_digest == own_digest,
         segments=found.segments,
         stored_bytes=found.stored_bytes,
-        offsets=found.offsets,
-        start_offset=found.start_offset,
+        offsets=max(0, found.offsets - (start - found.start_offset)),
+        start_offset=start,
         end_offset=found.end_offset,
         first_deleted_ms=found.first_deleted_ms,
         last_deleted_ms=found.last_deleted_ms,

@@ -3,13 +3,21 @@
 from dataclasses import replace
 from typing import Final
 
+from aquifer.storage.v1.remote_storage_service_pb2 import (
+    CHECK_OUTCOME_DEGRADED,
+    CHECK_OUTCOME_FAILED,
+)
 from aquifer_core.cluster_metadata.database_position import cluster_digest
+from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.services.connection import Session
 from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
+from aquifer_admin.trash.in_place import end_grace
 
 _TOPICS_A_CALL: Final = 500
+_KEEPING_SETTINGS: Final = ("versioning", "soft-delete", "object-lock", "replication")
 
 
 def to_erase(trash: Trash, topic_id: str | None) -> Trash:
@@ -20,6 +28,14 @@ def to_erase(trash: Trash, topic_id: str | None) -> Trash:
         segments=[
             row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)
         ],
+    )
+
+
+def nothing_to_erase(name: str | None, topic_id: str | None) -> RemoteResourceNotFoundError:
+    """Returns the error for a choice that matches nothing, which is probably misspelled."""
+    chosen = [f"the name {name!r}"] * bool(name) + [f"the id {topic_id}"] * bool(topic_id)
+    return RemoteResourceNotFoundError(
+        f"nothing of this cluster in the trash has {' and '.join(chosen)}, so nothing was erased; see `aquifer trash list`"
     )
 
 
@@ -35,15 +51,50 @@ async def erase(
         await session.metadata.release_deleted_topics(topic_ids=ids[start : start + _TOPICS_A_CALL])
     for topic in (topic for topic in chosen.topics if topic.restored_from):
         await _erase_unrecorded(session, topic)
-    if not chosen.segments:
+    ends = {(row.topic_id, row.partition): 0 for row in chosen.segments}
+    for row in chosen.segments:
+        ends[row.topic_id, row.partition] = max(
+            ends[row.topic_id, row.partition], (row.end_offset or 0) + 1
+        )
+    names = {row.topic_id: row.topic for row in chosen.segments}
+    await end_grace(
+        session.metadata,
+        {
+            TopicIdPartition(KafkaUuid.parse(key), names[key], number or 0): end
+            for (key, number), end in ends.items()
+        },
+        chosen.starts,
+    )
+    if not (stored := [row for row in chosen.segments if row.segments]):
         return 0, 0
     erased = await session.storage.empty_trash.within(WHOLE_TRASH_S)(
         topic=name,
         topic_id=topic_id or "",
         cluster_digest="" if topic_id else cluster_digest(chosen.state.cluster_id),
-        deleted_until_ms=max(row.last_deleted_ms for row in chosen.segments),
+        deleted_until_ms=max(row.last_deleted_ms for row in stored),
     )
     return erased.segments, erased.stored_bytes
+
+
+async def kept_by_store(session: Session) -> str | None:
+    """Returns a sentence if the store keeps deleted objects, or cannot say."""
+    unknown = "Whether the store keeps deleted objects is unknown ({}); see `aquifer store check`."
+    try:
+        results = await session.storage.check_store(names=_KEEPING_SETTINGS)
+    except AquiferError as error:
+        return unknown.format(error.message)
+    found = [
+        result.message.partition("; ")[0]
+        for result in results
+        if result.name in _KEEPING_SETTINGS and result.outcome == CHECK_OUTCOME_DEGRADED
+    ]
+    if not found:
+        failed = (result for result in results if result.outcome == CHECK_OUTCOME_FAILED)
+        return next((unknown.format(result.message) for result in failed), None)
+    return (
+        f"The store still has the data: {', and '.join(found)}. Aquifer cannot erase such versions or copies;"
+        " remove them with the store's own tools, once no lock prevents that."
+    )
 
 
 async def _erase_unrecorded(session: Session, topic: DeletedTopic) -> None:

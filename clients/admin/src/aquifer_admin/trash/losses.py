@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
+from aquifer.metadata.v1.trash_service_pb2 import DescribeTrashResponse
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import ConfigChange, TopicInfo
 from aquifer_core.config.declared import implied_of
@@ -29,9 +29,11 @@ from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.services.peer import if_supported
+from aquifer_admin.trash.contents import restore_command
+from aquifer_admin.trash.in_place import read_starts
 
 _DELETING_KEYS: Final = re.compile(
-    r"(remote\.log\.)?retention\..+|cleanup\.policy|remote\.storage\.enable|remote\.log\.copy\.disable|aquifer\.expiration\.paused"
+    r"(remote\.log\.)?retention\..+|cleanup\.policy|max\.compaction\.lag\.ms|remote\.storage\.enable|remote\.log\.copy\.disable|aquifer\.(expiration\.paused|trash\.enable)"
 )
 _LOGS_PER_REQUEST: Final = 20
 _MAX_LOCAL_SEGMENTS: Final = 1000
@@ -89,6 +91,7 @@ class Loss:
     compactable_records: int = 0
     unknown_partitions: int = 0
     grace_ms: int = 0
+    is_whole_topic: bool = False
 
     @property
     def text(self) -> str | None:
@@ -99,7 +102,9 @@ class Loss:
             texts.append(
                 f"This deletes {share} {counted(self.total_records, 'record')} of {self.topic} now."
             )
-            kept = f"`aquifer trash restore {shell_arguments(self.topic)}` can bring {{}} back for {as_duration(self.grace_ms)}"
+            whole = f"`aquifer trash restore {shell_arguments(self.topic)}`"
+            command = whole if self.is_whole_topic else restore_command(self.topic)
+            kept = f"{command} can bring {{}} back for {as_duration(self.grace_ms)}"
             if self.final_records == self.records:
                 texts.append("That cannot be undone.")
             elif self.final_records:
@@ -135,7 +140,9 @@ async def change_text(session: Session, name: str, changes: Sequence[ConfigChang
         # It may declare other values, to no effect.
         configs |= {key: str(value).lower() for key, value in DISKLESS_VALUES.items()}
     loss = await _loss_by_change(session, snapshot, topic, {**implied_of(topic.configs), **configs})
-    return loss.text if loss else None
+    texts = [loss.text if loss else None]
+    texts.append(await _earlier_deletions_text(session, snapshot, topic, configs))
+    return " ".join(filter(None, texts)) or None
 
 
 async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
@@ -171,7 +178,10 @@ async def _loss_by_change(
     logs, unknown = await _read_logs(
         session, snapshot, topic, is_tiered=before[REMOTE_STORAGE_ENABLE]
     )
-    grace_ms, now_ms = await _grace_ms(session, topic.name, after), SystemClock().now_ms()
+    grace_ms, now_ms = (
+        (await _keeping(session, topic, configs)).records_keep_ms,
+        SystemClock().now_ms(),
+    )
     total = records = kept = 0
     for log in logs:
         start = max(log.start_under(new, now_ms), log.local_start_offset if leaves_tiering else 0)
@@ -199,12 +209,13 @@ async def loss_by_deletion(session: Session, snapshot: Snapshot, topic: TopicInf
         session, snapshot, topic, is_tiered=settings[REMOTE_STORAGE_ENABLE]
     )
     total = sum(log.end_offset - log.start_offset for log in logs)
-    grace_ms = await _grace_ms(session, topic.name, settings)
+    grace_ms = (await _keeping(session, topic, topic.configs)).topic_keep_ms
     return Loss(
         topic=topic.name,
         total_records=total,
         records=total,
         final_records=0 if grace_ms else total,
+        is_whole_topic=True,
         unknown_partitions=unknown,
         grace_ms=grace_ms,
     )
@@ -214,11 +225,41 @@ def _in_force(settings: Retention) -> Limit:
     return Limit() if settings[EXPIRATION_PAUSED] else settings.total
 
 
-async def _grace_ms(session: Session, name: str, settings: Retention) -> int:
-    state = await if_supported(session.metadata.describe_trash())
-    if state is None or not settings[TRASH_ENABLE] or re.fullmatch(state.final_topics, name):
-        return 0
-    return state.grace_ms
+async def records_keep_ms(session: Session, topic: TopicInfo) -> int:
+    """Returns for how long the trash would keep what retention deletes from a topic now."""
+    is_copied = retention_of(topic.configs, {}).is_copied
+    return (await _keeping(session, topic, topic.configs)).records_keep_ms if is_copied else 0
+
+
+async def _keeping(
+    session: Session, topic: TopicInfo, configs: Mapping[str, str]
+) -> DescribeTrashResponse:
+    """Asks what the trash would keep of a topic with these configs. A service that cannot say promises nothing."""
+    asking = session.metadata.describe_trash(
+        topic=topic.name, topic_id=str(topic.topic_id), configs=configs
+    )
+    return await if_supported(asking) or DescribeTrashResponse()
+
+
+async def _earlier_deletions_text(
+    session: Session, snapshot: Snapshot, topic: TopicInfo, configs: Mapping[str, str]
+) -> str | None:
+    """Returns what these configs do to the deleted records that are not in the store's trash yet."""
+    starts = await read_starts(session, snapshot, topic.name)
+    if not (own := [e for e in starts if e.where.topic_id == topic.topic_id and e.offsets]):
+        return None
+    before, after = [
+        (await _keeping(session, topic, each)).records_keep_ms for each in (topic.configs, configs)
+    ]
+    if after < before:
+        count = sum(len(each.offsets) for each in own)
+    elif retention_of(topic.configs, {}).is_copied and not retention_of(configs, {}).is_copied:
+        count, after = sum(len(each.untiered) for each in own), 0
+    else:
+        return None
+    limit = f" within {as_duration(after)}" if after else ""
+    text = f"This ends the grace period of {counted(count, 'deleted record')} of {topic.name}{limit}. That cannot be undone."
+    return text if count else None
 
 
 async def _read_logs(

@@ -252,6 +252,7 @@ class _Rebuild:
         log.leader_epoch = max(log.leader_epoch, bounds.leader_epoch)
         log.start_offset = max(log.start_offset, bounds.log_start_offset)
         log.end_offset = max(log.end_offset, bounds.released_offset)
+        log.released_offset = max(log.released_offset, bounds.released_offset)
 
     def _take_displaced(self, key: LogKey) -> None:
         """Queues the batches whose offsets a database failover gave away, since they were acknowledged. Their markers are dropped."""
@@ -378,6 +379,20 @@ class _Rebuild:
     def _gaps(self, key: LogKey) -> list[range]:
         return self._spool.gaps(key, self._tiered(key).released_offset, self._logs[key].end_offset)
 
+    def _kept_offset(self, key: LogKey, tiered: TieredPart) -> int | None:
+        """Finds the unreleased batches that lead up to the log start without a loss."""
+        first, reached = None, max(tiered.end_offset, self._logs[key].released_offset)
+        for entry in self._spool.entries(key, reached) if reached < tiered.start_offset else ():
+            batch = batch_of(entry)
+            if batch.base_offset >= tiered.start_offset:
+                break
+            if first is None or batch.base_offset != reached:
+                first = batch.base_offset
+            if entry[0] == Kind.BATCH and coordinates_of(batch).file not in self._files:
+                first = None
+            reached = batch.next_offset
+        return first if reached >= tiered.start_offset else None
+
     async def _read_tiered_state(self, key: LogKey) -> tuple[TieredPart, ProducerState]:
         if self._database is not None:
             for gap in self._gaps(key):
@@ -391,7 +406,8 @@ class _Rebuild:
             first = min(segment.start_offset for segment in stored)
             tiered.start_offset = max(tiered.start_offset, first)
             tiered.gaps = without(tiered.gaps, [range(first)])
-        if tiered.last is not None and tiered.end_offset >= tiered.start_offset:
+        tiered.kept_offset = self._kept_offset(key, tiered)
+        if tiered.last is not None and tiered.end_offset >= tiered.released_offset:
             try:
                 return tiered, await read_producers(self._storage, tiered.last)
             except (CorruptDataError, RemoteResourceNotFoundError) as error:

@@ -38,6 +38,7 @@ class Evidence:
         manifest_epoch: The log's leader epoch when the restored group offsets were committed.
         leader_epoch: The highest leader epoch that any source names.
         end_offset: An offset that the mirror is known to have reached.
+        released_offset: An offset below which no WAL file was needed any more.
         log_append_time: The topic's timestamp type; None if it leaves that to the brokers.
         displaced_aborts: By producer id, the offsets of abort markers that a later coordinator assigned again.
         decisions: The transaction outcomes in the manifest. Their markers, if any, are at or after `decided_from`.
@@ -48,6 +49,7 @@ class Evidence:
     leader_epoch: int = 0
     start_offset: int = 0
     end_offset: int = 0
+    released_offset: int = 0
     log_append_time: bool | None = None
     displaced_aborts: dict[int, list[int]] = field(default_factory=dict)
     decisions: Sequence[Decision] = ()
@@ -124,7 +126,7 @@ class LogReplay:
             yield from self._skip_to(batch.base_offset)
             entry = self._safe_marker(stored) if stored[0] == Kind.MARKER else stored
             self._append(entry)
-            if self.end_offset > start:
+            if self.end_offset > self._tiered.released_offset:
                 self._check(entry, batch)
                 yield entry
         yield from self._skip_to(max(start, self._evidence.end_offset))

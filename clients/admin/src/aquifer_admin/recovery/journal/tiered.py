@@ -19,6 +19,7 @@ class TieredPart:
 
     Attributes:
         start_offset: The log start offset.
+        kept_offset: The first of the deleted records that were not tiered yet, and that the journal keeps for the trash.
         last: The last segment. It may end below the start, and then serves only for its producers.
         gaps: Offsets that are neither deleted, nor in a segment or the journal.
         awaited: The segments that it includes although their data has not arrived.
@@ -28,6 +29,7 @@ class TieredPart:
     last: Segment | None = None
     gaps: list[range] = field(default_factory=list)
     awaited: list[Segment] = field(default_factory=list)
+    kept_offset: int | None = None
 
     @property
     def end_offset(self) -> int:
@@ -37,7 +39,9 @@ class TieredPart:
     @property
     def released_offset(self) -> int:
         """The first offset that needs the journal."""
-        return max(self.start_offset, self.end_offset)
+        return max(
+            self.start_offset if self.kept_offset is None else self.kept_offset, self.end_offset
+        )
 
     @property
     def released_epoch(self) -> int:

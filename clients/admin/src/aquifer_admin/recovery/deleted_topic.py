@@ -1,0 +1,195 @@
+"""Brings a deleted topic back from the trash."""
+
+import asyncio
+from typing import Final
+
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.cluster_metadata.topology import NO_LEADER, NewTopic, TopicInfo
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
+from aquifer_core.errors import (
+    AlreadyExistsError,
+    ErrorReason,
+    InvalidRequestError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.segment import RemoteLogSegmentMetadata as Segment
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
+
+from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, partitions_of
+from aquifer_admin.output.values import as_time, counted
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.trash.contents import (
+    WHOLE_TRASH_S,
+    DeletedTopic,
+    Trash,
+    nothing_in_trash,
+    restore_command,
+)
+from aquifer_admin.trash.in_place import read_starts
+from aquifer_admin.views.groups import MeasuredGroup, find_group_clusters
+
+_REPLACE_ATTEMPTS: Final = 5
+_LEADERS_S: Final = 30.0
+_POLL_S: Final = 0.1
+
+
+def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
+    """Returns the deleted topic that a restore without a new name means.
+
+    Raises:
+        RemoteResourceNotFoundError: The trash has none.
+        InvalidRequestError: The trash has several.
+    """
+    matches = [topic for topic in trash.topics if topic_id in (None, topic.topic_id)]
+    if matches[1:]:
+        choices = (
+            f"{topic.topic_id} (deleted at {as_time(topic.deleted_ms)})" for topic in matches
+        )
+        raise InvalidRequestError(
+            f"the trash has several topics called {name!r}: {', '.join(choices)}; choose one with --topic-id"
+        )
+    if matches:
+        return matches[0]
+    if not any(topic_id in (None, segment.topic_id) for segment in trash.segments):
+        raise nothing_in_trash(name, topic_id)
+    raise RemoteResourceNotFoundError(
+        f"the trash has only segments of {name!r}, and neither a log's start nor a topic of Apache Kafka can be moved back;"
+        f" give them a topic of their own with {restore_command(name)}"
+    )
+
+
+async def restore_topic(
+    session: Session, deleted: DeletedTopic, *, replace: bool = False
+) -> TopicInfo:
+    """Creates a deleted topic again. With `replace`, a topic that has taken its name is deleted first, even if a producer keeps creating it.
+
+    Raises:
+        AlreadyExistsError: Another topic has the name.
+        InvalidRequestError: The cluster refuses the topic.
+    """
+    for _ in range(_REPLACE_ATTEMPTS):
+        result = await session.metadata.create_topic(NewTopic(name=deleted.topic), deleted.topic_id)
+        if result.topic and not result.reason:
+            return result.topic
+        if result.reason is not ErrorReason.TOPIC_ALREADY_EXISTS:
+            raise InvalidRequestError(result.message or "", reason=result.reason)
+        existing_id = str(result.topic_id or "")
+        if not replace or existing_id == deleted.topic_id:
+            break
+        await session.metadata.delete_topics(topic_ids=[existing_id])
+    raise AlreadyExistsError(
+        f"another topic is called {deleted.topic!r} now, perhaps because a producer has created it;"
+        " add --replace, which moves that one to the trash"
+    )
+
+
+async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[str]:
+    """Checks the consumers of a name that another topic has had. A running one would go on at its position in that topic.
+
+    Returns:
+        The groups that have offsets there and no members. Consumers that assign partitions themselves may still be running.
+
+    Raises:
+        PreconditionError: A group that reads the name has members, or may have.
+    """
+    groups = (await find_group_clusters(session, snapshot)).nodes
+    if groups is None or not (ids := await groups.ids()):
+        return []
+    running: list[str] = []
+    idle: list[str] = []
+    unknown = []
+    for group_id, result in (await groups.read(ids, lambda _: ())).items():
+        if not isinstance(result, MeasuredGroup) or all(
+            topic != name for topic, _ in result.group.partitions
+        ):
+            continue
+        if result.refusal:
+            unknown.append((group_id, result.refusal.message))
+        else:
+            (running if result.group.members else idle).append(group_id)
+    if running:
+        raise PreconditionError(
+            f"{counted(len(running), 'group')} with members, such as {shortened(min(running))!r}, may have read another topic called {name!r},"
+            " and would skip or repeat records of this one; stop those consumers, and repeat"
+        )
+    if unknown:
+        group_id, cause = min(unknown)
+        raise PreconditionError(
+            f"group {shortened(group_id)!r} has read another topic called {name!r}, and whether it has members is unknown ({cause});"
+            " repeat once the brokers answer, with --command-config if they need a login"
+        )
+    return sorted(idle)
+
+
+async def await_leaders(session: Session, topic_id: str) -> list[int]:
+    """Waits until a topic's partitions serve, and returns those that do not after a while."""
+    now_s = asyncio.get_running_loop().time
+    deadline_s = now_s() + _LEADERS_S
+    while True:
+        topics = (await session.metadata.snapshot()).topics
+        waiting = [
+            info.partition
+            for topic in topics
+            if str(topic.topic_id) == topic_id
+            for info in topic.partitions
+            if info.leader == NO_LEADER
+            or info.leader_recovering
+            or info.leader in info.offline_replicas
+        ]
+        if not waiting or now_s() > deadline_s:
+            return waiting
+        await asyncio.sleep(_POLL_S)
+
+
+async def find_missing_objects(session: Session, topic: TopicInfo) -> list[Segment]:
+    """Returns the segments of a topic that the store has lost, which an audit learns only from a reader."""
+    if not is_true(topic.configs, REMOTE_STORAGE_ENABLE):
+        return []
+
+    async def read(where: TopicIdPartition) -> dict[str, Segment]:
+        return {
+            str(segment.segment_id.id): segment
+            for segment in await session.metadata.segments(where)
+            if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        }
+
+    recorded = await in_parallel(map(read, partitions_of(topic)))
+    missing = {name: segment for segments in recorded for name, segment in segments.items()}
+    if not missing:
+        return []
+    listing = session.storage.list_stored_segments.within(WHOLE_TRASH_S)
+    async with listing.open(prefix=f"{topic.name}-{topic.topic_id}/", in_bulk=True) as pages:
+        async for page in pages:
+            for stored in (each.segment for each in page.batch or [page]):
+                if not stored.missing_keys:
+                    missing.pop(stored.metadata.segment_id.id, None)
+    if not missing:
+        return []
+    # A merge may have replaced some meanwhile, and those below the log start are deleted.
+    starts = await read_starts(session, await session.metadata.snapshot(), topic.name)
+    offsets = {each.where: each.log_start_offset for each in starts}
+    affected = dict.fromkeys(segment.topic_id_partition for segment in missing.values())
+    return [
+        segment
+        for segments in await in_parallel(map(read, affected))
+        for name, segment in segments.items()
+        if name in missing and segment.end_offset >= offsets.get(segment.topic_id_partition, 0)
+    ]
+
+
+def resume_notice(snapshot: Snapshot, topic: TopicInfo) -> str | None:
+    """Returns the sentences that say how to resume a restored topic's expiration, if it is paused."""
+    if not is_expiration_paused(topic):
+        return None
+    # The preview of `metadata confirm` needs the brokers' log service.
+    command = f"aquifer metadata confirm --topic={shell_word(topic.name)} --apply"
+    if not any(broker.broker_log_address for broker in snapshot.brokers):
+        command = f"aquifer topics alter {shell_arguments(topic.name, options=f'--unset {EXPIRATION_PAUSED}')}"
+    return (
+        f"The expiration of {topic.name} is paused, so retention and compaction delete nothing."
+        f" Once its consumers have caught up, resume it with `{command}`."
+    )
