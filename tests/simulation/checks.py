@@ -16,7 +16,6 @@ from simulation.users.client import failure_of
 
 RECOVERY_S = 90
 """How long a cluster that is whole may take to serve again, with its operator's help."""
-_RESTORE_LASTS_S = 600
 
 
 async def verify(life, *, is_midway=False):
@@ -78,20 +77,23 @@ def _note(life, name, topic, reading):
         if log.origin:
             log.records = [replace(each, kept_until_s=0) for each in log.origin.records]
     for each in logs:
-        each.is_live = each.is_live and each is log
+        if each.is_live and each is not log:
+            expire(life, each)
+            each.is_live = False
     if log:
-        log.restored_s = time.time() if log.topic and not log.is_live else log.restored_s
-        _expire(life, log)
-        log.configs = life.site.cluster.configs(name) or log.configs
-        _expire(life, log)
-        log.was_compacted |= "compact" in log.configs.get("cleanup.policy", "")
+        log.is_paused |= bool(log.topic) and not log.is_live
+        configs = life.site.cluster.configs(name) or log.configs
+        log.was_compacted |= "compact" in configs.get("cleanup.policy", "")
+        expire(life, log)
+        log.configs = configs
+        expire(life, log)
         log.topic, log.reading, log.is_live, log.seen_s = topic, reading, True, time.time()
 
 
-def _expire(life, log):
-    """Allows retention to delete what is old enough, except just after a restore."""
+def expire(life, log):
+    """Allows retention to delete what is old enough, except between a restore and the operator's word."""
     retention_s, now_s = int(log.configs.get("retention.ms", -1)) / 1000, time.time()
-    if retention_s >= 0 and now_s > log.restored_s + _RESTORE_LASTS_S:
+    if retention_s >= 0 and not log.is_paused:
         for record in log.records:
             if (due_s := record.written_s + retention_s) < now_s:
                 life.allow_deletion(log, [record], max(due_s, log.seen_s))

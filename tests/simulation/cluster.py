@@ -13,6 +13,7 @@ from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_coordinator import app as coordinator
 from aquifer_coordinator.adapters import ownership
 from aquifer_coordinator.settings import CoordinatorSettings
+from aquifer_core.ids import KafkaUuid
 from aquifer_manager.adapters.links import runner
 from aquifer_manager.app import Manager
 from aquifer_manager.settings import ManagerSettings
@@ -91,6 +92,12 @@ class Cluster:
         return next(
             (dict(topic.configs) for view in views if (topic := view.topic(topic_name))), {}
         )
+
+    def isrs(self, topic_id):
+        """Returns the in-sync replicas of each partition from a broker's memory, also for a topic in the trash."""
+        views = (self.processes[each].program.view for each in self.healthy_brokers())
+        topics = filter(None, (view.hosted_topic(KafkaUuid(topic_id.bytes)) for view in views))
+        return next(([each.isr for each in topic.partitions] for topic in topics), [])
 
     async def begin(self):
         self.empty_database()

@@ -20,6 +20,7 @@ _ERASURE_BOUND_S = 3 * HOUR_S + 12 * 60
 async def finish(site):
     await for_each(site.lives, _end_activity)
     await site.operator.run([["scrub", name] for name in site.damaged])
+    await for_each(site.lives, _scrub_deleted)
     await site.until_healthy()
     confirmed = await site.insist("metadata", "confirm", "--apply", patience_s=10)
     await asyncio.sleep(6 * ("resumed" in confirmed.text))  # The bound counts from those deletions.
@@ -46,15 +47,23 @@ async def _end_activity(life):
         await life.site.aquifer("partitions", "resume", life.name)
 
 
+async def _scrub_deleted(life):
+    """Restores and scrubs the deleted topics that a disaster has hit. Like live ones, they keep WAL files until their loss is accepted."""
+    deleted = [each for each in life.logs if each.is_in_trash and not life.is_linked]
+    for log in deleted:
+        if any(each.disaster == "object" for each in log.records):
+            await _restore_topic(life, log)
+            await life.site.operator.run([["scrub", log.name]])
+
+
 def _erased_values(site):
     """Yields the values whose time in the bucket is over, with their lives."""
     for life in (each for each in site.lives if not each.is_over):
         log, copies = life.log, [each.found for each in life.logs if each.origin and each.topic]
-        # The manual states no bound for the WAL files of a topic that was erased from the trash.
         erased = (
             record for each in life.logs if each.is_erased and not copies for record in each.records
         )
-        values = [e for e in erased if site.places.is_tiered(e.token)]
+        values = list(erased)
         if log.is_live and is_coordinated(log.configs) and "max.compaction.lag.ms" in log.configs:
             values += (value for value, _ in rules.erased(log))
         yield from ((life, e) for e in values if not any(e.token in each for each in copies))
@@ -66,24 +75,12 @@ async def _await_erasure(site):
     for turn in range(25 if site.is_random else 10):  # There the store can fail.
         await asyncio.sleep(4)
         values = [(life, value) for life, value in values if site.places.objects(value.token)]
-        if turn > 2 and all(_is_pinned(site, value) for _, value in values):
+        if turn > 2 and not values:
             break
     # The trash owes a record that was deleted before its topic was compacted.
     for life, value in (each for each in values if not each[1].is_kept):
-        value.facts |= {"beside a deleted topic"} if _is_pinned(site, value) else set()
         keys = str(site.places.objects(value.token))
         life.report(Problem(rules.ERASURE, "an erased value stays in the bucket", (value,), keys))
-
-
-def _is_pinned(site, value):
-    """Whether a value is only in WAL files of epochs that also have untiered records of a deleted topic."""
-    logs = (log for life in site.lives for log in life.logs if log.is_in_trash)
-    tokens = (e.token for log in logs for e in log.records if not site.places.segments(e.token))
-    epochs = {key.split("/")[-2] for token in tokens for key in site.places.objects(token)}
-    return all(
-        key.startswith("wal/") and key.split("/")[-2] in epochs
-        for key in site.places.objects(value.token)
-    )
 
 
 async def _restore_all(life):
@@ -112,8 +109,6 @@ async def _restore_topic(life, log):
 async def _restore_segments(life, log):
     await _restore(life, log, trash.restore_segments, lambda: not log.restorable())
     problem = Problem(rules.RECORDS, rules.NOT_RESTORED, detail=str(life.outcome))
-    for record in log.restorable():
-        record.facts |= {"in a live segment"} if life.site.places.segments(record.token) else set()
     await checks.report(life, [problem._replace(records=(each,)) for each in log.restorable()])
 
 

@@ -6,42 +6,10 @@ An entry only names violations after they were found. No operation or rule knows
 import re
 
 _LOST = "a record is lost"
-_NOT_RESTORED = "a deleted record cannot be restored"
 _SKIPS = "a group skips a record"
 
 # Each sign is a pattern for a violation's text, and the facts that it must have. The first fault that matches counts.
 KNOWN_FAULTS = {
-    "the trash does not keep a compacted topic's records as promised": [
-        (_NOT_RESTORED, "promised", "compacted"),
-        (_NOT_RESTORED, "enable_compaction", "older than the retention"),
-    ],
-    "records that are deleted before they are tiered bypass the trash": [
-        (_NOT_RESTORED, "untiered")
-    ],
-    "DeleteRecords inside a segment bypasses the trash": [
-        (_NOT_RESTORED, "merged", "delete_records"),
-        (_NOT_RESTORED, "in a live segment"),
-    ],
-    "a restore succeeds although records are missing": [
-        ("success wrongly.*`aquifer trash restore", "lost records"),
-    ],
-    "retention erases a topic just after its restore": [
-        (f"{_LOST}|a disaster has destroyed", "restored", "older than the retention")
-    ],
-    "removing a broker destroys the deleted topics on it": [
-        (_LOST, "in the trash at replace_broker"),
-        (_LOST, "in the trash at replace_disk"),
-        (_SKIPS, "restored", "lost records"),
-    ],
-    "a restore beside a crashed broker truncates the good replica": [
-        (_LOST, "in the trash at cut_power")
-    ],
-    "a restore with --replace makes a running group skip or repeat records": [
-        (f"{_SKIPS}.*-application|an application repeats", "restored", "create_again")
-    ],
-    "a deleted topic delays erasure in other topics": [
-        ("an erased value stays", "beside a deleted topic")
-    ],
     "a promotion that has failed can be final": [
         ("failure wrongly.*`aquifer link promote.*not promoted", "linked"),
         (_LOST, "link promote failed", "written at the source"),

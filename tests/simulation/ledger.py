@@ -68,7 +68,7 @@ class Log:
         origin: The log whose deleted segments it was made of.
         reading: The `Fetched` of each partition.
         seen_s: When it was last seen to exist. After a deletion it is restorable for `keep_s` from then.
-        restored_s: When it was last seen to return.
+        is_paused: It was restored, and the operator has not resumed its expiration.
     """
 
     name: str
@@ -82,9 +82,10 @@ class Log:
     was_compacted: bool = False
     has_lost_records: bool = False
     is_erased: bool = False
+    erased_s: float = 0
     seen_s: float = 0
     keep_s: float = GRACE_S
-    restored_s: float = 0
+    is_paused: bool = False
 
     @property
     def is_in_trash(self):

@@ -200,7 +200,6 @@ class Life:
         facts = {*self.history, *self._failed, *(fact for each in records for fact in each.facts)}
         facts |= {"merged" for each in log.records if self.site.places.is_merged(each.token)}
         facts |= {"compacted"} if log.was_compacted else set()
-        facts |= {"restored"} if any(each.restored_s for each in self.logs) else set()
         facts |= {"lost records"} if any(each.has_lost_records for each in self.logs) else set()
         ages_ms = [1000 * (time.time() - each.written_s) for each in records]
         is_old = 0 <= int(log.configs.get("retention.ms", -1)) < min(ages_ms, default=0)
@@ -216,7 +215,9 @@ class Life:
             group.take(each.token for each in problem.records)
         for log in self.logs if problem.rule != rules.GROUPS else ():
             for record in (each for each in problem.records if each in log.records):
-                log.has_lost_records |= record.kept_until_s is None
+                # After a lost region, nothing remembers the records that had reached no segment.
+                is_forgotten = record.disaster and record.may_move
+                log.has_lost_records |= record.kept_until_s is None and not is_forgotten
                 record.give_up()
         self.claims = [each for each in self.claims if each.detail != problem.detail]
         self.is_stranded &= problem.rule != rules.STATUS
@@ -225,15 +226,13 @@ class Life:
             ("a record is there", "a record is read", "an erased", "it reports a failure")
         )
 
-    def note_events(self, names):
-        for log in (each for each in self.logs if not each.is_live):
-            for record in log.records:
-                record.facts |= {f"in the trash at {name}" for name in names}
-
     def lose_disks(self, harmed):
         """Excuses the untiered records of each partition whose in-sync replicas are all among the harmed brokers."""
         for log in (each for each in self.logs if each.topic and not is_coordinated(each.configs)):
             hit = {e.partition_index for e in log.topic.partitions if harmed >= set(e.isr_nodes)}
+            # Replicas may have moved since the last reading.
+            isrs = enumerate(self.site.cluster.isrs(log.topic.topic_id))
+            hit |= {number for number, isr in isrs if isr and harmed >= set(isr)}
             for record in (each for each in log.records if each.partition in hit):
                 if not self.site.places.segments(record.token):
                     record.disaster = record.disaster or "disks"
@@ -248,7 +247,8 @@ class Life:
         if self.application:
             self.application.allow_repeats()
         for log in self.logs:
-            log.may_be_deleted, log.is_erased = log.may_be_deleted or bool(log.origin), False
+            log.may_be_deleted |= bool(log.origin)
+            log.is_erased &= log.erased_s < unmirrored_s
             for record in log.records:
                 record.may_move |= record.written_s > unmirrored_s
                 record.is_audited = False

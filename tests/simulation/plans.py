@@ -174,7 +174,7 @@ def scenario(text):
 
 
 def _sample(chance):
-    """Yields CI's runs. They have every operation and event, and some steps of the enumeration that show each known fault."""
+    """Yields CI's runs. They have every operation and event, and the steps of the enumeration that test the trash hardest or show a known fault."""
     plain = [name for name, each in OPERATIONS.items() if not each.needs_link]
     scripts = [
         ("merged", "delete_records"),

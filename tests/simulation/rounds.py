@@ -45,8 +45,6 @@ async def _round(site, plan, events, steps):
         await site.operations
     if not (events and plan.overlaps):
         await for_each(steps, step)
-    for life in site.lives:
-        life.note_events(events)
     if events:
         await site.recover()
     await for_each([each for each in site.lives if events or not each.is_verified], checks.verify)
@@ -60,7 +58,6 @@ async def _happen(site, events):
         world.note(f"event {name}")
         for life in site.lives:
             _note(life, name)
-            life.note_events(events)
         site.reached["operations"] += 1
         await EVENTS[name](site)
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-import re
 import time
 from collections import Counter
 
@@ -20,9 +19,6 @@ from simulation.users.application import RESULTS
 from simulation.users.client import Client, used_apis
 from simulation.users.library import library_of
 from simulation.users.operator import Operator
-
-_AMBIGUOUS = re.compile(r"for the first, add (--topic-id=\S+)")
-"""A rebuild records the leftovers of an erased topic, so commands ask which topic a name means."""
 
 
 class Site:
@@ -80,6 +76,9 @@ class Site:
         ]
         library = library_of(self.source if life and life.is_linked else self.cluster)
         is_chosen = is_chosen or (lambda calls: len(calls) == number)
+        if words[:2] == ("metadata", "confirm") and "--apply" in words:
+            for log in (log for each in ([life] if life else self.lives) for log in each.logs):
+                log.is_paused = False
         outcome = await run_command(words, options, library, kind, is_chosen)
         if words[0] != "status":
             world.note(str(outcome))
@@ -89,8 +88,6 @@ class Site:
             (life or self).report(
                 rules.Problem(rules.TRUTH, "a command crashes or hangs", detail=str(outcome))
             )
-        if outcome.code == 1 and (choice := _AMBIGUOUS.search(outcome.text)):
-            return await self.aquifer(*words, choice[1], life=life)
         return outcome
 
     async def insist(self, *words, patience_s=0):

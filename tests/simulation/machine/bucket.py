@@ -22,6 +22,9 @@ class Store(BucketAccess):
     async def store_time_ms(self):
         return self.bucket.now_ms
 
+    async def surcharges(self, _kept_key, _deleted_key):
+        return {}
+
     async def upload_keys(self, prefix):
         for key, _ in list(self.bucket.uploads.values()):
             if key.startswith(prefix):

@@ -3,6 +3,7 @@
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.config.declared import declared_configs
 
+from simulation import rules
 from simulation.machine.world import world
 from simulation.operations.registry import operation
 from simulation.users.client import failure_of
@@ -37,7 +38,6 @@ async def alter_by_request(life, configs):
 @operation("bucket")
 async def shorten_retention(life):
     """The operator means days, and types a number of milliseconds."""
-    life.log.restored_s = min(life.log.restored_s, 1)
     return await alter(life, {"retention.ms": "1000"}, deletes=life.log.records)
 
 
@@ -58,8 +58,13 @@ async def disable_tiering(life):
     """Afterwards the topic is an untiered one, whose retention is final."""
     places, records = life.site.places, life.log.records
     configs = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
+
+    def tiered():
+        return [each for each in records if places.is_tiered(each.token) or each.disaster]
+
+    # Copying goes on while the command runs.
     is_done = await alter(
-        life, configs, deletes=[e for e in records if places.is_tiered(e.token) or e.disaster]
+        life, configs, deletes=tiered(), then=lambda _: life.allow_deletion(life.log, tiered())
     )
     for record in records if life.log.configs.get("diskless.enable") != "true" else ():
         # A copy may be unfinished for as long as a disk has its records.
@@ -86,7 +91,22 @@ async def cancel_conversion(life):
 
 @operation(is_interrupted=False)
 async def enable_compaction(life):
-    return await alter(life, COMPACTED)
+    """The command says if erasure by compaction shortens the time of deleted records that the topic still holds."""
+    places = life.site.places
+    held = [
+        each
+        for each in life.log.records
+        if each.kept_until_s and (places.segments(each.token) or not places.is_tiered(each.token))
+    ]
+
+    def shorten(outcome):
+        is_said = (
+            "ends the grace period" in outcome.text or rules.promised_s(outcome.text) is not None
+        )
+        for record in held if is_said else ():
+            record.give_up()
+
+    return await alter(life, COMPACTED, then=shorten)
 
 
 @operation()
@@ -115,7 +135,6 @@ async def pause(life):
 async def resume(life):
     """Ends a pause of the topic's tasks, and then one of its expiration."""
     outcome = await life.command("partitions", "resume", life.name)
-    life.log.restored_s = min(life.log.restored_s, 1)
     await life.command("metadata", "confirm", "--topic", life.name, "--apply")
     return outcome.code == 0
 

@@ -1,5 +1,7 @@
 """Operations that delete topics, and on the trash."""
 
+import time
+
 from aquifer_core.ids import KafkaUuid
 
 from simulation import checks, rules
@@ -64,7 +66,11 @@ async def restore(life, log=None):
         return log.is_live and not log.has_lost_records
 
     words = "trash", "restore", log.name, *options
-    return (await life.command(*words, done=is_back, then=then)).code == 0
+    outcome = await life.command(*words, done=is_back, then=then)
+    if "stop those consumers" in outcome.text and life.application:
+        await failure_of(life.application.leave(), 10)
+        outcome = await life.command(*words, done=is_back, then=then)
+    return outcome.code == 0
 
 
 @operation("deleted segments")
@@ -82,7 +88,10 @@ async def empty_trash(life):
         for log in life.logs if outcome.code == 0 or rules.admits_change(outcome) else ():
             if log.name == life.name and log.topic:
                 log.keep_s *= log.is_live
+                if log.is_live:
+                    checks.expire(life, log)
                 log.is_erased = not log.is_live and outcome.code == 0 and not life.has_link
+                log.erased_s = time.time()
                 for record in (each for each in log.records if each.kept_until_s):
                     record.give_up()
 
