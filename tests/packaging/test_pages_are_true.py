@@ -138,7 +138,8 @@ def _command(*names: str) -> Any:
 
 def _commands_below(name: str) -> list[str]:
     """Names below a group; of a command the empty one."""
-    return sorted(getattr(_command(name), "commands", [""]))
+    commands = getattr(_command(name), "commands", None)
+    return sorted(key for key, each in commands.items() if not each.hidden) if commands else [""]
 
 
 def _called(code: str) -> tuple[list[str], list[str]] | None:

@@ -16,15 +16,6 @@ from fixtures.stack.console import running_console
 from fixtures.stack.trash_cluster import REBUILD, TIERED, Cluster
 
 
-@pytest.fixture
-async def cluster(tmp_path, metadata_dsn, monkeypatch):
-    """It has the default grace period."""
-    monkeypatch.setattr(trash_keeper, "_INTERVAL_S", 0.2)
-    async with Cluster(tmp_path, metadata_dsn, linked=True, undelete_grace_s=None) as made:
-        await made.start(1)
-        yield made
-
-
 @pytest.mark.wide
 async def test_a_deleted_topic_is_found_by_name_and_can_replace_its_successor(cluster):
     await cluster.create("tiered")
@@ -70,7 +61,7 @@ async def test_expired_segments_return_as_a_topic_of_their_own(cluster, topic):
 
     assert typo.code == 0
     assert (
-        f"warning: This deletes all 20 records of {topic} now. `aquifer trash restore {topic}`"
+        f"warning: This deletes all 20 records of {topic} now. `aquifer trash restore {topic} --as"
         in typo.err
     )
     rows = await cluster.until_trashed(topic, 40)
@@ -159,25 +150,25 @@ async def test_what_an_interrupted_restore_has_taken_can_be_erased(
 
 @pytest.mark.wide
 async def test_a_topic_can_opt_out_and_the_rest_shows_in_cost_and_console(cluster):
-    await cluster.create("final", "--tiered --config aquifer.trash.enable=false")
+    await cluster.create("private", "--tiered --config aquifer.trash.enable=false")
     await cluster.create("tiered")
-    for topic in ("final", "tiered"):
+    for topic in ("private", "tiered"):
         await cluster.tier(topic)
         await cluster.tier(topic)
         await cluster.delete_records(topic, 10)
-    await eventually(lambda: len(list(cluster.store.glob("final-*/0/*.log"))) == 1)
+    await eventually(lambda: len(list(cluster.store.glob("private-*/0/*.log"))) == 1)
     await cluster.until_trashed("tiered", 10)
-    for topic in ("final", "tiered"):
+    for topic in ("private", "tiered"):
         await cluster.delete(topic)
 
-    await eventually(lambda: not cluster.stored("final") and not cluster.on_disks("final"))
+    await eventually(lambda: not cluster.stored("private") and not cluster.on_disks("private"))
     [cost] = (await cluster.json("aquifer cost"))["trash"]
     assert (cost["topic"], cost["segments"]) == ("tiered", 2)
     assert cost["store_cost"] > 0
     endpoints = {name: cluster.address(name) for name in ("metadata", "storage", "manager")}
     async with running_console(endpoints) as visitor:
         page = await visitor.until("/trash", "Deleted topics 1", "tiered below log start 1 10")
-    assert "final" not in page.text
+    assert "private" not in page.text
     assert (await cluster.run("aquifer trash empty")).code == 2
 
 

@@ -81,7 +81,11 @@ def test_a_partition_without_records_or_without_a_leader_has_bounds(segments, lo
 @pytest.mark.parametrize(
     ("fields", "words"),
     [
-        ({"records": 10}, "all 10 records of t now. `aquifer trash restore t` can bring them back"),
+        ({"records": 10}, "`aquifer trash restore t --as t-restored` can bring them back for 1d"),
+        (
+            {"records": 10, "is_whole_topic": True},
+            "all 10 records of t now. `aquifer trash restore t` can bring them back",
+        ),
         ({"records": 4, "final_records": 4}, "4 of the 10 records of t now. That cannot be undone"),
         ({"records": 4, "final_records": 1}, "can bring 3 of them back"),
         ({"unknown_partitions": 2}, "2 partitions of t that could not be counted"),

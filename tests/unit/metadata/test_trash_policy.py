@@ -37,7 +37,10 @@ def test_only_a_new_cluster_has_a_trash_by_default(grace_ms, by_default, expecte
     ],
 )
 def test_how_long_a_segment_is_kept(fields, expected):
-    assert keep_ms(DeletedSegment(**{"topic": "t", **fields}), POLICY, DAY) == expected
+    assert (
+        keep_ms(DeletedSegment(**{"topic": "t", **fields}), POLICY.rules(by_default=True))
+        == expected
+    )
 
 
 @pytest.mark.parametrize(

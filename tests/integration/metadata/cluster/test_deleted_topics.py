@@ -12,9 +12,12 @@ from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager
+from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.errors import RemoteResourceNotFoundError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemotePartitionDeleteState
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import saved_partitions
+from aquifer_metadata.adapters.postgres.hosted_topics import IS_HIDDEN
 from aquifer_metadata.adapters.postgres.recovery import audit
 from aquifer_metadata.app import running_server
 from aquifer_metadata.settings import RemoteLogSettings
@@ -32,9 +35,13 @@ DAY_MS = 86_400_000
 class Service:
     """A metadata service with the default grace period and one broker."""
 
-    def __init__(self, dsn, channel, rlmm):
-        self.dsn, self.rlmm = dsn, rlmm
+    def __init__(self, dsn, channel, rlmm, *, hides):
+        self.dsn, self.rlmm, self.hides = dsn, rlmm, hides
         self.stub, self.trash = ClusterMetadataServiceStub(channel), TrashServiceStub(channel)
+
+    async def register(self, broker_id):
+        features = ["replication", *[HIDDEN_TOPICS_FEATURE] * self.hides]
+        return await register(self.stub, broker_id, features=features)
 
     def sql(self, statement):
         with psycopg.connect(self.dsn) as connection:
@@ -85,19 +92,23 @@ class Service:
         return [each.topic_id_partition for each in await deletions(self.rlmm)]
 
     def forget_remote_partitions(self):
-        """Leaves them as a rebuild does, which knows only the segments of a deleted topic."""
-        self.sql("UPDATE remote_log_partition SET delete_state = NULL, earliest_log_offset = NULL")
+        """Leaves them as a rebuild does, which knows only the saved form and the segments of a deleted topic."""
+        self.sql(f"""
+            UPDATE deleted_topic t SET partitions = {saved_partitions("isr")} WHERE {IS_HIDDEN};
+            DELETE FROM topic_partition WHERE topic_id IN (SELECT topic_id FROM deleted_topic);
+            UPDATE remote_log_partition SET delete_state = NULL, earliest_log_offset = NULL""")
 
 
-@pytest.fixture
-async def service(metadata_dsn):
+@pytest.fixture(params=["hidden", pytest.param("saved", marks=pytest.mark.wide)])
+async def service(metadata_dsn, request):
+    """Deleted topics are saved instead of hidden if its brokers are of release 0.5.0."""
     remote_log = RemoteLogSettings(final_deletion_topics=re.compile("private-.*"))
     settings = metadata_settings(metadata_dsn).model_copy(update={"remote_log": remote_log})
     async with running_server(settings) as server, connect(f"127.0.0.1:{server.port}") as channel:
         rlmm = GrpcRemoteLogMetadataManager()
         await rlmm.configure({"endpoints": f"127.0.0.1:{server.port}"})
-        made = Service(metadata_dsn, channel, rlmm)
-        await register(made.stub, 1)
+        made = Service(metadata_dsn, channel, rlmm, hides=request.param == "hidden")
+        await made.register(1)
         yield made
         await rlmm.close()
 
@@ -139,7 +150,7 @@ async def test_a_topic_that_opts_out_is_gone_at_once(service, name, configs):
     ],
 )
 async def test_a_request_that_would_leave_the_records_behind_is_refused(service, fields):
-    await register(service.stub, 2)
+    await service.register(2)
     orders = await service.topic(num_partitions=2)
     await service.delete(orders)
 
@@ -150,8 +161,8 @@ async def test_a_request_that_would_leave_the_records_behind_is_refused(service,
 
 
 async def test_partitions_return_to_their_brokers_in_a_later_epoch(service):
-    await register(service.stub, 2)
-    await register(service.stub, 3)
+    await service.register(2)
+    await service.register(3)
     orders = await service.topic(num_partitions=3, replication_factor=2)
     await fence(service.stub, 3)
     [before] = (await snapshot(service.stub)).snapshot.topics
@@ -308,20 +319,19 @@ async def test_only_segments_that_continue_a_restored_partition_are_recorded_tog
     assert service.sql("SELECT count(*) FROM remote_log_segment") == [(2,)]
 
 
-@pytest.mark.parametrize(
-    ("has_crashed", "log_end", "is_elected"),
-    [(False, (0, 10), True), (False, (-1, 0), False), (True, (0, 7), False)],
-)
+@pytest.mark.parametrize(("has_crashed", "log_end"), [(False, (0, 10)), (True, (0, 7))])
 async def test_a_restored_partition_waits_for_a_dead_broker_unless_a_live_one_has_its_whole_log(
-    service, has_crashed, log_end, is_elected
+    service, has_crashed, log_end
 ):
-    lease = await register(service.stub, 2)
+    """Only a replica of a hidden topic is known to have stayed in sync."""
+    is_elected = service.hides and not has_crashed
+    lease = await service.register(2)
     orders = await service.topic(num_partitions=2, replication_factor=2)
     await service.delete(orders)
     await fence(service.stub, 1)
     if has_crashed:
         await fence(service.stub, 2)
-        lease = await register(service.stub, 2)
+        lease = await service.register(2)
     await service.restore(orders)
 
     report = pb.ReplicaReport(

@@ -92,6 +92,8 @@ async def test_the_cached_manifest_follows_every_table(database, cluster_stub, m
         f"UPDATE topic_partition SET replicas = '{{0, 8}}' WHERE topic_id = {ONE}",
         f"INSERT INTO coordinated_log (topic_id, partition, shard, end_offset) VALUES ({ONE}, 1, 0, 9)",
         f"INSERT INTO partition_bounds (topic_id, partition, end_offset) VALUES ({ONE}, 1, 12)",
+        f"INSERT INTO kept_start VALUES ({ONE}, 0, 3, '[]')",
+        "UPDATE kept_start SET start_offset = 4",
         f"INSERT INTO offset_gap VALUES ({ONE}, 0, 1, 2, true)",
         f"INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version, earliest_log_offset) VALUES ({ONE}, 0, 't1', 0, 1, 4)",
         f"INSERT INTO deleted_topic VALUES (md5('x')::uuid, 'x', '{{}}', '[]', '[]', '[]', 1, {2**62})",

@@ -78,7 +78,12 @@ class Broker:
     """A real WAL writer with its links to two shards."""
 
     def __init__(self, tasks):
-        view = SimpleNamespace(topic_by_id=lambda _: TOPIC, wal_epoch=FIRST_EPOCH, broker_epoch=1)
+        view = SimpleNamespace(
+            topic_by_id=lambda _: TOPIC,
+            hosted_topic=lambda _: TOPIC,
+            wal_epoch=FIRST_EPOCH,
+            broker_epoch=1,
+        )
         self.owners, self.files = [Owner(), Owner()], []
         self.links = ShardLinks(
             SimpleNamespace(of=self.owners.__getitem__),

@@ -87,7 +87,9 @@ async def test_a_delta_of_one_partition_examines_no_other(broker, monkeypatch):
     await broker.apply(topic)
     examined, current = set(), broker.partitions._current
     monkeypatch.setattr(
-        broker.partitions, "_current", lambda tip: examined.add(tip.partition) or current(tip)
+        broker.partitions,
+        "_current",
+        lambda tip, **how: examined.add(tip.partition) or current(tip, **how),
     )
     changed = {topic.topic_id: (replace(topic.partitions[3], leader_epoch=1),)}
     broker.view.apply(ClusterUpdate(version=2, changed_partitions=changed))

@@ -84,7 +84,7 @@ async def test_epochs_and_producers_are_those_at_the_leaders_local_start(
             log, offset=4, epoch=0, log_start_offset=log_start_offset, admit=lambda: None
         )
         assert (log.log_end_offset, log.highest_offset_in_remote_storage) == (5, 4)
-        assert log.leader_epochs.as_map() == {0: 0}
+        assert log.leader_epochs.as_map() == {0: log_start_offset}
         assert producers == {
             each.producer_id: (each.last_sequence, each.current_txn_start_offset)
             for each in log.active_producers()

@@ -3,11 +3,13 @@
 import errno
 import shutil
 from collections import namedtuple
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs import trash
+from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.trash_keeper import TopicFates
 from aquifer_core.errors import UnavailableError
@@ -43,7 +45,7 @@ async def write(manager, partition=OLD, count=50, **options):
 
 async def trashed(manager, partition=OLD, count=50, **options):
     await write(manager, partition, count, **options)
-    await manager.discard_log(partition.topic, partition.partition)
+    await manager.set_aside(partition)
 
 
 async def bounds(manager, partition=OLD):
@@ -90,7 +92,7 @@ async def test_a_log_returns_wherever_a_crash_interrupts_its_moves(tmp_path, mon
         await manager.write_checkpoints()
         with monkeypatch.context() as patch:
             patch.setattr(Path, "rename", crashing_around(Path.rename))
-            await manager.discard_log("events", 0)
+            await manager.set_aside(OLD)
             await bounds(manager)
 
     assert len(copies) == 4
@@ -108,7 +110,7 @@ async def test_a_full_disk_stays_online_when_a_topic_is_deleted(tmp_path, monkey
         await write(manager)
         monkeypatch.setattr(trash, "write_atomically", fail)
 
-        await manager.discard_log("events", 0)
+        await manager.set_aside(OLD)
 
         assert [is_online for *_, is_online in manager.log_dir_states()] == [True]
         assert await bounds(manager) == (40, 50)
@@ -161,3 +163,38 @@ async def test_a_crowded_disk_gives_up_the_oldest_log_even_without_metadata(tmp_
             await tidy(manager)
 
         assert (await bounds(manager, NEW), strays(tmp_path)) == ((40, 50), [])
+
+
+async def test_a_hidden_log_takes_writes_beside_its_namesake_and_survives_a_restart(tmp_path):
+    hidden = replace(CONFIG, is_hidden=True)
+    async with manager_of(tmp_path) as manager:
+        await write(manager, OLD)
+        log = await manager.open_log(OLD, hidden)
+        await write(manager, NEW, 15)
+        await log.append(client_batch(5), leader_epoch=1)
+        await tidy(manager)
+
+        assert manager.get("events", 0).topic_id_partition == NEW
+        assert manager.log_of(OLD) is log
+
+    async with manager_of(tmp_path) as manager:
+        assert await bounds(manager, OLD) == (40, 55)
+        assert await bounds(manager, NEW) == (5, 15)
+
+
+async def test_a_hidden_log_that_a_crowded_disk_gives_up_never_returns_empty_unannounced(
+    tmp_path, monkeypatch
+):
+    given_up = []
+    async with manager_of(tmp_path) as manager:
+        manager.on_given_up(given_up.append)
+        await write(manager)
+        await manager.open_log(OLD, replace(CONFIG, is_hidden=True))
+        monkeypatch.setattr(
+            shutil, "disk_usage", lambda _: Usage(1000, 99 if strays(tmp_path) else 1000)
+        )
+        await tidy(manager)
+
+        assert (given_up, strays(tmp_path)) == ([OLD], [])
+        with pytest.raises(LogStorageError, match="given up"):
+            await bounds(manager)

@@ -1,0 +1,101 @@
+"""What protects a live topic also protects one in the trash."""
+
+import pytest
+from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
+from aquifer_core.errors import PreconditionError
+from confluent_kafka import Consumer
+from fixtures.clients.kafka_clients import in_thread, poll_messages
+from fixtures.polling import eventually
+from fixtures.stack.trash_cluster import KINDS
+
+
+async def test_deleted_topics_move_off_a_drained_broker_beside_their_namesakes(cluster):
+    for topic in KINDS:
+        await cluster.create(topic)
+        await cluster.write(topic)
+        await cluster.delete(topic)
+    await cluster.create("classic")
+    await cluster.write("classic", 5)
+    await cluster.start(2)
+
+    await cluster.json("aquifer brokers drain 1 --apply")
+    await cluster.stop(1)
+    cluster.lose_disks(1)
+    await cluster.json("aquifer brokers remove 1")
+
+    await cluster.assert_serves("classic", range(5))
+    for topic in KINDS:
+        await cluster.json(f"aquifer trash restore {topic} --replace --yes")
+        await cluster.assert_serves(topic, range(10))
+        assert (await cluster.topics())[topic].configs[EXPIRATION_PAUSED] == "true"
+    await cluster.until_errors()
+
+
+@pytest.mark.wide
+async def test_a_replaced_disk_gets_its_deleted_topics_again(cluster):
+    await cluster.start(2)
+    await cluster.create("classic", "--replication-factor 2")
+    await cluster.write("classic")
+    await cluster.delete("classic")
+
+    async def is_in_sync():
+        status = await cluster.json("aquifer status")
+        return all(each["code"] != "partition_under_replicated" for each in status["findings"])
+
+    for broker_id in (1, 2):
+        await cluster.stop(broker_id)
+        cluster.lose_disks(broker_id)
+        await cluster.start(broker_id)
+        await eventually(is_in_sync, interval_s=0.2)
+
+    await cluster.json("aquifer trash restore classic")
+    await cluster.assert_serves("classic", range(10))
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("topic", ["tiered", "diskless", "coordinated"])
+async def test_a_deleted_topic_tiers_its_last_records(cluster, topic):
+    limit = "local.retention.ms" if topic == "tiered" else "segment.ms"
+    await cluster.create(topic, f"{KINDS[topic]} --config {limit}=5000")
+    await cluster.write(topic)
+
+    await cluster.delete(topic)
+
+    await eventually(lambda: list(cluster.store.glob(f"{topic}-*/0/*.manifest")))
+
+
+@pytest.mark.wide
+async def test_replacing_a_topic_waits_for_its_consumers_to_stop(cluster):
+    await cluster.create("classic")
+    await cluster.write("classic")
+    await cluster.delete("classic")
+    await cluster.create("classic")
+    await cluster.write("classic", 5)
+    consumer = Consumer(
+        cluster._client() | {"group.id": "running", "auto.offset.reset": "earliest"}
+    )
+    try:
+        consumer.subscribe(["classic"])
+        await in_thread(lambda: poll_messages(consumer, 5))
+
+        with pytest.raises(PreconditionError, match=r"'running'.*stop those consumers"):
+            await cluster.json("aquifer trash restore classic --replace --yes")
+    finally:
+        await in_thread(consumer.close)
+
+    await cluster.json("aquifer trash restore classic --replace --yes")
+    await cluster.assert_serves("classic", range(10))
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("suffix", ["log", "manifest"])
+async def test_a_restore_fails_if_the_store_has_lost_a_segment(cluster, suffix):
+    await cluster.create("coordinated")
+    await cluster.tier("coordinated")
+    await cluster.delete("coordinated")
+    next(cluster.store.glob(f"coordinated-*/0/*.{suffix}")).unlink()
+
+    done = await cluster.run("aquifer trash restore coordinated")
+
+    assert done.code == 1
+    assert "the store lacks 1 segment" in done.err
