@@ -129,7 +129,7 @@ def missing_offsets(
         for offsets in merged(missing):
             cause = "they are in no segment, and not in the trash"
             if source is not None and offsets[-1] in source.untiered:
-                cause = "they stay in the trash, because an open transaction or an outage keeps them from being tiered; see `aquifer why` and `aquifer status`, and then restore them under another name"
+                cause = "they stay in the trash, because an open transaction or an outage keeps them from being tiered; see `aquifer status`, and then restore them under another name"
             yield f"offsets {offsets_text(offsets)} of partition {number}: {cause}"
 
 
