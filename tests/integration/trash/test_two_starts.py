@@ -1,13 +1,16 @@
 """`aquifer trash restore --as` returns exactly the records between a log's two starts, wherever they are stored."""
 
 import pytest
-from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_admin.trash import arriving
+from aquifer_core.errors import PreconditionError, RemoteResourceNotFoundError, UnavailableError
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.ports import Surcharge
 from fixtures.broker.node import bootstrap
 from fixtures.clients.wire_transactions import WireProducer, read_committed
 from fixtures.stack.read_replica import EARLIEST, LATEST
 from fixtures.stack.trash_cluster import REBUILD, TIERED, Cluster
+
+DISABLE = "--set remote.storage.enable=false --set remote.log.delete.on.disable=true"
 
 
 async def assert_restores(cluster, topic, offsets):
@@ -132,3 +135,67 @@ async def test_erasing_needs_a_match_and_says_what_the_store_keeps(cluster, monk
     )
     await cluster.until_trashed("tiered", 0)
     await cluster.assert_serves("tiered", range(4, 10))
+
+
+@pytest.mark.wide
+async def test_erasing_says_if_the_store_cannot_be_asked_what_it_keeps(cluster, monkeypatch):
+    async def denied(*_):
+        raise UnavailableError("access is denied")
+
+    await cluster.create("tiered")
+    await cluster.delete("tiered")
+    monkeypatch.setattr(FilesystemObjectStore, "surcharges", denied)
+
+    done = await cluster.json("aquifer trash empty tiered --yes")
+
+    assert "is unknown (not verified: access is denied" in done["kept_by_store"]
+
+
+@pytest.mark.wide
+async def test_a_restore_waits_for_the_segments_of_disabled_tiering(cluster, monkeypatch):
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await cluster.tier("tiered")
+    await cluster.stop("manager")
+    await cluster.json(f"aquifer topics alter tiered {DISABLE}")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(arriving, "_PATIENCE_S", 0.1)
+        with pytest.raises(PreconditionError, match="only 2 deleted segments that a manager"):
+            await cluster.json("aquifer trash restore tiered --as back")
+    await cluster.start()
+    await cluster.json("aquifer trash restore tiered --as back")
+
+    await cluster.assert_serves("back", range(20))
+
+
+@pytest.mark.wide
+async def test_disabling_tiering_says_that_untiered_records_leave_the_trash(cluster):
+    await cluster.create("tiered")
+    await cluster.json("aquifer partitions pause tiered --reason test")
+    await cluster.write("tiered")
+    await cluster.delete_records("tiered", 7)
+    await cluster.until_trashed("tiered", 7)
+
+    done = await cluster.run(f"aquifer topics alter tiered {DISABLE}")
+
+    assert "ends the grace period of 7 deleted records" in " ".join(done.err.split())
+
+
+@pytest.mark.wide
+async def test_a_restore_of_one_reason_leaves_the_other_records_restorable(cluster):
+    await cluster.create("coordinated")
+    await cluster.tier("coordinated")
+    await cluster.json("aquifer topics alter coordinated --set retention.ms=1 --yes")
+    await cluster.json("aquifer partitions run-task coordinated 0 expiration")
+    await cluster.until_trashed("coordinated", 10)
+    await cluster.json("aquifer topics alter coordinated --set retention.ms=-1")
+    await cluster.tier("coordinated")
+    await cluster.delete_records("coordinated", 15)
+    await cluster.until_trashed("coordinated", 15)
+
+    await cluster.json("aquifer trash restore coordinated --as newer --reason below_log_start")
+    await cluster.json("aquifer trash restore coordinated --as older --reason retention_time")
+
+    await cluster.assert_serves("older", range(10))
+    await cluster.assert_serves("newer", range(10, 15))

@@ -40,6 +40,7 @@ from aquifer_admin.terminal.render import (
     table,
     with_notices,
 )
+from aquifer_admin.trash.arriving import await_deletions
 from aquifer_admin.trash.contents import DeletedTopic, Trash, grace_text, read_trash
 from aquifer_admin.trash.emptying import erase, kept_by_store, nothing_to_erase, to_erase
 from aquifer_admin.trash.losses import loss_by_deletion
@@ -129,11 +130,13 @@ async def restore(
     if (reasons and new_name is None) or (replace and new_name is not None):
         raise typer.BadParameter("--reason needs --as, and --replace cannot be used with it")
     snapshot = await session.metadata.snapshot()
-    trash = await read_trash(session, topic)
     if new_name is not None:
+        arriving = await await_deletions(session.metadata, snapshot, topic, topic_id)
+        trash = dataclasses.replace(await read_trash(session, topic), arriving=arriving)
         return await _restore_segments(
             session, trash, topic, topic_id, new_name=new_name, reasons=reasons or []
         )
+    trash = await read_trash(session, topic)
     deleted = choose_topic(trash, topic, topic_id)
     if deleted.restored_from:
         # An interrupted restore of another topic's segments.
@@ -233,10 +236,8 @@ async def _restore_topic(
     try:
         missing = await find_missing_objects(session, made)
     except AquiferError as error:
-        notice = (
-            f"Its segments could not be compared with the store ({error.message}); run {scrub}."
-        )
-        return with_notices(report, [notice])
+        unchecked = f"{made.name} is restored, but its segments could not be compared with the store ({error.message}); run {scrub}"
+        return _failed(report, unchecked)
     if not missing:
         return report
     first = missing[0]
@@ -244,17 +245,21 @@ async def _restore_topic(
         f"{made.name} is restored, but the store lacks {counted(len(missing), 'segment')} of it, such as that with offsets"
         f" {first.start_offset}-{first.end_offset} of partition {first.topic_id_partition.partition}; see {scrub}"
     )
-    return dataclasses.replace(report, exit_code=1, errors=[*report.errors, lacking])
+    return _failed(report, lacking)
+
+
+def _failed(report: Report, error: str) -> Report:
+    return dataclasses.replace(report, exit_code=1, errors=[*report.errors, error])
 
 
 async def _checked(session: Session, report: Report, topic: str, topic_id: str) -> Report:
-    """Adds the audit of a restored topic. A partition that nobody serves cannot be audited, and its records count as missing."""
+    """Adds the audit of a restored topic. A partition without a leader cannot be audited, and its records count as missing."""
     if waiting := await await_leaders(session, topic_id):
         error = (
             f"{topic} is restored, but {counted(len(waiting), 'partition')} of it, such as {waiting[0]}, cannot be read,"
             " so records may be missing; `aquifer status` names the brokers to start, and then reports any loss"
         )
-        report = dataclasses.replace(report, exit_code=1, errors=[*report.errors, error])
+        report = _failed(report, error)
     return with_audit(report, await audit_returned_topic(session, topic))
 
 

@@ -14,6 +14,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import RemoteLogSegmentMetadata as Segment
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
@@ -34,7 +35,7 @@ from aquifer_admin.views.groups import MeasuredGroup, find_group_clusters
 
 _REPLACE_ATTEMPTS: Final = 5
 _LEADERS_S: Final = 30.0
-_POLL_S: Final = 0.1
+_POLLS: Final = Backoff.between(0.1, 2.0)
 
 
 def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
@@ -128,7 +129,7 @@ async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[
 async def await_leaders(session: Session, topic_id: str) -> list[int]:
     """Waits until a topic's partitions serve, and returns those that do not after a while."""
     now_s = asyncio.get_running_loop().time
-    deadline_s = now_s() + _LEADERS_S
+    deadline_s, turn = now_s() + _LEADERS_S, 0
     while True:
         topics = (await session.metadata.snapshot()).topics
         waiting = [
@@ -142,7 +143,7 @@ async def await_leaders(session: Session, topic_id: str) -> list[int]:
         ]
         if not waiting or now_s() > deadline_s:
             return waiting
-        await asyncio.sleep(_POLL_S)
+        await asyncio.sleep(_POLLS.delay_s(turn := turn + 1))
 
 
 async def find_missing_objects(session: Session, topic: TopicInfo) -> list[Segment]:

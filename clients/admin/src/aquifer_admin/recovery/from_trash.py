@@ -7,6 +7,7 @@ from itertools import takewhile
 from typing import Final
 
 from aquifer.common.v1.segment_pb2 import RemoteLogSegmentMetadata, StoredSegment
+from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicResponse
 from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
 from aquifer_core.cluster_metadata.topology import NewTopic
@@ -34,6 +35,7 @@ from aquifer_admin.recovery.rebuilding import plan_segments
 from aquifer_admin.recovery.segment_writer import write_segments
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.trash.arriving import arriving_text
 from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedSegments, Trash, nothing_in_trash
 from aquifer_admin.trash.in_place import await_tiering, end_grace
 
@@ -74,23 +76,11 @@ async def restore_segments(
     Raises:
         RemoteResourceNotFoundError: The trash has no such segments.
         InvalidRequestError: Several topics of the name have some.
-        PreconditionError: Neither broker nodes nor a read replica could serve the new topic.
+        PreconditionError: Neither broker nodes nor a read replica could serve the new topic, or no segment has reached the trash yet.
     """
     rows = _choose(trash, name, topic_id, reasons)
     metadata = session.metadata
-    try:
-        target = await metadata.reserve_restored_topic(
-            name=new_name,
-            source_topic_id=rows[0].topic_id if rows else "",
-            partitions=max(((row.partition or 0) + 1 for row in rows), default=0),
-        )
-    except RemoteResourceNotFoundError:
-        raise (_only_whole(name) if trash.topics else nothing_in_trash(name, topic_id)) from None
-    if not (target.kafka_cluster_id or has_broker_nodes(await metadata.snapshot())):
-        raise PreconditionError(
-            f"nothing could serve the segments of {name!r}, so they stay in the trash: no broker node has registered, and no"
-            " Apache Kafka cluster is known to own them. If Kafka keeps its segment metadata itself, start a broker node and repeat"
-        )
+    target = await _reserve(metadata, trash, rows, name, topic_id, new_name=new_name)
     restoring = partial(
         session.storage.restore_segments.within(WHOLE_TRASH_S).open,
         topic=name,
@@ -139,12 +129,44 @@ async def restore_segments(
     if not (reasons and len(rows) < len(_choose(trash, name, target.source_topic_id, ()))):
         failures = failures or list(missing_offsets(partitions, starts, await metadata.snapshot()))
         await end_grace(metadata, handed_over(partitions, starts), starts)
+    if arriving := trash.arriving.get(target.source_topic_id):
+        failures.append(f"{arriving_text(arriving)}, and then restore them under another name")
     return Restored(
         topic_id=target.topic_id,
         kafka_cluster_id=target.kafka_cluster_id,
         partitions=partitions,
         failures=failures,
     )
+
+
+async def _reserve(
+    metadata: Metadata,
+    trash: Trash,
+    rows: Sequence[DeletedSegments],
+    name: str,
+    topic_id: str | None,
+    *,
+    new_name: str,
+) -> ReserveRestoredTopicResponse:
+    """Reserves the new topic, or finds the reservation of an interrupted restore."""
+    try:
+        target = await metadata.reserve_restored_topic(
+            name=new_name,
+            source_topic_id=rows[0].topic_id if rows else "",
+            partitions=max(((row.partition or 0) + 1 for row in rows), default=0),
+        )
+    except RemoteResourceNotFoundError:
+        if arriving := sum(trash.arriving.values()):
+            raise PreconditionError(
+                f"nothing was restored, because {name!r} has only {arriving_text(arriving)}, and repeat"
+            ) from None
+        raise (_only_whole(name) if trash.topics else nothing_in_trash(name, topic_id)) from None
+    if not (target.kafka_cluster_id or has_broker_nodes(await metadata.snapshot())):
+        raise PreconditionError(
+            f"nothing could serve the segments of {name!r}, so they stay in the trash: no broker node has registered, and no"
+            " Apache Kafka cluster is known to own them. If Kafka keeps its segment metadata itself, start a broker node and repeat"
+        )
+    return target
 
 
 def _choose(

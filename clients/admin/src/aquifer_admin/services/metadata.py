@@ -221,6 +221,9 @@ class Metadata(Peer):
         self.get_highest_offset_for_epoch = Unary(
             self, segments.GetHighestOffsetForEpoch, segments_pb.GetHighestOffsetForEpochRequest
         )
+        self.list_partition_deletions = Stream(
+            self, segments.ListPartitionDeletions, segments_pb.ListPartitionDeletionsRequest
+        )
         self.list_remote_log_segments = Stream(
             self, segments.ListRemoteLogSegments, segments_pb.ListRemoteLogSegmentsRequest
         )

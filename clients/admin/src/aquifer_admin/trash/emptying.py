@@ -6,6 +6,7 @@ from typing import Final
 from aquifer.storage.v1.remote_storage_service_pb2 import (
     CHECK_OUTCOME_DEGRADED,
     CHECK_OUTCOME_FAILED,
+    CheckStoreResponse,
 )
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
@@ -89,12 +90,17 @@ async def kept_by_store(session: Session) -> str | None:
         if result.name in _KEEPING_SETTINGS and result.outcome == CHECK_OUTCOME_DEGRADED
     ]
     if not found:
-        failed = (result for result in results if result.outcome == CHECK_OUTCOME_FAILED)
-        return next((unknown.format(result.message) for result in failed), None)
+        return next((unknown.format(each.message) for each in results if _is_open(each)), None)
     return (
         f"The store still has the data: {', and '.join(found)}. Aquifer cannot erase such versions or copies;"
         " remove them with the store's own tools, once no lock prevents that."
     )
+
+
+def _is_open(result: CheckStoreResponse) -> bool:
+    """Whether a check has no answer. The S3 API never shows soft delete, and a store that has it hides its locks as well."""
+    is_unverified = result.message.startswith("not verified") and result.name != "soft-delete"
+    return result.outcome == CHECK_OUTCOME_FAILED or is_unverified
 
 
 async def _erase_unrecorded(session: Session, topic: DeletedTopic) -> None:

@@ -12,6 +12,7 @@ from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
+from aquifer_core.runtime.backoff import Backoff
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 
 from aquifer_admin.cluster.logs import describe_logs
@@ -23,7 +24,7 @@ from aquifer_admin.services.peer import if_supported
 _LOGS_PER_REQUEST: Final = 500
 _STARTS_PER_REQUEST: Final = 500
 _LISTING_S: Final = 600.0
-_POLL_S: Final = 0.25
+_POLLS: Final = Backoff.between(0.25, 2.0)
 _PATIENCE_S: Final = 30.0
 
 
@@ -95,7 +96,7 @@ async def describe_leaders(
 
 async def await_tiering(session: Session, name: str, topic_id: str) -> list[Starts]:
     """Has the leaders of a topic tier their deleted records, and returns its partitions once they have, or have long made no progress."""
-    now_s = asyncio.get_running_loop().time
+    now_s, turn = asyncio.get_running_loop().time, 0
     left, progress_s, rolled = None, now_s(), set[tuple[TopicIdPartition, int]]()
     while True:
         snapshot = await session.metadata.snapshot()
@@ -115,7 +116,7 @@ async def await_tiering(session: Session, name: str, topic_id: str) -> list[Star
         if not left or now_s() - progress_s > _PATIENCE_S:
             return starts
         await in_parallel(_roll(session, snapshot, each, rolled) for each in waiting)
-        await asyncio.sleep(_POLL_S)
+        await asyncio.sleep(_POLLS.delay_s(turn := turn + 1))
 
 
 async def end_grace(

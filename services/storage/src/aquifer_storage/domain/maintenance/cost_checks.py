@@ -22,7 +22,10 @@ async def _surcharges(context: CheckContext) -> Surcharges:
 
 
 async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str:
-    found = (await _surcharges(context)).get(surcharge, "")
+    try:
+        found = (await _surcharges(context)).get(surcharge, "")
+    except AquiferError as error:  # The checks of reads and writes report it.
+        return f"not verified: {error}; make sure that there is no {name}"
     if found:
         raise CheckFailedError(found)
     if found is None:

@@ -58,7 +58,7 @@ class _CutLog:
 async def copy_parts(
     storage: RemoteStorageManager, wanted: Restoration, parts: Sequence[Part]
 ) -> AsyncGenerator[list[StoredSegment | str], None]:
-    """Yields each copy, or a sentence that says why there is none. It skips what the target has, and segments that are gone."""
+    """Yields each copy, or the reason why there is none. It skips what the target has, and segments that are gone."""
     async with closing(
         storage.list_stored_segments(f"{wanted.target_topic}-{wanted.target_topic_id}/")
     ) as listing:

@@ -1,0 +1,66 @@
+"""Waits for the segments that are on their way to the store's trash, which a restore would leave behind."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.runtime.backoff import Backoff
+from aquifer_core.state import RemoteLogSegmentState
+from aquifer_rpc.convert import tip_from_pb
+
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.metadata import Metadata, Snapshot
+
+_PATIENCE_S: Final = 30.0
+_POLLS: Final = Backoff.between(0.25, 2.0)
+
+
+async def await_deletions(
+    metadata: Metadata, snapshot: Snapshot, name: str, topic_id: str | None
+) -> Mapping[str, int]:
+    """Waits for the deletions that have begun in the topics of a name, for as long as they make progress.
+
+    Returns:
+        The number of segments whose deletion has not finished, by topic id.
+    """
+    hosted = {topic.topic_id for topic in (*snapshot.topics, *snapshot.hidden_topics)}
+    pages = await metadata.list_partition_deletions()
+    marked = (tip_from_pb(row.topic_id_partition) for page in pages for row in page.partitions)
+    disabled = {where for where in marked if where.topic == name and where.topic_id in hosted}
+
+    async def leaving(partitions: set[TopicIdPartition]) -> set[RemoteLogSegmentId]:
+        return {
+            segment.segment_id
+            for segments in await in_parallel(map(metadata.segments, partitions))
+            for segment in segments
+            if segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+            or (
+                segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+                and segment.topic_id_partition in disabled
+            )
+        }
+
+    # The restore itself copies what retention or DeleteRecords is deleting on broker nodes.
+    of_kafka = {
+        where
+        for where, has_segments in (await metadata.remote_partitions(name)).items()
+        if has_segments and where.topic_id not in hosted
+    }
+    left = await leaving(
+        {where for where in disabled | of_kafka if topic_id in (None, str(where.topic_id))}
+    )
+    now_s, turn = asyncio.get_running_loop().time, 0
+    progress_s = now_s()
+    while left and now_s() - progress_s < _PATIENCE_S:
+        await asyncio.sleep(_POLLS.delay_s(turn := turn + 1))
+        if gone := left - await leaving({segment.topic_id_partition for segment in left}):
+            left, progress_s = left - gone, now_s()
+    return Counter(str(segment.topic_id_partition.topic_id) for segment in left)
+
+
+def arriving_text(segments: int) -> str:
+    """Returns the clause for segments whose deletion has not finished."""
+    return f"{counted(segments, 'deleted segment')} that a manager or Apache Kafka has yet to move to the trash; see `aquifer status`"
