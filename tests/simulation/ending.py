@@ -20,7 +20,7 @@ _ERASURE_BOUND_S = 3 * HOUR_S + 12 * 60
 async def finish(site):
     await for_each(site.lives, _end_activity)
     await site.operator.run([["scrub", name] for name in site.damaged])
-    await for_each(site.lives, _scrub_deleted)
+    await site.operator.run([["scrub", log.name, trash.by_id(log)] for log in _deleted(site)])
     await site.until_healthy()
     confirmed = await site.insist("metadata", "confirm", "--apply", patience_s=10)
     await asyncio.sleep(6 * ("resumed" in confirmed.text))  # The bound counts from those deletions.
@@ -47,13 +47,10 @@ async def _end_activity(life):
         await life.site.aquifer("partitions", "resume", life.name)
 
 
-async def _scrub_deleted(life):
-    """Restores and scrubs the deleted topics that a disaster has hit. Like live ones, they keep WAL files until their loss is accepted."""
-    deleted = [each for each in life.logs if each.is_in_trash and not life.is_linked]
-    for log in deleted:
-        if any(each.disaster == "object" for each in log.records):
-            await _restore_topic(life, log)
-            await life.site.operator.run([["scrub", log.name]])
+def _deleted(site):
+    """Yields the deleted topics that may have lost an object. A rebuild may have given them more time in the trash."""
+    for life in site.lives:
+        yield from (e for e in life.logs if e.topic and not e.is_live and e.name in site.damaged)
 
 
 def _erased_values(site):

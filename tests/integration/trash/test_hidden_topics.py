@@ -1,12 +1,15 @@
 """What protects a live topic also protects one in the trash."""
 
+import json
+
 import pytest
+from aquifer_admin.commands import trash
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
-from aquifer_core.errors import PreconditionError
+from aquifer_core.errors import PreconditionError, UnavailableError
 from confluent_kafka import Consumer
 from fixtures.clients.kafka_clients import in_thread, poll_messages
 from fixtures.polling import eventually
-from fixtures.stack.trash_cluster import KINDS
+from fixtures.stack.trash_cluster import KINDS, REBUILD
 
 
 async def test_deleted_topics_move_off_a_drained_broker_beside_their_namesakes(cluster):
@@ -99,3 +102,80 @@ async def test_a_restore_fails_if_the_store_has_lost_a_segment(cluster, suffix):
 
     assert done.code == 1
     assert "the store lacks 1 segment" in done.err
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("topic", ["diskless", "coordinated"])
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+async def test_a_lost_wal_file_fails_status_and_its_remedy_spares_the_namesake(
+    cluster, topic, is_rebuilt
+):
+    await cluster.create(topic)
+    await cluster.write(topic, 5)
+    lost = [each for each in cluster.store.glob("wal/**/*") if each.is_file()]
+    await cluster.write(topic, 5)
+    hidden = cluster.nodes[1].services.partitions.get(topic, 0).topic_id_partition
+    await cluster.delete(topic)
+    await cluster.create(topic, "--tiered")
+    await cluster.tier(topic)
+    await cluster.wait_for_manifest(lambda found: found["deleted_topics"] and found["topics"])
+    await cluster.stop_all()
+    for each in lost:
+        each.unlink()
+    await cluster.restart_storage()  # Its cache has the file.
+    if is_rebuilt:
+        await cluster.lose_database()
+        await cluster.run(REBUILD)
+    await cluster.start(1)
+    partitions = cluster.nodes[1].services.partitions
+    await eventually(lambda: (found := partitions.find(hidden)) and found.is_leader)
+    await eventually(lambda: partitions.find(hidden).log.high_watermark == 10)
+    await partitions.find(hidden).log.roll_active()
+
+    async def error():
+        findings = json.loads((await cluster.run("aquifer status --json")).out)["findings"]
+        return [each for each in findings if each["severity"] == "error"]
+
+    [finding] = await eventually(error, interval_s=0.2)
+    assert f"{topic}-0 in the trash" in finding["cause"]
+    await cluster.json(f"aquifer why {topic} --topic-id={hidden.topic_id}")
+    await cluster.follow(finding["remedy"])
+
+    await cluster.until_errors()
+    await eventually(lambda: list(cluster.store.glob(f"{topic}-{hidden.topic_id}/0/*.manifest")))
+    await cluster.assert_serves(topic, range(10))
+    assert not (await cluster.topics())[topic].gaps
+    await cluster.json(f"aquifer trash restore {topic} --replace --yes")
+    assert await cluster.side(topic).values(range(5, 10)) == [b"5", b"6", b"7", b"8", b"9"]
+
+
+@pytest.mark.wide
+async def test_a_paused_partition_in_the_trash_is_resumed_beside_its_namesake(cluster):
+    await cluster.create("tiered")
+    await cluster.json("aquifer partitions pause tiered 0 --reason test")
+    await cluster.delete("tiered")
+    await cluster.create("tiered")
+
+    async def remedies():
+        findings = (await cluster.json("aquifer status"))["findings"]
+        return [each["remedy"] for each in findings if each["code"] == "tiering_paused"]
+
+    [remedy] = await eventually(remedies, interval_s=0.2)
+    await cluster.follow(remedy)
+
+    assert not await remedies()
+
+
+@pytest.mark.wide
+async def test_a_restore_fails_if_it_cannot_look_for_the_segments(cluster, monkeypatch):
+    async def refused(*_):
+        raise UnavailableError("the store is down")
+
+    await cluster.create("tiered")
+    await cluster.delete("tiered")
+    monkeypatch.setattr(trash, "find_missing_objects", refused)
+
+    done = await cluster.run("aquifer trash restore tiered")
+
+    assert done.code == 1
+    assert "tiered is restored, but its segments could not be compared" in done.err

@@ -3,7 +3,7 @@
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.config.declared import declared_configs
 
-from simulation import rules
+from simulation import checks, rules
 from simulation.machine.world import world
 from simulation.operations.registry import operation
 from simulation.users.client import failure_of
@@ -66,6 +66,9 @@ async def disable_tiering(life):
     is_done = await alter(
         life, configs, deletes=tiered(), then=lambda _: life.allow_deletion(life.log, tiered())
     )
+    if is_done:  # Otherwise the next check would apply the trash to what expires from now on.
+        checks.expire(life, life.log)
+        life.log.configs = life.log.configs | configs
     for record in records if life.log.configs.get("diskless.enable") != "true" else ():
         # A copy may be unfinished for as long as a disk has its records.
         is_tiered = places.is_tiered(record.token) and not places.is_on_disk(life.log, record.token)

@@ -11,7 +11,7 @@ from simulation.operations.settings import COORDINATED
 from simulation.users.client import failure_of
 
 
-def _by_id(log):
+def by_id(log):
     return f"--topic-id={KafkaUuid(log.topic.topic_id.bytes)}"
 
 
@@ -57,7 +57,7 @@ async def restore(life, log=None):
     """Restores the topic that was deleted last, in place of one that has its name now."""
     deleted = [each for each in life.logs if each.topic and not each.is_live]
     log = log or max(deleted, key=lambda each: each.seen_s, default=life.log)
-    options, then = [_by_id(log)] if deleted[1:] else [], None
+    options, then = [by_id(log)] if deleted[1:] else [], None
     if life.log.is_live and log is not life.log and log.name == life.name:
         options, then = [*options, "--replace"], _deletion_of(life.log)
     log.has_lost_records = False
@@ -77,7 +77,7 @@ async def restore(life, log=None):
 async def restore_segments(life, log=None):
     log = log or life.log
     life.logs.append(copy := Log(name=f"{life.name}-copy{len(life.logs)}", origin=log))
-    words = "trash", "restore", life.name, _by_id(log), "--as", copy.name
+    words = "trash", "restore", life.name, by_id(log), "--as", copy.name
     outcome = await life.command(*words, done=lambda: copy.is_live)
     return outcome.code == 0
 

@@ -59,6 +59,12 @@ async def find_topic(
     return topic
 
 
+def hidden_topic(snapshot: Snapshot, name: str, topic_id: str | None) -> TopicInfo | None:
+    """Returns the hidden topic with a name and an id. Commands reach one only by its id, because the name may be taken."""
+    named = (topic for topic in snapshot.hidden_topics if topic.name == name)
+    return next((topic for topic in named if str(topic.topic_id) == topic_id), None)
+
+
 async def _other_ids(peer: Metadata, topic: TopicInfo) -> set[str]:
     """Returns the ids that other clusters have for a topic's name."""
     remote = await peer.remote_partitions(topic.name)

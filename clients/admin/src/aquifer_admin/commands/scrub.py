@@ -77,7 +77,7 @@ async def scrub(
     topic_id: Annotated[
         str | None,
         typer.Option(
-            help="Selects the topic when several have its name. A deleted topic also needs PARTITION."
+            help="Selects the topic when several have its name, or one in the trash. An erased topic also needs PARTITION."
         ),
     ] = None,
     run_timeout: Annotated[
@@ -105,10 +105,12 @@ async def scrub(
                 yes=False,
             )
     found = await scrub_topic(session, topic, partition, topic_id, options)
-    return _report(topic, partition, found, heal=heal)
+    return _report(topic, partition, topic_id, found, heal=heal)
 
 
-def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -> Report:
+def _report(
+    topic: str, partition: int | None, topic_id: str | None, found: Scrubbed, *, heal: bool
+) -> Report:
     rows = [
         {"partition": number, **documents.task_action(action)} for number, action in found.findings
     ]
@@ -122,7 +124,7 @@ def _report(topic: str, partition: int | None, found: Scrubbed, *, heal: bool) -
     audit = found.audit or []
     remedy = (
         found.lost_remedy
-        or f"Restore the objects, or give up what cannot be healed with {accept_command(topic, partition)}."
+        or f"Restore the objects, or give up what cannot be healed with {accept_command(topic, partition, topic_id)}."
         if found.has_loss_to_accept
         else None
     )

@@ -67,7 +67,7 @@ async def why(
         raise typer.BadParameter("--offset and --segment require PARTITION")
     if offset is not None and segment is not None:
         raise typer.BadParameter("pass --offset or --segment, not both")
-    found, view, clusters = await find_view(session, topic, topic_id)
+    found, view, clusters = await find_view(session, topic, topic_id, or_hidden=True)
     partitions = partitions_of(found, partition)
     with stages() as progress:
         advance = progress("explaining", len(partitions))

@@ -1,13 +1,14 @@
 """The audit of offsets: a manager's, or one of the database alone for commands that run without brokers."""
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError
-from aquifer_core.health.audit import audit_offsets, ranges_text
+from aquifer_core.health.audit import Unaccounted, audit_offsets, ranges_text
 from aquifer_core.health.findings import Finding, FindingCode, Severity, errors_first
 from aquifer_rpc.audit_evidence import evidence_from_pb
 from aquifer_rpc.convert import tip_from_pb
@@ -58,6 +59,19 @@ async def read_audit(session: Session, topic: str = "") -> Audit:
         partitions=report.partitions,
         age_ms=report.age_ms,
     )
+
+
+def audit_hidden(topics: Iterable[TopicInfo]) -> Audit:
+    """Reports the losses that a rebuild has recorded for topics in the trash. A full audit follows their restore."""
+    gaps, findings = list[Gap](), list[Finding]()
+    for topic in topics:
+        lost = defaultdict(list)
+        for gap in (gap for gap in topic.gaps if not gap.accepted):
+            gaps.append(gap)
+            lost[gap.partition].append(gap.offsets)
+        for number, ranges in lost.items():
+            findings += Unaccounted(ranges, ()).findings(topic.id_of(number), is_hidden=True)
+    return Audit(findings=findings, gaps=gaps)
 
 
 async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:

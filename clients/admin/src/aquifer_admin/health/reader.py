@@ -14,7 +14,7 @@ from aquifer_rpc.request_context import despite_outdated_database
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, is_expiration_paused
 from aquifer_admin.cluster.managed import Listing, read_briefly
 from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
-from aquifer_admin.health.audit import Audit, joined, read_audit
+from aquifer_admin.health.audit import Audit, audit_hidden, joined, read_audit
 from aquifer_admin.health.clients import producer_findings, read_findings, sign_in_findings
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
@@ -141,7 +141,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
 
     async def audit_nodes() -> Audit:
         # The manager is refused by a database that needs a rebuild.
-        if not snapshot.topics or not is_trusted:
+        if not (snapshot.topics or snapshot.hidden_topics) or not is_trusted:
             return Audit()
         try:
             return await watch.unless_silent(Role.STORAGE, read_audit(session), _AUDIT_GRACE_S)
@@ -176,6 +176,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
             *apache_findings(clusters.apache, snapshot),
             *tiering_findings(due),
             *hidden_replica_findings(snapshot),
+            *audit_hidden(snapshot.hidden_topics).findings,
             *default_findings(snapshot.defaults, snapshot.topics),
             *(await _conversions(session, snapshot) if is_trusted else ()),
             *(await _links(session) if is_trusted and health.has_nodes else ()),
@@ -235,7 +236,7 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
         ) = await asyncio.gather(
             in_parallel(broker_row(session, broker) for broker in snapshot.brokers),
             clock_findings(session, serving),
-            _tiering(session, has_managers=has_managers),
+            _tiering(session, snapshot, has_managers=has_managers),
             coordinator_status(watch, snapshot),
             read_moves(session, snapshot),
             read_wal_findings(session),
@@ -280,13 +281,14 @@ async def _links(session: Session) -> list[Finding]:
 
 
 async def _tiering(
-    session: Session, *, has_managers: bool
+    session: Session, snapshot: Snapshot, *, has_managers: bool
 ) -> tuple[Listing | None, Iterable[Finding]]:
     try:
         listing = await read_briefly(session) if has_managers else Listing([], 0)
     except AquiferError as error:
         return None, [failed_check("partitions", Role.MANAGER, error)]
-    return listing, tiering_findings(listing.rows)
+    hidden_ids = {str(topic.topic_id) for topic in snapshot.hidden_topics}
+    return listing, tiering_findings(listing.rows, hidden_ids)
 
 
 def _totals(views: Sequence[ClusterView]) -> PartitionTotals:

@@ -1,7 +1,7 @@
 """Whether records leave the brokers' disks and the WAL files in time."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -53,42 +53,48 @@ def tiering_totals(listing: Listing) -> TieringTotals:
     )
 
 
-def tiering_findings(partitions: Sequence[ManagedPartition]) -> Iterator[Finding]:
+def tiering_findings(
+    partitions: Sequence[ManagedPartition], hidden_ids: Container[str] = ()
+) -> Iterator[Finding]:
     """Yields one finding each for the partitions that fail, cannot be rewritten, are paused and are overdue."""
-    failures = {row.name: task for row in partitions if (task := row.failing_task)}
-    if stuck := {name: task for name, task in failures.items() if task.type == TASK_TYPE_REWRITE}:
-        (topic, _), first = next(iter(stuck.items()))
+
+    def target(row: ManagedPartition, *, with_number: bool = False) -> str:
+        topic_id = row.state.topic_id_partition.topic_id
+        options = f"--topic-id={topic_id}" if topic_id in hidden_ids else ""
+        return shell_arguments(*row.name[: 1 + with_number], options=options)
+
+    failures = [(row, task) for row in partitions if (task := row.failing_task)]
+    if stuck := [(row, task) for row, task in failures if task.type == TASK_TYPE_REWRITE]:
+        first, task = stuck[0]
         yield FindingCode.REWRITE_STUCK.found(
             "tiering",
-            f"merging or compaction fails for {counted(len(stuck), 'partition')}: {first.last_error}",
-            f"it is retried, and nothing is lost. Ask `aquifer why {shell_arguments(topic)}`",
-            stuck,
+            f"merging or compaction fails for {counted(len(stuck), 'partition')}: {task.last_error}",
+            f"it is retried, and nothing is lost. Ask `aquifer why {target(first)}`",
+            (row.name for row, _ in stuck),
         )
-    if failures := {name: task for name, task in failures.items() if name not in stuck}:
-        (topic, _), first = next(iter(failures.items()))
+    if failures := [(row, task) for row, task in failures if task.type != TASK_TYPE_REWRITE]:
+        first, task = failures[0]
         yield FindingCode.TIERING_FAILING.found(
             "tiering",
-            f"tiering fails for {counted(len(failures), 'partition')}: {first.last_error}",
-            f"it is retried, and records stay on the brokers. Ask `aquifer why {shell_arguments(topic)}`, or run `aquifer store check`",
-            failures,
+            f"tiering fails for {counted(len(failures), 'partition')}: {task.last_error}",
+            f"it is retried, and records stay on the brokers. Ask `aquifer why {target(first)}`, or run `aquifer store check`",
+            (row.name for row, _ in failures),
         )
-    if paused := [partition for partition in partitions if partition.state.paused]:
-        names = [partition.name for partition in paused]
+    if paused := [row for row in partitions if row.state.paused]:
         # Resuming a topic does not end the pause of one of its partitions.
         is_own = any(pause.HasField("partition") for pause in paused[0].state.pauses)
-        target = shell_arguments(*(names[0] if is_own else names[0][:1]))
         yield FindingCode.TIERING_PAUSED.found(
             "tiering",
-            f"tiering is paused for {counted(len(names), 'partition')}",
-            f"their local logs grow until you run `aquifer partitions resume {target}`",
-            names,
+            f"tiering is paused for {counted(len(paused), 'partition')}",
+            f"their local logs grow until you run `aquifer partitions resume {target(paused[0], with_number=is_own)}`",
+            (row.name for row in paused),
         )
-    if names := [row.name for row in partitions if row.state.copy_lag_ms > _OVERDUE_MS]:
+    if overdue := [row for row in partitions if row.state.copy_lag_ms > _OVERDUE_MS]:
         yield FindingCode.TIERING_OVERDUE.found(
             "tiering",
-            f"records that are {as_duration(max(partition.state.copy_lag_ms for partition in partitions))} old wait to be tiered",
-            f"ask `aquifer why {shell_arguments(names[0][0])}`",
-            names,
+            f"records that are {as_duration(max(row.state.copy_lag_ms for row in overdue))} old wait to be tiered",
+            f"ask `aquifer why {target(overdue[0])}`",
+            (row.name for row in overdue),
         )
 
 

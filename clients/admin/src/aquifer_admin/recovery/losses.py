@@ -13,7 +13,7 @@ from aquifer_core.health.audit import LOSSES, MOVED_BOUNDS
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
 
-from aquifer_admin.health.audit import read_audit
+from aquifer_admin.health.audit import Audit, audit_hidden, read_audit
 from aquifer_admin.health.processes import service_findings, service_row
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.recorded_gaps import find_arrived, revise_gaps
@@ -108,7 +108,7 @@ class TopicLosses:
 
     async def accept(self) -> None:
         """Accepts the losses that the audit and `damaged_files` have found."""
-        audit = await read_audit(self._session, self._topic.name)
+        audit = await self._read_audit()
         has_moved = any(finding.code in MOVED_BOUNDS for finding in audit.findings)
         moved = list(self._partitions) if has_moved else []
         gaps = [gap for gap in (*audit.gaps, *self._in_files) if gap.partition in self._partitions]
@@ -119,13 +119,19 @@ class TopicLosses:
         """Returns the audit's findings about missing offsets, and about checks that it could not make."""
         return [
             finding
-            for finding in (await read_audit(self._session, self._topic.name)).findings
+            for finding in (await self._read_audit()).findings
             if not finding.partitions
             or (
                 finding.code in LOSSES | MOVED_BOUNDS
                 and finding.partitions[0][1] in self._partitions
             )
         ]
+
+    async def _read_audit(self) -> Audit:
+        if not self._topic.is_hidden:
+            return await read_audit(self._session, self._topic.name)
+        hidden = (await self._session.metadata.snapshot()).hidden_topics
+        return audit_hidden(topic for topic in hidden if topic.topic_id == self._topic.topic_id)
 
     async def _ask_leader(
         self, where: TopicIdPartition, *files: str

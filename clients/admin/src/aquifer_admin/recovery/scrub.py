@@ -13,7 +13,7 @@ from aquifer_rpc.convert import tip_to_pb
 from aquifer_rpc.convert.health import gap_to_pb
 
 from aquifer_admin.apache.lookup import find_apache_topic
-from aquifer_admin.cluster.lookup import find_topic, has_broker_nodes, partitions_of
+from aquifer_admin.cluster.lookup import find_topic, has_broker_nodes, hidden_topic, partitions_of
 from aquifer_admin.recovery.apache_scrub import scrub_apache
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.journal.mirror_scrub import scrub_mirror
@@ -29,21 +29,22 @@ from aquifer_admin.services.metadata import Snapshot
 async def scrub_topic(
     session: Session, name: str, partition: int | None, topic_id: str | None, options: ScrubOptions
 ) -> Scrubbed:
-    """Scrubs one partition, or all.
+    """Scrubs one partition, or all. A topic in the trash is named by its id.
 
     Raises:
         PreconditionError: a loss is to be accepted while objects may only seem lost, or while a follower has the records.
         AquiferError: the topic does not exist, or every partition failed.
     """
     snapshot = await session.metadata.snapshot()
-    of_kafka, view = await find_apache_topic(session, snapshot, name, topic_id)
-    # Segments without an owner may be rebuilt ones of the broker nodes.
-    if of_kafka and (of_kafka.cluster_id or topic_id is None or not has_broker_nodes(snapshot)):
-        return await scrub_apache(session, snapshot, (of_kafka, view), partition, options)
-    if topic_id is not None and partition is not None and not options.accept_loss:
-        where = deleted_partition(name, topic_id, partition)
-        return await _scrub_segments(session, [where], options)
-    topic = await find_topic(session.metadata, name, topic_id, snapshot=snapshot)
+    if (topic := hidden_topic(snapshot, name, topic_id)) is None:
+        of_kafka, view = await find_apache_topic(session, snapshot, name, topic_id)
+        # Segments without an owner may be rebuilt ones of the broker nodes.
+        if of_kafka and (of_kafka.cluster_id or topic_id is None or not has_broker_nodes(snapshot)):
+            return await scrub_apache(session, snapshot, (of_kafka, view), partition, options)
+        if topic_id is not None and partition is not None and not options.accept_loss:
+            where = deleted_partition(name, topic_id, partition)
+            return await _scrub_segments(session, [where], options)
+        topic = await find_topic(session.metadata, name, topic_id, snapshot=snapshot)
     partitions = partitions_of(topic, partition)
     losses = TopicLosses(session, snapshot, topic, partitions)
     if options.accept_loss:

@@ -7,7 +7,7 @@ from functools import partial
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 
-from aquifer_admin.cluster.lookup import find_topic, in_parallel, partitions_of
+from aquifer_admin.cluster.lookup import find_topic, hidden_topic, in_parallel, partitions_of
 from aquifer_admin.cluster.managed import ManagedPartition, read_partitions
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.manager import Manager
@@ -86,7 +86,10 @@ def _partition_of(pause: TaskPause) -> int | None:
 async def _targets(
     session: Session, name: str, partition: int | None, topic_id: str | None
 ) -> Sequence[PauseTarget]:
-    topic = await find_topic(session.metadata, name, topic_id)
+    snapshot = await session.metadata.snapshot()
+    topic = hidden_topic(snapshot, name, topic_id) or await find_topic(
+        session.metadata, name, topic_id, snapshot=snapshot
+    )
     return [name] if partition is None else partitions_of(topic, partition)
 
 

@@ -5,7 +5,7 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_admin.apache.lookup import find_apache_topic, unconfirmed_notices
 from aquifer_admin.apache.model import Apache
 from aquifer_admin.apache.reader import read_apache
-from aquifer_admin.cluster.lookup import find_topic
+from aquifer_admin.cluster.lookup import find_topic, hidden_topic
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.views.apache_kafka import ApacheView
@@ -49,15 +49,20 @@ async def read_clusters(
 
 
 async def find_view(
-    session: Session, name: str, topic_id: str | None
+    session: Session, name: str, topic_id: str | None, *, or_hidden: bool = False
 ) -> tuple[TopicInfo, ClusterView, Clusters]:
     """Finds a topic in any cluster, and returns it with its cluster's view and the clusters that were read.
+
+    With `or_hidden`, the id may be that of a topic in the trash.
 
     Raises:
         RemoteResourceNotFoundError: there is no such topic.
         InvalidRequestError: several topics have the name, and neither `topic_id` nor `--bootstrap` chooses one.
     """
     snapshot = await session.metadata.snapshot()
+    if or_hidden and (hidden := hidden_topic(snapshot, name, topic_id)):
+        clusters = Clusters(session, snapshot)
+        return hidden, clusters.nodes, clusters
     found, apache = await find_apache_topic(session, snapshot, name, topic_id)
     clusters = Clusters(session, snapshot, apache)
     if found is None:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
@@ -16,6 +16,7 @@ from aquifer_rpc.convert.health import finding_to_pb
 
 from aquifer_broker.cluster.topic_kind import kind_of_log
 from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.log.base import Log
 from aquifer_broker.log.diskless.records import WalRecords
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
@@ -60,7 +61,8 @@ class LedPartitions:
         await self.hanging.check()
         assigned = self._assigned(topic)
         self._stuck = set(filter(self._is_loading, (*assigned, *self._stuck)))
-        findings = list(islice(self._findings(assigned), _PAGE))
+        in_trash = () if topic else self._hidden_findings()
+        findings = list(islice(chain(self._findings(assigned), in_trash), _PAGE))
         for start in range(0, len(assigned), _PAGE):
             led = filter(None, map(self._led, assigned[start : start + _PAGE]))
             yield pb.ListLedOffsetsResponse(partitions=[_offsets(partition) for partition in led])
@@ -83,13 +85,8 @@ class LedPartitions:
         ]
 
     def _led(self, where: TopicIdPartition) -> Partition | None:
-        hosted = self._partitions.get(where.topic, where.partition)
-        is_led = (
-            hosted
-            and hosted.is_leader
-            and hosted.topic_id_partition == where
-            and not hosted.log.lacks_leader_epochs
-        )
+        hosted = self._partitions.find(where)
+        is_led = hosted and hosted.is_leader and not hosted.log.lacks_leader_epochs
         return hosted if is_led else None
 
     def _is_loading(self, where: TopicIdPartition) -> bool:
@@ -116,13 +113,8 @@ class LedPartitions:
                     + (f": {cause}" if cause else " yet"),
                     "it keeps trying, so resolve the other findings, or see its log",
                 )
-            elif holder and (failure := holder.log.losses.unreadable(holder.log.log_start_offset)):
-                offset, reason = failure
-                yield FindingCode.OFFSETS_UNREADABLE.found_in(
-                    where,
-                    f"offset {offset} of {where.topic}-{where.partition} cannot be read: {reason}",
-                    f"restore the object, or give up its records with {accept_command(where.topic, where.partition)}",
-                )
+            elif holder:
+                yield from _unreadable(holder.log)
         wanted = set(assigned) if self.hanging.found else ()
         for where, producer_id, start_offset in sorted(self.hanging.found):
             if where in wanted:
@@ -133,6 +125,23 @@ class LedPartitions:
                     f"run `aquifer transactions abort {producer_id}`, or `aquifer transactions commit {producer_id}`"
                     " if its other partitions show it as committed",
                 )
+
+    def _hidden_findings(self) -> Iterator[Finding]:
+        """Yields what tiering cannot read in the trash. No consumer would notice, and the WAL files of that time would stay."""
+        for hosted in self._partitions.hosted():
+            if hosted.is_leader and hosted.log.config.is_hidden:
+                yield from _unreadable(hosted.log)
+
+
+def _unreadable(log: Log) -> Iterator[Finding]:
+    if failure := log.losses.unreadable(log.log_start_offset):
+        (offset, reason), where, is_hidden = failure, log.topic_id_partition, log.config.is_hidden
+        accept = accept_command(where.topic, where.partition, where.topic_id if is_hidden else None)
+        yield FindingCode.OFFSETS_UNREADABLE.found_in(
+            where,
+            f"offset {offset} of {where.topic}-{where.partition}{' in the trash' * is_hidden} cannot be read: {reason}",
+            f"restore the object, or give up its records with {accept}",
+        )
 
 
 def _bounds(led: Partition) -> pb.LedBounds:

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.gaps import Gap, offsets_text, without
 from aquifer_core.health.findings import Finding, FindingCode
-from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.text.escaping import shell_arguments
 
 LOSSES: Final = frozenset({FindingCode.OFFSETS_MISSING, FindingCode.JOURNAL_DAMAGED})
@@ -49,14 +49,15 @@ class Unaccounted(NamedTuple):
     lost: Sequence[range]
     unjournaled: Sequence[range]
 
-    def findings(self, where: TopicIdPartition) -> Iterator[Finding]:
+    def findings(self, where: TopicIdPartition, *, is_hidden: bool = False) -> Iterator[Finding]:
         """Yields a finding for each kind of missing offsets, and nothing if every offset is accounted for."""
-        name = f"{where.topic}-{where.partition}"
+        name = f"{where.topic}-{where.partition}" + " in the trash" * is_hidden
+        accept = accept_command(where.topic, where.partition, where.topic_id if is_hidden else None)
         if self.lost:
             yield FindingCode.OFFSETS_MISSING.found_in(
                 where,
                 f"offsets {ranges_text(self.lost)} of {name} are in no segment, journal or in-sync replica",
-                f"restore their objects (docs/operate/recovery.md), or give them up with {accept_command(where.topic, where.partition)}",
+                f"restore their objects (docs/operate/recovery.md), or give them up with {accept}",
             )
         if self.unjournaled:
             yield FindingCode.JOURNAL_DAMAGED.found_in(
@@ -76,10 +77,16 @@ def audit_offsets(evidence: OffsetEvidence) -> Unaccounted:
     )
 
 
-def accept_command(topic: str, partition: int | None) -> str:
-    """The command that accepts the losses of a partition or a whole topic, between backticks."""
+def accept_command(
+    topic: str, partition: int | None, topic_id: KafkaUuid | str | None = None
+) -> str:
+    """The command that accepts the losses of a partition or a whole topic, between backticks.
+
+    A topic in the trash needs its id, because another one may have its name.
+    """
     number = () if partition is None else (partition,)
-    return f"`aquifer scrub --accept-loss {shell_arguments(topic, *number)}`"
+    options = f"--topic-id={topic_id}" if topic_id else ""
+    return f"`aquifer scrub --accept-loss {shell_arguments(topic, *number, options=options)}`"
 
 
 def _in_lineage(evidence: OffsetEvidence) -> Iterator[range]:

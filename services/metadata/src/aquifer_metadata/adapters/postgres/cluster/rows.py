@@ -386,7 +386,7 @@ async def load_partitions(
             state,
             is_true(configs, UNCLEAN_ELECTION)
             and registered.issuperset(state.replicas)
-            # Nobody waits for a hidden partition, so no record is given up for it.
+            # No client waits for a hidden partition, so no record is given up for it.
             and not (is_diskless or is_hidden),
             is_diskless,
             has_homes(configs),

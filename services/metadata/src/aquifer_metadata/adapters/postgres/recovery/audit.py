@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
+from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
@@ -16,7 +17,12 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import bounds as log_bounds
 from aquifer_metadata.adapters.postgres.cluster import change_log
-from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    from_uuid,
+    load_hidden_topics,
+    load_topics,
+    to_uuid,
+)
 from aquifer_metadata.adapters.postgres.engine.change_marks import Subject, changes_since
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -131,7 +137,7 @@ class SqlAuditStore:
             changes = await change_log.begin(connection)
             reported = [gap._replace(accepted=False) for gap in lost]
             await record_gaps(connection, key, reported, found)
-            if await load_topics(connection, topic.c.topic_id == key):
+            if await _hosted(connection, key):
                 changes.topic_ids.add(key)
             await changes.finish()
 
@@ -174,7 +180,7 @@ class SqlAuditStore:
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             await check_not_recovering(connection)
-            if not (topics := await load_topics(connection, topic.c.topic_id == key)):
+            if not (topics := await _hosted(connection, key)):
                 raise RemoteResourceNotFoundError(
                     f"no topic has the id {topic_id}", reason=ErrorReason.TOPIC_NOT_FOUND
                 )
@@ -193,6 +199,11 @@ class SqlAuditStore:
 
         await self._database.write(work)
         self._signal.changed(CLUSTER)
+
+
+async def _hosted(connection: AsyncConnection, topic_id: uuid.UUID) -> Sequence[TopicInfo]:
+    live = await load_topics(connection, topic.c.topic_id == topic_id)
+    return live or await load_hidden_topics(connection, [topic_id])
 
 
 async def record_gaps(
