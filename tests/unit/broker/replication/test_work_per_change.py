@@ -1,5 +1,6 @@
 """A change of the cluster costs work for what changed, however many other partitions a broker has."""
 
+import asyncio
 from collections import Counter
 from dataclasses import replace
 
@@ -8,6 +9,7 @@ from aquifer_broker.cluster.replica_reporter import ReplicaReporter
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.log.trash_keeper import TopicFates
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, ClusterUpdate
 from fixtures.broker.tiered_broker import tiered_topic
@@ -131,3 +133,29 @@ async def test_healthy_replicas_are_not_examined_again_until_they_change(broker,
 
     assert {report.topic_id for report in broker.reports} == {failing.topic_id}
     assert set(examined) == {"failing"}
+
+
+async def test_a_new_topic_does_not_wait_for_the_logs_of_a_deleted_one(tmp_path):
+    async def ask_fates(topic_ids):
+        return TopicFates(kept=topic_ids, gone=())
+
+    def change(**what):
+        broker.view.apply(ClusterUpdate(version=broker.view.version + 1, **what))
+
+    def create_at_first(_):
+        if not broker.view.topic("new"):
+            asyncio.get_running_loop().call_soon(lambda: change(topics=(new,)))
+
+    old, new = topic_of("old", 64), topic_of("new", 1)
+    async with LogManager([tmp_path], broker_id=1, cluster_id="c", ask_fates=ask_fates) as logs:
+        broker = Broker(logs)
+        async with broker.partitions.loop:
+            await broker.apply(old)
+            broker.touched.clear()
+            broker.partitions.add_listener(
+                LeadershipListener(on_hosted=create_at_first, on_stopped=lambda *_: None)
+            )
+            change(deleted_topic_ids=(old.topic_id,), hidden_topics=(replace(old, is_hidden=True),))
+            await eventually(lambda: len(set(broker.touched)) == 65)
+
+    assert broker.touched.index("new-0") < 48

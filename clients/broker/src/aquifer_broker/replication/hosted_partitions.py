@@ -39,6 +39,7 @@ from aquifer_broker.replication.replica import Replica
 logger = structlog.get_logger(__name__)
 
 _P = TypeVar("_P", bound=Partition)
+_T = TypeVar("_T")
 _RETRY_S: Final = 1.0
 _INTERVAL_S: Final = 60.0
 _PARTITIONS_PER_STEP: Final = 32
@@ -463,15 +464,15 @@ class HostedPartitions:
         while self._deleted or self._dirty:
             if self._deleted:
                 topic = self._deleted[0]
-                for info in topic.partitions:
-                    await self._vacate(topic.id_of(info.partition))
+                await _for_each((topic.id_of(e.partition) for e in topic.partitions), self._vacate)
                 self._deleted.pop(0)
                 # It may have returned, and its logs opened, before their removal.
                 self._dirty |= dict.fromkeys((topic.name, topic.topic_id))
                 await asyncio.sleep(0)
                 continue
             # A topic that changes while it is applied has to be applied again.
-            names, self._dirty = self._dirty, {}
+            slots = self._live_slots() or list(self._dirty)
+            names = {slot: self._dirty.pop(slot) for slot in slots}
             try:
                 await self._apply_topics(names)
             except BaseException:
@@ -480,16 +481,19 @@ class HostedPartitions:
         self._settled.set()
 
     async def _apply_topics(self, names: Mapping[_Slot, Collection[int] | None]) -> None:
-        pending = self._configured_partitions(names)
+        """Applies topics. Hidden ones are left for later once there is work that a client may be waiting for."""
 
-        async def work() -> None:
-            for count, (topic_id_partition, config) in enumerate(pending, 1):
-                await self._apply_partition(topic_id_partition, config)
-                # Most partitions are elsewhere, and nothing else would let the lease be renewed.
-                if not count % _PARTITIONS_PER_STEP:
-                    await asyncio.sleep(0)
+        def pending() -> Iterator[tuple[TopicIdPartition, LogConfig]]:
+            for topic_id_partition, config in self._configured_partitions(names):
+                if config.is_hidden and (self._deleted or self._live_slots()):
+                    self._dirty |= dict.fromkeys(names)
+                    return
+                yield topic_id_partition, config
 
-        await gather_all(work() for _ in range(_CONCURRENT_LOGS))
+        await _for_each(pending(), lambda pair: self._apply_partition(*pair))
+
+    def _live_slots(self) -> list[_Slot]:
+        return [slot for slot in self._dirty if isinstance(slot, str)]
 
     def _configured_partitions(
         self, names: Mapping[_Slot, Collection[int] | None]
@@ -667,6 +671,17 @@ class HostedPartitions:
         del self._hosted[_slot_of_log(hosted.log), topic_id_partition.partition]
         hosted.close()
         return True
+
+
+async def _for_each(items: Iterator[_T], apply: Callable[[_T], Awaitable[None]]) -> None:
+    async def work() -> None:
+        for count, item in enumerate(items, 1):
+            await apply(item)
+            # Most partitions are elsewhere, and nothing else would let the lease be renewed.
+            if not count % _PARTITIONS_PER_STEP:
+                await asyncio.sleep(0)
+
+    await gather_all(work() for _ in range(_CONCURRENT_LOGS))
 
 
 def _slot_of(topic: TopicInfo) -> _Slot:
