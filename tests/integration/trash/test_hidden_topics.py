@@ -5,7 +5,7 @@ import json
 import pytest
 from aquifer_admin.commands import trash
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
-from aquifer_core.errors import PreconditionError, UnavailableError
+from aquifer_core.errors import InvalidRequestError, PreconditionError, UnavailableError
 from confluent_kafka import Consumer
 from fixtures.clients.kafka_clients import in_thread, poll_messages
 from fixtures.polling import eventually
@@ -175,7 +175,48 @@ async def test_a_restore_fails_if_it_cannot_look_for_the_segments(cluster, monke
     await cluster.delete("tiered")
     monkeypatch.setattr(trash, "find_missing_objects", refused)
 
-    done = await cluster.run("aquifer trash restore tiered")
+    await cluster.json("aquifer trash restore tiered", exit_code=1)
+
+    assert "tiered" in await cluster.topics()
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("topic", ["diskless", "coordinated"])
+async def test_a_restore_fails_if_the_store_has_lost_a_wal_file(cluster, topic):
+    await cluster.create(topic)
+    await cluster.write(topic, 5)
+    lost = [each for each in cluster.store.glob("wal/**/*") if each.is_file()]
+    await cluster.write(topic, 5)
+    await cluster.delete(topic)
+    for each in lost:
+        each.unlink()
+
+    done = await cluster.run(f"aquifer trash restore {topic}")
 
     assert done.code == 1
-    assert "tiered is restored, but its segments could not be compared" in done.err
+    assert "WAL file" in " ".join(done.err.split())
+
+
+@pytest.mark.wide
+async def test_a_lost_segment_is_accepted_in_the_trash(cluster):
+    await cluster.create("coordinated")
+    for _ in range(3):
+        await cluster.tier("coordinated")
+    topic_id = (await cluster.topics())["coordinated"].topic_id
+    await cluster.delete("coordinated")
+    await cluster.stop_all()
+    sorted(cluster.store.glob("coordinated-*/0/*.log"))[1].unlink()
+    await cluster.restart_storage()
+    await cluster.start(1)
+    with pytest.raises(InvalidRequestError, match="is the id of topic 'coordinated'"):
+        await cluster.json(f"aquifer scrub other 0 --topic-id={topic_id} --heal")
+
+    done = await eventually(
+        lambda: cluster.json(f"aquifer scrub coordinated --topic-id={topic_id} --accept-loss"),
+        interval_s=0.2,
+    )
+
+    assert done["accepted_gaps"] == [{"partition": 0, "offsets": "10-19"}]
+    await cluster.json("aquifer trash restore coordinated")
+    expected = [b"%d" % each for each in (*range(10), *range(20, 30))]
+    assert await cluster.read("coordinated", 20) == expected

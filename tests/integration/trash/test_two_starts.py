@@ -156,14 +156,14 @@ async def test_a_restore_waits_for_the_segments_of_disabled_tiering(cluster, mon
     await cluster.create("tiered")
     await cluster.tier("tiered")
     await cluster.tier("tiered")
-    await cluster.stop("manager")
+    await cluster.stop(1, "manager")
     await cluster.json(f"aquifer topics alter tiered {DISABLE}")
 
     with monkeypatch.context() as patch:
         patch.setattr(arriving, "_PATIENCE_S", 0.1)
         with pytest.raises(PreconditionError, match="only 2 deleted segments that a manager"):
             await cluster.json("aquifer trash restore tiered --as back")
-    await cluster.start()
+    await cluster.start(1)
     await cluster.json("aquifer trash restore tiered --as back")
 
     await cluster.assert_serves("back", range(20))

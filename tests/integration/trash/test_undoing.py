@@ -64,11 +64,14 @@ async def test_expired_segments_return_as_a_topic_of_their_own(cluster, topic):
         f"warning: This deletes all 20 records of {topic} now. `aquifer trash restore {topic} --as"
         in typo.err
     )
-    rows = await cluster.until_trashed(topic, 40)
-    assert [(each["reason"], each["start_offset"], each["end_offset"]) for each in rows] == [
-        ("below_log_start", 0, 19),
-        ("retention_time", 20, 39),
-    ]
+
+    async def has_moved():
+        """The log start rises first, and a segment gets its reason when it reaches the store's trash."""
+        rows = await cluster.until_trashed(topic, 40)
+        found = [(each["reason"], each["start_offset"], each["end_offset"]) for each in rows]
+        return found == [("below_log_start", 0, 19), ("retention_time", 20, 39)]
+
+    await eventually(has_moved, interval_s=0.2)
     with pytest.raises(RemoteResourceNotFoundError) as refused:
         await cluster.json(f"aquifer trash restore {topic}")
     await cluster.follow(refused.value.message)

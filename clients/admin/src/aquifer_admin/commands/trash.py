@@ -18,6 +18,7 @@ from aquifer_admin.recovery.deleted_topic import (
     await_leaders,
     check_groups,
     choose_topic,
+    find_missing_files,
     find_missing_objects,
     restore_topic,
     resume_notice,
@@ -234,10 +235,19 @@ async def _restore_topic(
     report = await _checked(session, report, deleted.topic, deleted.topic_id)
     scrub = f"`aquifer scrub {shell_arguments(made.name)}`"
     try:
+        # Files first, because their records move to segments.
+        files = await find_missing_files(session, deleted.topic_id)
         missing = await find_missing_objects(session, made)
     except AquiferError as error:
-        unchecked = f"{made.name} is restored, but its segments could not be compared with the store ({error.message}); run {scrub}"
+        unchecked = f"{made.name} is restored, but it could not be compared with the store ({error.message}); run {scrub}"
         return _failed(report, unchecked)
+    if files:
+        count = counted(len({each.damage.file for each in files}), "WAL file")
+        report = _failed(
+            report,
+            f"{made.name} is restored, but the store lacks {count} with records of it, such as those of partition"
+            f" {files[0].damage.partition}; see {scrub}",
+        )
     if not missing:
         return report
     first = missing[0]

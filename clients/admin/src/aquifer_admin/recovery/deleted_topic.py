@@ -5,7 +5,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NO_LEADER, NewTopic, TopicInfo
-from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true, may_have_placeholders
 from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,
@@ -21,6 +21,7 @@ from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, partitions_of
 from aquifer_admin.output.values import as_time, counted
+from aquifer_admin.recovery.losses import LostRecords, TopicLosses
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.trash.contents import (
@@ -180,6 +181,16 @@ async def find_missing_objects(session: Session, topic: TopicInfo) -> list[Segme
         for name, segment in segments.items()
         if name in missing and segment.end_offset >= offsets.get(segment.topic_id_partition, 0)
     ]
+
+
+async def find_missing_files(session: Session, topic_id: str) -> list[LostRecords]:
+    """Returns a topic's records in WAL files that the store has lost, unless their loss is accepted."""
+    snapshot = await session.metadata.snapshot()
+    for topic in snapshot.topics:
+        if str(topic.topic_id) == topic_id and may_have_placeholders(topic.configs):
+            losses = TopicLosses(session, snapshot, topic, partitions_of(topic))
+            return await losses.damaged_files(shallow=True)
+    return []
 
 
 def resume_notice(snapshot: Snapshot, topic: TopicInfo) -> str | None:

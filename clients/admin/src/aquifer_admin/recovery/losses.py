@@ -12,6 +12,7 @@ from aquifer_core.errors import AquiferError, ErrorReason, NotLeaderError, Preco
 from aquifer_core.health.audit import LOSSES, MOVED_BOUNDS
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.state import RemoteLogSegmentState
 
 from aquifer_admin.health.audit import Audit, audit_hidden, read_audit
 from aquifer_admin.health.processes import service_findings, service_row
@@ -106,12 +107,18 @@ class TopicLosses:
                 arrived = without(arrived, (offsets for ranges in lost for offsets in ranges or ()))
                 await revise_gaps(clients.metadata, str(where.topic_id), number, "found", arrived)
 
-    async def accept(self) -> None:
-        """Accepts the losses that the audit and `damaged_files` have found."""
+    async def accept(self, removed: Iterable[Gap] = ()) -> None:
+        """Accepts the losses that the audit and `damaged_files` have found.
+
+        Args:
+            removed: The offsets of the segments that the scrub has given up. The audit misses those of a topic in the trash.
+        """
         audit = await self._read_audit()
+        unaudited = await self._in_no_segment(removed) if self._topic.is_hidden else []
         has_moved = any(finding.code in MOVED_BOUNDS for finding in audit.findings)
         moved = list(self._partitions) if has_moved else []
-        gaps = [gap for gap in (*audit.gaps, *self._in_files) if gap.partition in self._partitions]
+        found = (*audit.gaps, *self._in_files, *unaudited)
+        gaps = [gap for gap in found if gap.partition in self._partitions]
         await self._session.metadata.accept_gaps(str(self._topic.topic_id), gaps, moved)
         self.accepted = sorted([*self.accepted, *gaps])
 
@@ -126,6 +133,20 @@ class TopicLosses:
                 and finding.partitions[0][1] in self._partitions
             )
         ]
+
+    async def _in_no_segment(self, removed: Iterable[Gap]) -> list[Gap]:
+        """Leaves out the offsets that another segment holds, such as a partial copy."""
+        ranges, gaps = defaultdict(list), list[Gap]()
+        for gap in removed:
+            ranges[gap.partition].append(gap.offsets)
+        for number, lost in ranges.items():
+            held = (
+                range(segment.start_offset, segment.end_offset + 1)
+                for segment in await self._session.metadata.segments(self._partitions[number])
+                if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+            )
+            gaps += (Gap(number, each.start, each.stop) for each in without(lost, held))
+        return gaps
 
     async def _read_audit(self) -> Audit:
         if not self._topic.is_hidden:

@@ -7,7 +7,7 @@ from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
 from aquifer_core.cluster_metadata.gaps import Gap, offsets_text
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config.topic import is_coordinated, may_have_placeholders
-from aquifer_core.errors import PreconditionError
+from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.convert import tip_to_pb
 from aquifer_rpc.convert.health import gap_to_pb
@@ -36,6 +36,7 @@ async def scrub_topic(
         AquiferError: the topic does not exist, or every partition failed.
     """
     snapshot = await session.metadata.snapshot()
+    _require_own_name(snapshot, name, topic_id)
     if (topic := hidden_topic(snapshot, name, topic_id)) is None:
         of_kafka, view = await find_apache_topic(session, snapshot, name, topic_id)
         # Segments without an owner may be rebuilt ones of the broker nodes.
@@ -57,7 +58,13 @@ async def scrub_topic(
     if options.heal:
         await losses.forget_arrived(wal)
     if options.accept_loss:
-        await losses.accept()
+        await losses.accept(
+            Gap(number, finding.segment.start_offset, finding.segment.end_offset + 1)
+            for number, finding in scrubbed.findings
+            if finding.action in ("missing", "corrupt")
+            and finding.healed
+            and finding.remedy == "remove"
+        )
         wal = wal and [loss for loss in wal if loss.offsets is None]
     mirror = None
     # A rehearsal's generation of the journal is not in the store.
@@ -68,6 +75,15 @@ async def scrub_topic(
     return replace(
         scrubbed, wal=wal, mirror=mirror, audit=await losses.audit(), accepted=losses.accepted
     )
+
+
+def _require_own_name(snapshot: Snapshot, name: str, topic_id: str | None) -> None:
+    """Refuses the id of another topic. Keys contain the name, so all its segments would seem to be missing."""
+    for topic in (*snapshot.topics, *snapshot.hidden_topics):
+        if str(topic.topic_id) == topic_id and topic.name != name:
+            raise InvalidRequestError(
+                f"{topic_id} is the id of topic {topic.name!r}, not of {name!r}; correct one of them"
+            )
 
 
 async def _require_no_better_replica(

@@ -53,7 +53,7 @@ async def pause_tasks(
     """
     targets = await _targets(session, topic, partition, topic_id)
     pause = partial(Manager.pause, targets=targets, paused_by=paused_by, reason=reason)
-    return await _switch(session, topic, partition, pause, paused=True)
+    return await _switch(session, topic, partition, topic_id, pause, paused=True)
 
 
 async def resume_tasks(
@@ -76,7 +76,7 @@ async def resume_tasks(
         if not targets:
             raise
     resume = partial(Manager.resume, targets=targets)
-    return await _switch(session, topic, partition, resume, paused=False)
+    return await _switch(session, topic, partition, topic_id, resume, paused=False)
 
 
 def _partition_of(pause: TaskPause) -> int | None:
@@ -97,6 +97,7 @@ async def _switch(
     session: Session,
     topic: str,
     partition: int | None,
+    topic_id: str | None,
     notify: Callable[[Manager], Awaitable[bool]],
     *,
     paused: bool,
@@ -120,6 +121,11 @@ async def _switch(
     return Switched(
         paused=paused,
         durable=all(reached.values()),
-        partitions=[state for state in states if partition in (None, state.name[1])],
+        partitions=[
+            row
+            for row in states
+            if partition in (None, row.name[1])
+            and topic_id in (None, row.state.topic_id_partition.topic_id)
+        ],
         unreached=unreached,
     )

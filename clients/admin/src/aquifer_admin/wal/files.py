@@ -10,6 +10,7 @@ from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.convert import tip_from_pb
 from aquifer_rpc.convert.wal import file_from_pb
 
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.services.connection import Session
 from aquifer_admin.wal.journal import needed_files
 
@@ -48,7 +49,8 @@ async def scrub_wal(
     files_of = needed_files if coordinated else _pinned_files
     found: dict[tuple[WalFileId, TopicIdPartition], str] = {}
     listed = await files_of(session, partitions)
-    for file in listed.keys() | referenced.keys():
+
+    async def check(file: WalFileId) -> None:
         users = listed.get(file, set()) | referenced.get(file, set())
         problem, intact = "corrupt", set()
         try:
@@ -62,7 +64,9 @@ async def scrub_wal(
         else:
             intact = set(map(tip_from_pb, response.partitions))
             intact -= set(map(tip_from_pb, response.corrupt))
-        found |= {(file, partition): problem for partition in users - intact}
+        found.update({(file, partition): problem for partition in users - intact})
+
+    await in_parallel(map(check, listed.keys() | referenced.keys()))
     # Listed again, because a file may have been released and deleted since.
     needed = await files_of(session, partitions) if found else {}
     return [
