@@ -1,9 +1,13 @@
 """What protects a live topic also protects one in the trash."""
 
+import asyncio
 import json
+import shutil
 
 import pytest
 from aquifer_admin.commands import trash
+from aquifer_broker.log.trash_keeper import TrashKeeper
+from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import InvalidRequestError, PreconditionError, UnavailableError
 from confluent_kafka import Consumer
@@ -220,3 +224,36 @@ async def test_a_lost_segment_is_accepted_in_the_trash(cluster):
     await cluster.json("aquifer trash restore coordinated")
     expected = [b"%d" % each for each in (*range(10), *range(20, 30))]
     assert await cluster.read("coordinated", 20) == expected
+
+
+@pytest.mark.wide
+async def test_a_restore_fails_if_the_broker_finds_its_log_gone_during_the_audit(
+    cluster, monkeypatch
+):
+    await cluster.create("classic")
+    await cluster.write("classic")
+    await cluster.until_errors()
+    services = cluster.nodes[1].services
+    where = services.partitions.get("classic", 0).topic_id_partition
+    await cluster.delete("classic")
+    hidden = await eventually(lambda: services.partitions.find(where))
+    await eventually(lambda: hidden.is_leader)
+    shutil.rmtree(hidden.log.directory, ignore_errors=True)
+    is_audited, put_back, pages = asyncio.Event(), TrashKeeper.put_back, LedPartitions.pages
+
+    async def late(*arguments):
+        await is_audited.wait()
+        await asyncio.sleep(0.5)  # The audit looks while the replica is offline.
+        return await put_back(*arguments)
+
+    def noted(self, topic, version):
+        if topic:
+            is_audited.set()
+        return pages(self, topic, version)
+
+    monkeypatch.setattr(TrashKeeper, "put_back", late)
+    monkeypatch.setattr(LedPartitions, "pages", noted)
+
+    done = await cluster.json("aquifer trash restore classic", exit_code=1)
+
+    assert [each["code"] for each in done["findings"]] == ["log_end_fell"]

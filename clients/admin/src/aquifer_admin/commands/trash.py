@@ -15,7 +15,7 @@ from rich.console import RenderableType
 from aquifer_admin.output import documents
 from aquifer_admin.output.values import as_count, as_time, counted
 from aquifer_admin.recovery.deleted_topic import (
-    await_leaders,
+    audit_once_served,
     check_groups,
     choose_topic,
     find_missing_files,
@@ -24,7 +24,6 @@ from aquifer_admin.recovery.deleted_topic import (
     resume_notice,
 )
 from aquifer_admin.recovery.from_trash import restore_segments
-from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.terminal.columns import END, PARTITION, START, TOPIC, TOPIC_ID
@@ -264,13 +263,14 @@ def _failed(report: Report, error: str) -> Report:
 
 async def _checked(session: Session, report: Report, topic: str, topic_id: str) -> Report:
     """Adds the audit of a restored topic. A partition without a leader cannot be audited, and its records count as missing."""
-    if waiting := await await_leaders(session, topic_id):
+    findings, waiting = await audit_once_served(session, topic, topic_id)
+    if waiting:
         error = (
             f"{topic} is restored, but {counted(len(waiting), 'partition')} of it, such as {waiting[0]}, cannot be read,"
             " so records may be missing; `aquifer status` names the brokers to start, and then reports any loss"
         )
         report = _failed(report, error)
-    return with_audit(report, await audit_returned_topic(session, topic))
+    return with_audit(report, findings)
 
 
 async def _restore_segments(

@@ -13,6 +13,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import RemoteLogSegmentMetadata as Segment
@@ -22,6 +23,7 @@ from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, partitions_of
 from aquifer_admin.output.values import as_time, counted
 from aquifer_admin.recovery.losses import LostRecords, TopicLosses
+from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.trash.contents import (
@@ -35,6 +37,7 @@ from aquifer_admin.trash.in_place import read_starts
 from aquifer_admin.views.groups import MeasuredGroup, find_group_clusters
 
 _REPLACE_ATTEMPTS: Final = 5
+_AUDIT_ATTEMPTS: Final = 5
 _LEADERS_S: Final = 30.0
 _POLLS: Final = Backoff.between(0.1, 2.0)
 
@@ -127,24 +130,44 @@ async def check_groups(session: Session, snapshot: Snapshot, name: str) -> list[
     return sorted(idle)
 
 
-async def await_leaders(session: Session, topic_id: str) -> list[int]:
-    """Waits until a topic's partitions serve, and returns those that do not after a while."""
+async def audit_once_served(
+    session: Session, name: str, topic_id: str
+) -> tuple[list[Finding], list[int]]:
+    """Audits a restored topic, and returns the findings and the partitions that could not be audited.
+
+    The audit passes over a partition without a leader, and a broker notices that a log is gone only when it opens it.
+    So an audit counts only for the partitions that had the same leader before and after it.
+    """
+    for _ in range(_AUDIT_ATTEMPTS):
+        before = await _await_leaders(session, topic_id)
+        findings = await audit_returned_topic(session, name)
+        after = await _leader_epochs(session, topic_id)
+        if after == before or None in before.values():
+            break
+    return findings, [n for n, epoch in before.items() if epoch is None or after.get(n) != epoch]
+
+
+async def _await_leaders(session: Session, topic_id: str) -> dict[int, int | None]:
+    """Returns the result of `_leader_epochs` once all partitions serve, or after a while."""
     now_s = asyncio.get_running_loop().time
     deadline_s, turn = now_s() + _LEADERS_S, 0
     while True:
-        topics = (await session.metadata.snapshot()).topics
-        waiting = [
-            info.partition
-            for topic in topics
-            if str(topic.topic_id) == topic_id
-            for info in topic.partitions
-            if info.leader == NO_LEADER
-            or info.leader_recovering
-            or info.leader in info.offline_replicas
-        ]
-        if not waiting or now_s() > deadline_s:
-            return waiting
+        epochs = await _leader_epochs(session, topic_id)
+        if None not in epochs.values() or now_s() > deadline_s:
+            return epochs
         await asyncio.sleep(_POLLS.delay_s(turn := turn + 1))
+
+
+async def _leader_epochs(session: Session, topic_id: str) -> dict[int, int | None]:
+    """Returns the leader epoch of each partition of a topic, or None for one that does not serve."""
+    return {
+        info.partition: None
+        if info.leader in (NO_LEADER, *info.offline_replicas) or info.leader_recovering
+        else info.leader_epoch
+        for topic in (await session.metadata.snapshot()).topics
+        if str(topic.topic_id) == topic_id
+        for info in topic.partitions
+    }
 
 
 async def find_missing_objects(session: Session, topic: TopicInfo) -> list[Segment]:
