@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 from aquifer_admin.commands import trash
+from aquifer_admin.trash import arriving
 from aquifer_broker.log.trash_keeper import TrashKeeper
 from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
@@ -257,3 +258,16 @@ async def test_a_restore_fails_if_the_broker_finds_its_log_gone_during_the_audit
     done = await cluster.json("aquifer trash restore classic", exit_code=1)
 
     assert [each["code"] for each in done["findings"]] == ["log_end_fell"]
+
+
+@pytest.mark.wide
+async def test_a_deletion_returns_once_the_leader_has_the_log_in_the_trash(cluster, monkeypatch):
+    monkeypatch.setattr(arriving, "_MOMENT_S", 20)
+    await cluster.create("classic")
+    await cluster.write("classic")
+
+    await cluster.json("aquifer topics delete classic --yes")
+
+    [hosted] = cluster.nodes[1].services.partitions.hosted()
+    assert hosted.is_leader
+    assert hosted.log.config.is_hidden

@@ -1,10 +1,13 @@
-"""Waits for the segments that are on their way to the store's trash, which a restore would leave behind."""
+"""Waits for the logs and segments that are on their way to the trash."""
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import Final
 
+from aquifer_core.config.topic import is_coordinated
+from aquifer_core.errors import AquiferError
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.state import RemoteLogSegmentState
@@ -12,16 +15,40 @@ from aquifer_rpc.convert import tip_from_pb
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata, Snapshot
+from aquifer_admin.trash.in_place import describe_leaders
 
+_MOMENT_S: Final = 0.5
 _PATIENCE_S: Final = 30.0
 _POLLS: Final = Backoff.between(0.25, 2.0)
+
+
+async def await_hidden_logs(session: Session, names: Collection[str]) -> None:
+    """Gives the leaders of deleted topics a moment to move their logs to the trash. Until then, `trash list` may count too few records."""
+    with suppress(AquiferError, TimeoutError):
+        async with asyncio.timeout(_MOMENT_S):
+            snapshot = await session.metadata.snapshot()
+            answering = {each.broker_id for each in snapshot.brokers if each.broker_log_address}
+            epochs = {
+                topic.id_of(info.partition): info.leader_epoch
+                for topic in snapshot.hidden_topics
+                if topic.name in names and not is_coordinated(topic.configs)
+                for info in topic.partitions
+                if info.leader in answering
+            }
+            while epochs:
+                await asyncio.sleep(_MOMENT_S / 20)
+                for where, log in (await describe_leaders(session, snapshot, epochs)).items():
+                    # A leader that has not heard of the deletion is in the epoch before it.
+                    if log.leader_epoch >= epochs[where]:
+                        del epochs[where]
 
 
 async def await_deletions(
     metadata: Metadata, snapshot: Snapshot, name: str, topic_id: str | None
 ) -> Mapping[str, int]:
-    """Waits for the deletions that have begun in the topics of a name, for as long as they make progress.
+    """Waits for the deletions that have begun in the topics of a name, which a restore would overtake. It gives up if they make no progress.
 
     Returns:
         The number of segments whose deletion has not finished, by topic id.
