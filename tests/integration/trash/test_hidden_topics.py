@@ -271,3 +271,20 @@ async def test_a_deletion_returns_once_the_leader_has_the_log_in_the_trash(clust
     [hosted] = cluster.nodes[1].services.partitions.hosted()
     assert hosted.is_leader
     assert hosted.log.config.is_hidden
+
+
+@pytest.mark.wide
+async def test_a_replica_that_lost_its_log_in_the_trash_serves_after_the_restore(cluster):
+    await cluster.create("classic")
+    await cluster.write("classic")
+    await cluster.until_errors()
+    await cluster.delete("classic")
+    services = cluster.nodes[1].services
+    [hidden] = await eventually(lambda: [e for e in services.partitions.hosted() if e.is_leader])
+    shutil.rmtree(hidden.log.directory, ignore_errors=True)
+    services.logs._trash.give_up(hidden.topic_id_partition)
+    await eventually(lambda: services.view.hosted_topics()[0].partitions[0].offline_replicas)
+
+    done = await cluster.json("aquifer trash restore classic", exit_code=1)
+
+    assert [each["code"] for each in done["findings"]] == ["log_end_fell"]

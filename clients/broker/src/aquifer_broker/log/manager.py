@@ -200,9 +200,11 @@ class LogManager:
         log = self.get(topic_id_partition.topic, topic_id_partition.partition)
         return log if log and log.topic_id_partition == topic_id_partition else None
 
-    def accept_loss(self, topic_id_partition: TopicIdPartition) -> None:
-        """Lets a log that was given up begin again. Call it once the cluster counts the replica as offline."""
+    def accept_loss(self, topic_id_partition: TopicIdPartition) -> bool:
+        """Lets a log begin again, and returns whether it had been given up. Call it once the cluster counts the replica as offline."""
+        was_given_up = topic_id_partition in self._given_up
         self._given_up.discard(topic_id_partition)
+        return was_given_up
 
     def logs(self) -> Iterable[PartitionLog]:
         """Every open log in an online log dir."""

@@ -535,7 +535,7 @@ class HostedPartitions:
         self._applied.pop(topic_id_partition, None)
         key = _key_of(topic_id_partition, config)
         is_loss_known = self._node_id in info.offline_replicas or self._node_id not in info.replicas
-        if is_loss_known and not config.is_hidden:
+        if may_begin_again := is_loss_known and not config.is_hidden:
             self._logs.accept_loss(topic_id_partition)
         has_log = isinstance(self._hosted.get(key), Replica) or topic_id_partition in self.awaited
         was_linked = isinstance(self._hosted.get(key), LinkedPartition) and not config.is_linked
@@ -553,6 +553,9 @@ class HostedPartitions:
                 self._applied[topic_id_partition] = (info, config)
         except LogStorageError as error:
             logger.warning("partition_offline", partition=str(topic_id_partition), error=str(error))
+            # The replica is offline already, so no change of the cluster will bring another attempt.
+            if may_begin_again and self._logs.accept_loss(topic_id_partition):
+                self._mark(key[0], [key[1]])
 
     async def _host_tail(
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
