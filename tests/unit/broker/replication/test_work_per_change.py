@@ -10,6 +10,7 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.trash_keeper import TopicFates
+from aquifer_broker.replication import hosted_partitions
 from aquifer_broker.replication.hosted_partitions import HostedPartitions, LeadershipListener
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, ClusterUpdate
 from fixtures.broker.tiered_broker import tiered_topic
@@ -159,3 +160,34 @@ async def test_a_new_topic_does_not_wait_for_the_logs_of_a_deleted_one(tmp_path)
             await eventually(lambda: len(set(broker.touched)) == 65)
 
     assert broker.touched.index("new-0") < 48
+
+
+async def test_constant_changes_of_other_topics_do_not_keep_a_deleted_one_closed(
+    tmp_path, monkeypatch
+):
+    async def ask_fates(topic_ids):
+        return TopicFates(kept=topic_ids, gone=())
+
+    def change(**what):
+        broker.view.apply(ClusterUpdate(version=broker.view.version + 1, **what))
+
+    def change_again(hosted):
+        if hosted.topic_id_partition.topic == "busy" and "old" not in str(broker.touched):
+            retention = {"retention.ms": str(10**9 + broker.view.version)}
+            change(topics=(replace(busy, configs={**busy.configs, **retention}),))
+
+    monkeypatch.setattr(hosted_partitions, "_HIDDEN_WAIT_S", 0.05)
+    old, busy = topic_of("old", 1), topic_of("busy", 1)
+    async with LogManager([tmp_path], broker_id=1, cluster_id="c", ask_fates=ask_fates) as logs:
+        broker = Broker(logs)
+        async with broker.partitions.loop:
+            await broker.apply(old, busy)
+            broker.touched.clear()
+            change(deleted_topic_ids=(old.topic_id,), hidden_topics=(replace(old, is_hidden=True),))
+            broker.partitions.add_listener(
+                LeadershipListener(on_hosted=change_again, on_stopped=lambda *_: None)
+            )
+
+            await eventually(lambda: broker.partitions.find(old.id_of(0)))
+
+    assert broker.touched.count("busy-0") > 1

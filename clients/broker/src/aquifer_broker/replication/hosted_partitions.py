@@ -42,6 +42,8 @@ _P = TypeVar("_P", bound=Partition)
 _T = TypeVar("_T")
 _RETRY_S: Final = 1.0
 _INTERVAL_S: Final = 60.0
+_HIDDEN_WAIT_S: Final = 10.0
+"""The longest time for which hidden topics give way to others."""
 _PARTITIONS_PER_STEP: Final = 32
 _CONCURRENT_LOGS: Final = 16
 """Opening a log mostly waits for fsync, and concurrent calls share journal commits."""
@@ -461,6 +463,7 @@ class HostedPartitions:
             listener(hosted)
 
     async def _apply(self) -> None:
+        overdue_s = self._context.now_s() + _HIDDEN_WAIT_S
         while self._deleted or self._dirty:
             if self._deleted:
                 topic = self._deleted[0]
@@ -471,21 +474,26 @@ class HostedPartitions:
                 await asyncio.sleep(0)
                 continue
             # A topic that changes while it is applied has to be applied again.
-            slots = self._live_slots() or list(self._dirty)
+            is_overdue = self._context.now_s() >= overdue_s
+            slots = (not is_overdue and self._live_slots()) or list(self._dirty)
             names = {slot: self._dirty.pop(slot) for slot in slots}
             try:
-                await self._apply_topics(names)
+                await self._apply_topics(names, may_postpone=not is_overdue)
             except BaseException:
                 self._dirty |= dict.fromkeys(names)
                 raise
+            if is_overdue:
+                overdue_s = self._context.now_s() + _HIDDEN_WAIT_S
         self._settled.set()
 
-    async def _apply_topics(self, names: Mapping[_Slot, Collection[int] | None]) -> None:
-        """Applies topics. Hidden ones are left for later once there is work that a client may be waiting for."""
+    async def _apply_topics(
+        self, names: Mapping[_Slot, Collection[int] | None], *, may_postpone: bool
+    ) -> None:
+        """Applies topics. With `may_postpone`, hidden ones are left for later once there is work that a client may be waiting for."""
 
         def pending() -> Iterator[tuple[TopicIdPartition, LogConfig]]:
             for topic_id_partition, config in self._configured_partitions(names):
-                if config.is_hidden and (self._deleted or self._live_slots()):
+                if may_postpone and config.is_hidden and (self._deleted or self._live_slots()):
                     self._dirty |= dict.fromkeys(names)
                     return
                 yield topic_id_partition, config
