@@ -154,7 +154,7 @@ async def test_a_manager_erases_a_partition_with_few_requests(world, metadata_ds
         0,
     )
     assert requests["GetDisposals"] < SEGMENTS
-    assert requests["other"] == 2 * SEGMENTS
+    assert requests["other"] == 2 * SEGMENTS + 1  # The last one lists the remains.
     assert requests["delete"] <= 3 * SEGMENTS, "one by one, each segment takes four"
     assert world.most_running <= 3, "one of the four connections stays free"
 

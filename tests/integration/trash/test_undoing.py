@@ -10,7 +10,8 @@ import pytest
 from aquifer_admin.recovery import from_trash
 from aquifer_broker.log import trash_keeper
 from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteResourceNotFoundError
-from aquifer_manager.domain.scrub import task as scrub_task
+from aquifer_core.ids import KafkaUuid
+from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from fixtures.polling import eventually
 from fixtures.stack.console import running_console
 from fixtures.stack.trash_cluster import REBUILD, TIERED, Cluster
@@ -141,14 +142,50 @@ async def test_what_an_interrupted_restore_has_taken_can_be_erased(
         [back] = (await cluster.json("aquifer trash list back"))["topics"]
         async with cluster.session() as session:
             await session.metadata.release_deleted_topics(topic_ids=[back["topic_id"]])
-        monkeypatch.setattr(scrub_task, "expiry_time_ms", lambda clock: clock.now_ms() + 86_400_000)
-        # The scrub fails until a manager has finished the partition's deletion.
-        scrub = f"aquifer scrub back 0 --topic-id={back['topic_id']} --heal"
-        await eventually(lambda: cluster.json(scrub), interval_s=0.2)
     else:
         await cluster.json("aquifer trash empty --yes")
 
     await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"))
+
+
+async def _store_unlisted(cluster, topic):
+    """Stores the data of a segment without its manifest, as a replica of the bucket may have it. Returns its path."""
+    [folder] = cluster.store.glob(f"{topic}-*/0")
+    path = folder / f"{20:020d}-{KafkaUuid.random()}.log"
+    objects = FilesystemObjectStore(cluster.store)
+    await objects.put(str(path.relative_to(cluster.store)), b"records")
+    await objects.close()
+    return path
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("topic", ["tiered", "coordinated"])
+async def test_erasing_a_topic_takes_data_without_a_manifest_and_spares_what_others_use(
+    cluster, topic
+):
+    await cluster.create(topic)
+    await cluster.tier(topic)
+    await cluster.tier(topic)
+    await cluster.delete_records(topic, 10)
+    await cluster.until_trashed(topic, 10)
+    unlisted = await _store_unlisted(cluster, topic)
+    foreign = unlisted.with_name(f"{30:020d}-{KafkaUuid.random()}.log")
+    foreign.write_bytes(b"of another plugin")
+    await cluster.json(f"aquifer trash restore {topic} --as back")
+    await cluster.delete(topic)
+
+    await cluster.json(f"aquifer trash empty {topic} --yes")
+
+    await eventually(lambda: not unlisted.exists())
+    async with cluster.session() as session:
+
+        async def is_finished():
+            return not any(e.partitions for e in await session.metadata.list_partition_deletions())
+
+        await eventually(is_finished)
+    assert foreign.exists()
+    assert len(list(unlisted.parent.glob(f"{0:020d}-*.log"))) == 1
+    await cluster.assert_serves("back", range(10))
 
 
 @pytest.mark.wide

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
     CopyResult,
@@ -21,6 +22,7 @@ from aquifer_core.segment import (
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.convert import storage as storage_convert
+from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.large_messages import WirePiece, decode_piece
 from google.protobuf.message import Message
 
@@ -140,6 +142,16 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
         request = pb.DeleteLogSegmentDataRequest(metadata=convert.segment_metadata_to_pb(metadata))
         await call_unary(self._stub.DeleteLogSegmentData, request, affinity=_affinity(metadata))
+
+    async def delete_remains(self, topic_id_partition: TopicIdPartition) -> None:
+        """Erases every segment that the store still has of a partition, if its topic is deleted for good. An older service keeps them."""
+        request = pb.DeleteRemainsRequest(topic_id_partition=convert.tip_to_pb(topic_id_partition))
+        deadline_s = self._connection.config.stream_deadline_s
+        try:
+            await call_unary(self._stub.DeleteRemains, request, deadline_s=deadline_s)
+        except AquiferError as error:
+            if not is_unimplemented(error):
+                raise
 
     async def warm_segment(
         self,

@@ -54,6 +54,7 @@ from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.maintenance.deleting_store import DeletingStore
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
+from aquifer_storage.domain.maintenance.remains import Remains
 from aquifer_storage.domain.maintenance.stalled_deletions import StalledDeletions
 from aquifer_storage.domain.maintenance.store_check import StoreCheck
 from aquifer_storage.domain.maintenance.store_checks import STORE_CHECKS
@@ -200,6 +201,9 @@ async def running_server(
                 bulk_listing=BulkListing(
                     objects, keys, open_store or partial(_bulk_store, settings)
                 ),
+                remains=Remains(deleting, keys, storage, purge, metadata.disposal)
+                if metadata
+                else None,
                 read_only=settings.read_only,
                 store_check=StoreCheck(
                     objects,

@@ -17,6 +17,7 @@ from aquifer_storage.app import leftover_sweeping
 from aquifer_storage.domain.limits.work_limits import WorkLimits
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
+from aquifer_storage.domain.maintenance.remains import Remains
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions
 from aquifer_storage.domain.remote_storage import RemoteStorage
@@ -36,6 +37,8 @@ KEYS = ObjectKeys("p/")
 SEGMENT = builders.segment()
 PARTITION = SEGMENT.metadata.topic_id_partition
 KEPT = Disposal(keep_ms=DAY_MS, reason="retention_time", cluster_id="c", grace_ms=DAY_MS)
+
+ERASED = replace(KEPT, keep_ms=0, is_topic_erased=True)
 
 
 class Store:
@@ -80,6 +83,10 @@ class Store:
     async def sweep(self):
         sweeper = LeftoverSweeper(self.objects, self, KEYS, older_than_s=1)
         return await sweeper.sweep() + await sweeper.sweep()
+
+    async def delete_remains(self):
+        purge = TrashPurge(self.objects, self, KEYS, self.clock)
+        await Remains(self.objects, KEYS, self.process(), purge, self.ask).delete(PARTITION)
 
     async def trashed(self, segment=SEGMENT):
         storage = self.process()
@@ -480,3 +487,40 @@ async def test_the_later_of_two_restores_keeps_the_data_in_a_replica_that_has_bo
     await store.assert_readable(second)
     await store.process().delete_log_segment_data(second.metadata)
     assert await store.keys() == []
+
+
+@pytest.mark.parametrize("has_manifest", [False, True])
+async def test_remains_go_only_with_a_topic_that_is_erased(store, has_manifest):
+    keys = KEYS.of(await copied(store.process(), SEGMENT))
+    if not has_manifest:
+        await store.files.delete([keys.manifest])
+    stored = await store.keys()
+
+    for store.disposal in (KEPT, replace(KEPT, keep_ms=0), Disposal()):
+        await store.delete_remains()
+        assert await store.keys() == stored
+    store.disposal = ERASED
+    await store.delete_remains()
+
+    assert await store.keys() == []
+
+
+@pytest.mark.parametrize("grace_ms", [0, DAY_MS])
+@pytest.mark.parametrize("left", ["all", "data", "manifest"])
+async def test_the_remains_of_a_topic_exclude_what_a_restore_takes(store, left, grace_ms):
+    """`left` is what a replica of the bucket has in the erased topic's folder."""
+    original = await copied(store.process(), SEGMENT)
+    keys = KEYS.of(original)
+    manifest = await store.files.get(keys.manifest)
+    await store.process().delete_log_segment_data(original)
+    store.disposal = replace(ERASED, grace_ms=grace_ms)
+    await store.delete_remains()
+    [restored] = await store.restore()
+    if left != "all":
+        await store.files.delete([keys.manifest, store.entries.pin_of(keys)])
+    if left == "manifest":
+        await store.files.put(keys.manifest, manifest)
+
+    await store.delete_remains()
+
+    assert await joined(store.process().fetch_log_segment(restored.metadata, 0)) == SEGMENT.log

@@ -12,12 +12,12 @@ from aquifer_core.cluster_metadata.database_position import cluster_digest
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
-from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.services.connection import Session
-from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedTopic, Trash
+from aquifer_admin.trash.contents import WHOLE_TRASH_S, Trash
 from aquifer_admin.trash.in_place import end_grace
 
 _TOPICS_A_CALL: Final = 500
+_UNVERIFIED: Final = "not verified"
 _KEEPING_SETTINGS: Final = ("versioning", "soft-delete", "object-lock", "replication")
 
 
@@ -50,8 +50,6 @@ async def erase(
     ids = [topic.topic_id for topic in chosen.topics]
     for start in range(0, len(ids), _TOPICS_A_CALL):
         await session.metadata.release_deleted_topics(topic_ids=ids[start : start + _TOPICS_A_CALL])
-    for topic in (topic for topic in chosen.topics if topic.restored_from):
-        await _erase_unrecorded(session, topic)
     ends = {(row.topic_id, row.partition): 0 for row in chosen.segments}
     for row in chosen.segments:
         ends[row.topic_id, row.partition] = max(
@@ -87,7 +85,9 @@ async def kept_by_store(session: Session) -> str | None:
     found = [
         result.message.partition("; ")[0]
         for result in results
-        if result.name in _KEEPING_SETTINGS and result.outcome == CHECK_OUTCOME_DEGRADED
+        if result.name in _KEEPING_SETTINGS
+        and result.outcome == CHECK_OUTCOME_DEGRADED
+        and not result.message.startswith(_UNVERIFIED)
     ]
     if not found:
         return next((unknown.format(each.message) for each in results if _is_open(each)), None)
@@ -99,16 +99,5 @@ async def kept_by_store(session: Session) -> str | None:
 
 def _is_open(result: CheckStoreResponse) -> bool:
     """Whether a check has no answer. The S3 API never shows soft delete, and a store that has it hides its locks as well."""
-    is_unverified = result.message.startswith("not verified") and result.name != "soft-delete"
+    is_unverified = result.message.startswith(_UNVERIFIED) and result.name != "soft-delete"
     return result.outcome == CHECK_OUTCOME_FAILED or is_unverified
-
-
-async def _erase_unrecorded(session: Session, topic: DeletedTopic) -> None:
-    """Managers erase only what metadata lists, and an interrupted restore may not have recorded its segments."""
-    stored = await session.storage.stored_segments(
-        f"{topic.topic}-{topic.topic_id}/", WHOLE_TRASH_S
-    )
-    snapshot = await session.metadata.snapshot()
-    if any(str(live.topic_id) == topic.topic_id for live in snapshot.topics):
-        return  # The restore has finished since the trash was listed.
-    await in_parallel(session.storage.delete_segment(segment.metadata) for segment in stored)

@@ -53,3 +53,4 @@ class Disposal:
     reason: str = TrashReason.UNKNOWN
     cluster_id: str = ""
     grace_ms: int = 0
+    is_topic_erased: bool = False

@@ -60,6 +60,7 @@ _SERVICES: Final = {
         "FetchRecords": Rule(_BROKER | _MANAGER | _OPERATOR | _REPLICA),
         "FetchIndex": Rule(_BROKER | _MANAGER | _OPERATOR | _REPLICA),
         "DeleteLogSegmentData": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
+        "DeleteRemains": Rule(_MANAGER, audited=True),
         "DescribeSegment": Rule(_ANY),
         "VerifySegment": Rule(_MANAGER | _OPERATOR),
         "ListStoredSegments": Rule(_MANAGER | _OPERATOR | _VIEWER),

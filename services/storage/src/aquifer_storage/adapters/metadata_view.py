@@ -149,6 +149,7 @@ class GrpcMetadataView:
                 reason=disposal.reason,
                 cluster_id=disposal.cluster_id,
                 grace_ms=disposal.grace_ms,
+                is_topic_erased=disposal.is_topic_erased,
             )
             for segment_id, disposal in zip(segment_ids, response.disposals, strict=True)
         }

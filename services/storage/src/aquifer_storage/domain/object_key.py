@@ -55,8 +55,13 @@ class ObjectKeys:
     @staticmethod
     def start_of(partition: TopicIdPartition, start_offset: int) -> str:
         """Return how the keys of segments with this start offset begin, below the store's prefix."""
+        return f"{ObjectKeys.folder_of(partition)}{start_offset:020d}-"
+
+    @staticmethod
+    def folder_of(partition: TopicIdPartition) -> str:
+        """Return how the keys of a partition's segments begin, below the store's prefix."""
         check_topic_name(partition.topic)
-        return f"{partition.topic}-{partition.topic_id}/{partition.partition}/{start_offset:020d}-"
+        return f"{partition.topic}-{partition.topic_id}/{partition.partition}/"
 
     def segment_id_of(self, keys: SegmentKeys) -> RemoteLogSegmentId:
         """Return the segment that `of` made these keys for."""

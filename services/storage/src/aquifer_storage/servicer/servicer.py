@@ -16,6 +16,7 @@ from aquifer_rpc.convert import storage as storage_convert
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, encoded_pieces
 
 from aquifer_storage import __version__
+from aquifer_storage.domain.maintenance.remains import Remains
 from aquifer_storage.domain.maintenance.store_check import StoreCheck
 from aquifer_storage.domain.manifest.bulk_listing import BulkListing
 from aquifer_storage.domain.options import MAX_SEGMENT_BYTES
@@ -44,7 +45,9 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         location: str = "",
         read_only: bool = False,
         bulk_listing: BulkListing | None = None,
+        remains: Remains | None = None,
     ) -> None:
+        self._remains = remains
         self._bulk_listing = bulk_listing
         self._read_only = read_only
         self._location = location
@@ -115,6 +118,14 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         metadata = convert.segment_metadata_from_pb(request.metadata)
         await self._storage.delete_log_segment_data(metadata)
         return pb.DeleteLogSegmentDataResponse()
+
+    async def DeleteRemains(
+        self, request: pb.DeleteRemainsRequest, context: Context
+    ) -> pb.DeleteRemainsResponse:
+        partition = convert.tip_from_pb(request.topic_id_partition)
+        if self._remains:  # Without the metadata service, nothing proves that they are unwanted.
+            await self._remains.delete(partition)
+        return pb.DeleteRemainsResponse()
 
     async def DescribeSegment(
         self, request: pb.DescribeSegmentRequest, context: Context

@@ -26,7 +26,7 @@ from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_par
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/trash_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"\xb0\x01\n\x14\x44\x65scribeTrashRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12G\n\x07\x63onfigs\x18\x03 \x03(\x0b\x32\x36.aquifer.metadata.v1.DescribeTrashRequest.ConfigsEntry\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xb0\x01\n\x15\x44\x65scribeTrashResponse\x12\x10\n\x08grace_ms\x18\x01 \x01(\x03\x12\x11\n\tis_chosen\x18\x02 \x01(\x08\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x18\n\x10is_on_by_default\x18\x04 \x01(\x08\x12\x14\n\x0c\x66inal_topics\x18\x05 \x01(\t\x12\x15\n\rtopic_keep_ms\x18\x06 \x01(\x03\x12\x17\n\x0frecords_keep_ms\x18\x07 \x01(\x03\"Q\n\x13GetDisposalsRequest\x12:\n\x0bsegment_ids\x18\x01 \x03(\x0b\x32%.aquifer.common.v1.RemoteLogSegmentId\"H\n\x14GetDisposalsResponse\x12\x30\n\tdisposals\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.Disposal\"Q\n\x08\x44isposal\x12\x0f\n\x07keep_ms\x18\x01 \x01(\x03\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08grace_ms\x18\x04 \x01(\x03\"=\n\x18ListTrashedTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\nwith_sizes\x18\x02 \x01(\x08\"\xcb\x01\n\x0c\x44\x65letedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x0e\n\x06groups\x18\x04 \x01(\x05\x12\x12\n\ndeleted_ms\x18\x05 \x01(\x03\x12\x15\n\rkept_until_ms\x18\x06 \x01(\x03\x12\x10\n\x08segments\x18\x07 \x01(\x03\x12\x12\n\nsize_bytes\x18\x08 \x01(\x03\x12\x15\n\rrestored_from\x18\t \x01(\t\x12\x0f\n\x07offsets\x18\n \x01(\x03\"N\n\x19ListTrashedTopicsResponse\x12\x31\n\x06topics\x18\x01 \x03(\x0b\x32!.aquifer.metadata.v1.DeletedTopic\")\n\x14GetTopicFatesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"3\n\x15GetTopicFatesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\x12\x0c\n\x04gone\x18\x02 \x03(\t\"0\n\x1bReleaseDeletedTopicsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"\x1e\n\x1cReleaseDeletedTopicsResponse\"g\n\x13GetKeptStartRequest\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x18\n\x10log_start_offset\x18\x02 \x01(\x03\"1\n\x14GetKeptStartResponse\x12\x19\n\x11kept_start_offset\x18\x01 \x01(\x03\"\'\n\x16ListKeptRecordsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\xc7\x02\n\x0bKeptRecords\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x19\n\x11kept_start_offset\x18\x02 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x18\n\x0bowed_offset\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x1a\n\rstored_offset\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x15\n\rtiered_offset\x18\x06 \x01(\x03\x12\x12\n\nsize_bytes\x18\x07 \x01(\x03\x12\x18\n\x10\x66irst_deleted_ms\x18\x08 \x01(\x03\x12\x17\n\x0flast_deleted_ms\x18\t \x01(\x03\x12\x15\n\rkept_until_ms\x18\n \x01(\x03\x42\x0e\n\x0c_owed_offsetB\x10\n\x0e_stored_offset\"O\n\x17ListKeptRecordsResponse\x12\x34\n\npartitions\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KeptRecords\"S\n\tKeptStart\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06offset\x18\x02 \x01(\x03\"H\n\x16RaiseKeptStartsRequest\x12.\n\x06starts\x18\x01 \x03(\x0b\x32\x1e.aquifer.metadata.v1.KeptStart\"\x19\n\x17RaiseKeptStartsResponse\"X\n\x1bReserveRestoredTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\"c\n\x1cReserveRestoredTopicResponse\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x18\n\x10kafka_cluster_id\x18\x02 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x03 \x01(\t\"^\n\x1dRecordRestoredSegmentsRequest\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"5\n\x1eRecordRestoredSegmentsResponse\x12\x13\n\x0bis_recorded\x18\x01 \x01(\x08\x32\xfa\x08\n\x0cTrashService\x12\x66\n\rDescribeTrash\x12).aquifer.metadata.v1.DescribeTrashRequest\x1a*.aquifer.metadata.v1.DescribeTrashResponse\x12\x63\n\x0cGetDisposals\x12(.aquifer.metadata.v1.GetDisposalsRequest\x1a).aquifer.metadata.v1.GetDisposalsResponse\x12t\n\x11ListTrashedTopics\x12-.aquifer.metadata.v1.ListTrashedTopicsRequest\x1a..aquifer.metadata.v1.ListTrashedTopicsResponse0\x01\x12\x66\n\rGetTopicFates\x12).aquifer.metadata.v1.GetTopicFatesRequest\x1a*.aquifer.metadata.v1.GetTopicFatesResponse\x12{\n\x14ReleaseDeletedTopics\x12\x30.aquifer.metadata.v1.ReleaseDeletedTopicsRequest\x1a\x31.aquifer.metadata.v1.ReleaseDeletedTopicsResponse\x12\x63\n\x0cGetKeptStart\x12(.aquifer.metadata.v1.GetKeptStartRequest\x1a).aquifer.metadata.v1.GetKeptStartResponse\x12n\n\x0fListKeptRecords\x12+.aquifer.metadata.v1.ListKeptRecordsRequest\x1a,.aquifer.metadata.v1.ListKeptRecordsResponse0\x01\x12l\n\x0fRaiseKeptStarts\x12+.aquifer.metadata.v1.RaiseKeptStartsRequest\x1a,.aquifer.metadata.v1.RaiseKeptStartsResponse\x12{\n\x14ReserveRestoredTopic\x12\x30.aquifer.metadata.v1.ReserveRestoredTopicRequest\x1a\x31.aquifer.metadata.v1.ReserveRestoredTopicResponse\x12\x81\x01\n\x16RecordRestoredSegments\x12\x32.aquifer.metadata.v1.RecordRestoredSegmentsRequest\x1a\x33.aquifer.metadata.v1.RecordRestoredSegmentsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/trash_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"\xb0\x01\n\x14\x44\x65scribeTrashRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12G\n\x07\x63onfigs\x18\x03 \x03(\x0b\x32\x36.aquifer.metadata.v1.DescribeTrashRequest.ConfigsEntry\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xb0\x01\n\x15\x44\x65scribeTrashResponse\x12\x10\n\x08grace_ms\x18\x01 \x01(\x03\x12\x11\n\tis_chosen\x18\x02 \x01(\x08\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x18\n\x10is_on_by_default\x18\x04 \x01(\x08\x12\x14\n\x0c\x66inal_topics\x18\x05 \x01(\t\x12\x15\n\rtopic_keep_ms\x18\x06 \x01(\x03\x12\x17\n\x0frecords_keep_ms\x18\x07 \x01(\x03\"Q\n\x13GetDisposalsRequest\x12:\n\x0bsegment_ids\x18\x01 \x03(\x0b\x32%.aquifer.common.v1.RemoteLogSegmentId\"H\n\x14GetDisposalsResponse\x12\x30\n\tdisposals\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.Disposal\"j\n\x08\x44isposal\x12\x0f\n\x07keep_ms\x18\x01 \x01(\x03\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08grace_ms\x18\x04 \x01(\x03\x12\x17\n\x0fis_topic_erased\x18\x05 \x01(\x08\"=\n\x18ListTrashedTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\nwith_sizes\x18\x02 \x01(\x08\"\xcb\x01\n\x0c\x44\x65letedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x0e\n\x06groups\x18\x04 \x01(\x05\x12\x12\n\ndeleted_ms\x18\x05 \x01(\x03\x12\x15\n\rkept_until_ms\x18\x06 \x01(\x03\x12\x10\n\x08segments\x18\x07 \x01(\x03\x12\x12\n\nsize_bytes\x18\x08 \x01(\x03\x12\x15\n\rrestored_from\x18\t \x01(\t\x12\x0f\n\x07offsets\x18\n \x01(\x03\"N\n\x19ListTrashedTopicsResponse\x12\x31\n\x06topics\x18\x01 \x03(\x0b\x32!.aquifer.metadata.v1.DeletedTopic\")\n\x14GetTopicFatesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"3\n\x15GetTopicFatesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\x12\x0c\n\x04gone\x18\x02 \x03(\t\"0\n\x1bReleaseDeletedTopicsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"\x1e\n\x1cReleaseDeletedTopicsResponse\"g\n\x13GetKeptStartRequest\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x18\n\x10log_start_offset\x18\x02 \x01(\x03\"1\n\x14GetKeptStartResponse\x12\x19\n\x11kept_start_offset\x18\x01 \x01(\x03\"\'\n\x16ListKeptRecordsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\xc7\x02\n\x0bKeptRecords\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x19\n\x11kept_start_offset\x18\x02 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x18\n\x0bowed_offset\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x1a\n\rstored_offset\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x15\n\rtiered_offset\x18\x06 \x01(\x03\x12\x12\n\nsize_bytes\x18\x07 \x01(\x03\x12\x18\n\x10\x66irst_deleted_ms\x18\x08 \x01(\x03\x12\x17\n\x0flast_deleted_ms\x18\t \x01(\x03\x12\x15\n\rkept_until_ms\x18\n \x01(\x03\x42\x0e\n\x0c_owed_offsetB\x10\n\x0e_stored_offset\"O\n\x17ListKeptRecordsResponse\x12\x34\n\npartitions\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KeptRecords\"S\n\tKeptStart\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06offset\x18\x02 \x01(\x03\"H\n\x16RaiseKeptStartsRequest\x12.\n\x06starts\x18\x01 \x03(\x0b\x32\x1e.aquifer.metadata.v1.KeptStart\"\x19\n\x17RaiseKeptStartsResponse\"X\n\x1bReserveRestoredTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\"c\n\x1cReserveRestoredTopicResponse\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x18\n\x10kafka_cluster_id\x18\x02 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x03 \x01(\t\"^\n\x1dRecordRestoredSegmentsRequest\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"5\n\x1eRecordRestoredSegmentsResponse\x12\x13\n\x0bis_recorded\x18\x01 \x01(\x08\x32\xfa\x08\n\x0cTrashService\x12\x66\n\rDescribeTrash\x12).aquifer.metadata.v1.DescribeTrashRequest\x1a*.aquifer.metadata.v1.DescribeTrashResponse\x12\x63\n\x0cGetDisposals\x12(.aquifer.metadata.v1.GetDisposalsRequest\x1a).aquifer.metadata.v1.GetDisposalsResponse\x12t\n\x11ListTrashedTopics\x12-.aquifer.metadata.v1.ListTrashedTopicsRequest\x1a..aquifer.metadata.v1.ListTrashedTopicsResponse0\x01\x12\x66\n\rGetTopicFates\x12).aquifer.metadata.v1.GetTopicFatesRequest\x1a*.aquifer.metadata.v1.GetTopicFatesResponse\x12{\n\x14ReleaseDeletedTopics\x12\x30.aquifer.metadata.v1.ReleaseDeletedTopicsRequest\x1a\x31.aquifer.metadata.v1.ReleaseDeletedTopicsResponse\x12\x63\n\x0cGetKeptStart\x12(.aquifer.metadata.v1.GetKeptStartRequest\x1a).aquifer.metadata.v1.GetKeptStartResponse\x12n\n\x0fListKeptRecords\x12+.aquifer.metadata.v1.ListKeptRecordsRequest\x1a,.aquifer.metadata.v1.ListKeptRecordsResponse0\x01\x12l\n\x0fRaiseKeptStarts\x12+.aquifer.metadata.v1.RaiseKeptStartsRequest\x1a,.aquifer.metadata.v1.RaiseKeptStartsResponse\x12{\n\x14ReserveRestoredTopic\x12\x30.aquifer.metadata.v1.ReserveRestoredTopicRequest\x1a\x31.aquifer.metadata.v1.ReserveRestoredTopicResponse\x12\x81\x01\n\x16RecordRestoredSegments\x12\x32.aquifer.metadata.v1.RecordRestoredSegmentsRequest\x1a\x33.aquifer.metadata.v1.RecordRestoredSegmentsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -46,45 +46,45 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETDISPOSALSRESPONSE']._serialized_start=573
   _globals['_GETDISPOSALSRESPONSE']._serialized_end=645
   _globals['_DISPOSAL']._serialized_start=647
-  _globals['_DISPOSAL']._serialized_end=728
-  _globals['_LISTTRASHEDTOPICSREQUEST']._serialized_start=730
-  _globals['_LISTTRASHEDTOPICSREQUEST']._serialized_end=791
-  _globals['_DELETEDTOPIC']._serialized_start=794
-  _globals['_DELETEDTOPIC']._serialized_end=997
-  _globals['_LISTTRASHEDTOPICSRESPONSE']._serialized_start=999
-  _globals['_LISTTRASHEDTOPICSRESPONSE']._serialized_end=1077
-  _globals['_GETTOPICFATESREQUEST']._serialized_start=1079
-  _globals['_GETTOPICFATESREQUEST']._serialized_end=1120
-  _globals['_GETTOPICFATESRESPONSE']._serialized_start=1122
-  _globals['_GETTOPICFATESRESPONSE']._serialized_end=1173
-  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_start=1175
-  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_end=1223
-  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_start=1225
-  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_end=1255
-  _globals['_GETKEPTSTARTREQUEST']._serialized_start=1257
-  _globals['_GETKEPTSTARTREQUEST']._serialized_end=1360
-  _globals['_GETKEPTSTARTRESPONSE']._serialized_start=1362
-  _globals['_GETKEPTSTARTRESPONSE']._serialized_end=1411
-  _globals['_LISTKEPTRECORDSREQUEST']._serialized_start=1413
-  _globals['_LISTKEPTRECORDSREQUEST']._serialized_end=1452
-  _globals['_KEPTRECORDS']._serialized_start=1455
-  _globals['_KEPTRECORDS']._serialized_end=1782
-  _globals['_LISTKEPTRECORDSRESPONSE']._serialized_start=1784
-  _globals['_LISTKEPTRECORDSRESPONSE']._serialized_end=1863
-  _globals['_KEPTSTART']._serialized_start=1865
-  _globals['_KEPTSTART']._serialized_end=1948
-  _globals['_RAISEKEPTSTARTSREQUEST']._serialized_start=1950
-  _globals['_RAISEKEPTSTARTSREQUEST']._serialized_end=2022
-  _globals['_RAISEKEPTSTARTSRESPONSE']._serialized_start=2024
-  _globals['_RAISEKEPTSTARTSRESPONSE']._serialized_end=2049
-  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_start=2051
-  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_end=2139
-  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_start=2141
-  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_end=2240
-  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_start=2242
-  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_end=2336
-  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_start=2338
-  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_end=2391
-  _globals['_TRASHSERVICE']._serialized_start=2394
-  _globals['_TRASHSERVICE']._serialized_end=3540
+  _globals['_DISPOSAL']._serialized_end=753
+  _globals['_LISTTRASHEDTOPICSREQUEST']._serialized_start=755
+  _globals['_LISTTRASHEDTOPICSREQUEST']._serialized_end=816
+  _globals['_DELETEDTOPIC']._serialized_start=819
+  _globals['_DELETEDTOPIC']._serialized_end=1022
+  _globals['_LISTTRASHEDTOPICSRESPONSE']._serialized_start=1024
+  _globals['_LISTTRASHEDTOPICSRESPONSE']._serialized_end=1102
+  _globals['_GETTOPICFATESREQUEST']._serialized_start=1104
+  _globals['_GETTOPICFATESREQUEST']._serialized_end=1145
+  _globals['_GETTOPICFATESRESPONSE']._serialized_start=1147
+  _globals['_GETTOPICFATESRESPONSE']._serialized_end=1198
+  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_start=1200
+  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_end=1248
+  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_start=1250
+  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_end=1280
+  _globals['_GETKEPTSTARTREQUEST']._serialized_start=1282
+  _globals['_GETKEPTSTARTREQUEST']._serialized_end=1385
+  _globals['_GETKEPTSTARTRESPONSE']._serialized_start=1387
+  _globals['_GETKEPTSTARTRESPONSE']._serialized_end=1436
+  _globals['_LISTKEPTRECORDSREQUEST']._serialized_start=1438
+  _globals['_LISTKEPTRECORDSREQUEST']._serialized_end=1477
+  _globals['_KEPTRECORDS']._serialized_start=1480
+  _globals['_KEPTRECORDS']._serialized_end=1807
+  _globals['_LISTKEPTRECORDSRESPONSE']._serialized_start=1809
+  _globals['_LISTKEPTRECORDSRESPONSE']._serialized_end=1888
+  _globals['_KEPTSTART']._serialized_start=1890
+  _globals['_KEPTSTART']._serialized_end=1973
+  _globals['_RAISEKEPTSTARTSREQUEST']._serialized_start=1975
+  _globals['_RAISEKEPTSTARTSREQUEST']._serialized_end=2047
+  _globals['_RAISEKEPTSTARTSRESPONSE']._serialized_start=2049
+  _globals['_RAISEKEPTSTARTSRESPONSE']._serialized_end=2074
+  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_start=2076
+  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_end=2164
+  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_start=2166
+  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_end=2265
+  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_start=2267
+  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_end=2361
+  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_start=2363
+  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_end=2416
+  _globals['_TRASHSERVICE']._serialized_start=2419
+  _globals['_TRASHSERVICE']._serialized_end=3565
 # @@protoc_insertion_point(module_scope)

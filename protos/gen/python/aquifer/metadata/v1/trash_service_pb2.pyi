@@ -176,6 +176,7 @@ class Disposal(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     GRACE_MS_FIELD_NUMBER: _builtins.int
+    IS_TOPIC_ERASED_FIELD_NUMBER: _builtins.int
     keep_ms: _builtins.int
     """How long it stays in the trash; 0 to erase it now."""
     reason: _builtins.str
@@ -186,6 +187,8 @@ class Disposal(_message.Message):
     """Cluster id."""
     grace_ms: _builtins.int
     """The cluster's grace period."""
+    is_topic_erased: _builtins.bool
+    """Its topic is deleted for good, and its partition is marked for deletion."""
     def __init__(
         self,
         *,
@@ -193,10 +196,11 @@ class Disposal(_message.Message):
         reason: _builtins.str = ...,
         cluster_id: _builtins.str = ...,
         grace_ms: _builtins.int = ...,
+        is_topic_erased: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "grace_ms", b"grace_ms", "keep_ms", b"keep_ms", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "grace_ms", b"grace_ms", "is_topic_erased", b"is_topic_erased", "keep_ms", b"keep_ms", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

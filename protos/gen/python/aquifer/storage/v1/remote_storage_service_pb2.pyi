@@ -3,6 +3,7 @@
 isort:skip_file
 The RemoteStorageManager as a service: segment bytes in an object store."""
 
+from aquifer.common.v1 import partition_pb2 as _partition_pb2
 from aquifer.common.v1 import segment_pb2 as _segment_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
@@ -518,6 +519,47 @@ class DeleteLogSegmentDataResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DeleteLogSegmentDataResponse: _TypeAlias = DeleteLogSegmentDataResponse  # noqa: Y015
+
+@_typing.final
+class DeleteRemainsRequest(_message.Message):
+    """Request to erase what is left of a partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
+        """The partition."""
+
+    def __init__(
+        self,
+        *,
+        topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeleteRemainsRequest: _TypeAlias = DeleteRemainsRequest  # noqa: Y015
+
+@_typing.final
+class DeleteRemainsResponse(_message.Message):
+    """Nothing that may be erased is left."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeleteRemainsResponse: _TypeAlias = DeleteRemainsResponse  # noqa: Y015
 
 @_typing.final
 class DescribeSegmentRequest(_message.Message):

@@ -67,6 +67,11 @@ class RemoteStorageServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteLogSegmentDataRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteLogSegmentDataResponse.FromString,
                 _registered_method=True)
+        self.DeleteRemains = channel.unary_unary(
+                '/aquifer.storage.v1.RemoteStorageService/DeleteRemains',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteRemainsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteRemainsResponse.FromString,
+                _registered_method=True)
         self.DescribeSegment = channel.unary_unary(
                 '/aquifer.storage.v1.RemoteStorageService/DescribeSegment',
                 request_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DescribeSegmentRequest.SerializeToString,
@@ -192,6 +197,16 @@ class RemoteStorageServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DeleteRemains(self, request, context):
+        """Erases every segment that the store still has of a partition, with or without a manifest, if metadata confirms that its topic
+        is deleted for good. It keeps what is in the trash, what a restored topic uses, and the objects of other programs.
+
+        Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DescribeSegment(self, request, context):
         """Returns a segment's manifest, after seeing that its data objects exist with their sizes.
 
@@ -308,6 +323,11 @@ def add_RemoteStorageServiceServicer_to_server(servicer, server):
                     servicer.DeleteLogSegmentData,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteLogSegmentDataRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteLogSegmentDataResponse.SerializeToString,
+            ),
+            'DeleteRemains': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteRemains,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteRemainsRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteRemainsResponse.SerializeToString,
             ),
             'DescribeSegment': grpc.unary_unary_rpc_method_handler(
                     servicer.DescribeSegment,
@@ -493,6 +513,33 @@ class RemoteStorageService:
             '/aquifer.storage.v1.RemoteStorageService/DeleteLogSegmentData',
             aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteLogSegmentDataRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteLogSegmentDataResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteRemains(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.storage.v1.RemoteStorageService/DeleteRemains',
+            aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteRemainsRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_remote__storage__service__pb2.DeleteRemainsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -93,6 +93,12 @@ class RemoteStorageServiceStub:
 
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
+    DeleteRemains: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteRemainsRequest, _remote_storage_service_pb2.DeleteRemainsResponse]
+    """Erases every segment that the store still has of a partition, with or without a manifest, if metadata confirms that its topic
+    is deleted for good. It keeps what is in the trash, what a restored topic uses, and the objects of other programs.
+
+    Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
+    """
     DescribeSegment: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DescribeSegmentRequest, _remote_storage_service_pb2.DescribeSegmentResponse]
     """Returns a segment's manifest, after seeing that its data objects exist with their sizes.
 
@@ -213,6 +219,12 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     """
     DeleteLogSegmentData: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteLogSegmentDataRequest, _remote_storage_service_pb2.DeleteLogSegmentDataResponse]  # type: ignore[assignment]
     """Moves a segment to the trash if metadata keeps it there, and otherwise deletes every object of it. Succeeds if it is already deleted.
+
+    Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
+    """
+    DeleteRemains: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteRemainsRequest, _remote_storage_service_pb2.DeleteRemainsResponse]  # type: ignore[assignment]
+    """Erases every segment that the store still has of a partition, with or without a manifest, if metadata confirms that its topic
+    is deleted for good. It keeps what is in the trash, what a restored topic uses, and the objects of other programs.
 
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
@@ -363,6 +375,18 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_remote_storage_service_pb2.DeleteLogSegmentDataResponse, _abc.Awaitable[_remote_storage_service_pb2.DeleteLogSegmentDataResponse]]:
         """Moves a segment to the trash if metadata keeps it there, and otherwise deletes every object of it. Succeeds if it is already deleted.
+
+        Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
+        """
+
+    @_abc_1.abstractmethod
+    def DeleteRemains(
+        self,
+        request: _remote_storage_service_pb2.DeleteRemainsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_remote_storage_service_pb2.DeleteRemainsResponse, _abc.Awaitable[_remote_storage_service_pb2.DeleteRemainsResponse]]:
+        """Erases every segment that the store still has of a partition, with or without a manifest, if metadata confirms that its topic
+        is deleted for good. It keeps what is in the trash, what a restored topic uses, and the objects of other programs.
 
         Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """

@@ -41,7 +41,7 @@ _SegmentState = RemoteLogSegmentState
 
 
 class PartitionDeletionTask:
-    """Deletes a marked partition: records STARTED, deletes every segment, records FINISHED. Retried forever."""
+    """Deletes a marked partition: records STARTED, deletes every segment and then whatever else the store has of it, records FINISHED. Retried forever."""
 
     def __init__(
         self,
@@ -80,6 +80,7 @@ class PartitionDeletionTask:
                 logger.info("partition_deletion_waits_for_copies", topic=tip.topic, copies=waiting)
             if waiting or not complete:
                 return TaskOutcome(actions=actions, more_work=bool(actions) and not complete)
+            await self._deletion.delete_remains(tip)
             await self._record(tip, _State.DELETE_PARTITION_FINISHED)
         self._telemetry.end_series(tip.topic)
         logger.info("partition_deleted", topic=tip.topic, partition=tip.partition)

@@ -4,11 +4,13 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import structlog
 from aquifer_core.capabilities._bulk_deletion import BulkDeletion, DeletionStep
+from aquifer_core.capabilities._partition_erasure import PartitionErasure
 from aquifer_core.errors import (
     AquiferError,
     InvalidStateTransitionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.remote_log.segment_lifecycle import COPY_FAILED
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
@@ -104,6 +106,13 @@ class SegmentDeletion:
             self._telemetry.count("delete.errors", 1, topic)
             self._failures.failed(segment, error)
             raise
+
+    async def delete_remains(self, partition: TopicIdPartition) -> None:
+        """Deletes a partition's objects that metadata does not list, if its topic is deleted for good."""
+        if isinstance(self._storage, PartitionErasure):
+            if self._require_store:
+                await self._require_store()
+            await self._storage.delete_remains(partition)
 
     async def finish(
         self,

@@ -151,23 +151,15 @@ class TrashEntries:
     ) -> AsyncIterator[TrashEntry]:
         """Yields the latest entry of each segment of all topics, or of those with a name or id, in the order of their keys."""
         prefix = f"{name}-{topic_id or ''}" if name else ""
-        async for entry in self._below(prefix):
+        async for entry in self.below(prefix):
             if name or topic_id:
                 partition = self.segment_id_of(entry).topic_id_partition
                 if name not in ("", partition.topic) or topic_id not in (None, partition.topic_id):
                     continue
             yield entry
 
-    async def _pinned_for(self, origin: SegmentKeys) -> str | None:
-        try:
-            return restored_as(await self._objects.get(self.pin_of(origin)))
-        except RemoteResourceNotFoundError:
-            return None
-
-    def _stem(self, keys: SegmentKeys) -> str:
-        return keys.log.removeprefix(self._keys.prefix).removesuffix(LOG_SUFFIX) + "."
-
-    async def _below(self, prefix: str) -> AsyncIterator[TrashEntry]:
+    async def below(self, prefix: str) -> AsyncIterator[TrashEntry]:
+        """Yields the latest entry of each segment whose key begins so, below the store's prefix."""
         latest: TrashEntry | None = None
         async for entry in self._listed(prefix):
             if latest is not None and latest.keys == entry.keys:
@@ -179,6 +171,15 @@ class TrashEntries:
             latest = entry
         if latest is not None:
             yield latest
+
+    async def _pinned_for(self, origin: SegmentKeys) -> str | None:
+        try:
+            return restored_as(await self._objects.get(self.pin_of(origin)))
+        except RemoteResourceNotFoundError:
+            return None
+
+    def _stem(self, keys: SegmentKeys) -> str:
+        return keys.log.removeprefix(self._keys.prefix).removesuffix(LOG_SUFFIX) + "."
 
     async def _listed(self, prefix: str) -> AsyncIterator[TrashEntry]:
         pin = ""
@@ -209,9 +210,10 @@ class TrashCursor:
     deleted since.
     """
 
-    def __init__(self, entries: TrashEntries) -> None:
+    def __init__(self, entries: TrashEntries, prefix: str = "") -> None:
+        """All keys that will be asked for begin with `prefix`, below the store's."""
         self._entries = entries
-        self._listing = entries.of_topic()
+        self._listing = entries.below(prefix)
         self._reached: str | None = ""
 
     async def has(self, keys: SegmentKeys) -> bool:

@@ -278,7 +278,7 @@ class SqlTrashStore:
         return is_recorded
 
     def _disposal(self, name: str, fields: dict[str, Any]) -> Disposal:
-        cluster_id = fields.pop("cluster_id")
+        cluster_id, is_topic_erased = fields.pop("cluster_id"), fields["is_released"]
         rules = self._policy.rules(by_default=fields.pop("trash_by_default"))
         kept = kept_start_of(fields.pop("start_offset"), fields.pop("steps"))
         kept = kept.at(min(self._clock.now_ms(), fields.pop("now_ms")))
@@ -290,6 +290,7 @@ class SqlTrashStore:
             reason=trash.reason_of(segment),
             cluster_id=cluster_id,
             grace_ms=rules.grace_ms,
+            is_topic_erased=is_topic_erased,
         )
 
     async def _state(self, connection: AsyncConnection) -> TrashState:
