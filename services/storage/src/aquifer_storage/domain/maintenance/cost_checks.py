@@ -24,8 +24,8 @@ async def _surcharges(context: CheckContext) -> Surcharges:
 async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str:
     try:
         found = (await _surcharges(context)).get(surcharge, "")
-    except AquiferError as error:  # The checks of reads and writes report it.
-        return f"not verified: {error}; make sure that there is no {name}"
+    except AquiferError as error:
+        raise CheckFailedError(f"not verified: {error}") from error
     if found:
         raise CheckFailedError(found)
     if found is None:
