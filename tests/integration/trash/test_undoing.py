@@ -148,6 +148,24 @@ async def test_what_an_interrupted_restore_has_taken_can_be_erased(
     await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"))
 
 
+@pytest.mark.wide
+async def test_a_restore_says_that_its_topic_was_erased_meanwhile(cluster, monkeypatch):
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await cluster.delete_records("tiered", 10)
+    await cluster.until_trashed("tiered", 10)
+    create = from_trash._create
+
+    async def erase_and_create(*arguments):
+        await cluster.json("aquifer trash empty back --yes")
+        await eventually(lambda: not cluster.stored("back"))
+        await create(*arguments)
+
+    monkeypatch.setattr(from_trash, "_create", erase_and_create)
+    with pytest.raises(InvalidRequestError, match="erased from the trash during its restore"):
+        await cluster.json("aquifer trash restore tiered --as back")
+
+
 async def _store_unlisted(cluster, topic):
     """Stores the data of a segment without its manifest, as a replica of the bucket may have it. Returns its path."""
     [folder] = cluster.store.glob(f"{topic}-*/0")

@@ -11,7 +11,12 @@ from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicResponse
 from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
 from aquifer_core.cluster_metadata.topology import NewTopic
-from aquifer_core.errors import InvalidRequestError, PreconditionError, RemoteResourceNotFoundError
+from aquifer_core.errors import (
+    ErrorReason,
+    InvalidRequestError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+)
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.text.escaping import shell_arguments
 
@@ -217,6 +222,12 @@ async def _create(
 ) -> None:
     """Creates the topic, and lets consumers skip the offsets that the trash lacked."""
     result = await session.metadata.create_topic(NewTopic(name=name), topic_id)
+    if result.reason == ErrorReason.INVALID_PARTITION_TRANSITION:
+        scrub = shell_arguments(name, "PARTITION", options=f"--topic-id={topic_id} --heal")
+        raise InvalidRequestError(
+            f"topic {name!r} was erased from the trash during its restore, and with it the records that the restore has taken;"
+            f" `aquifer scrub {scrub}` removes any objects that are left"
+        )
     if result.reason:
         raise InvalidRequestError(
             f"{result.message}; the segments wait in the trash as topic {name!r}, for `aquifer trash restore {shell_arguments(name)}`"
