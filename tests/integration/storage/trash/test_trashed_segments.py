@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from types import SimpleNamespace
 
 import builders
 import pytest
@@ -20,6 +21,7 @@ from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.maintenance.remains import Remains
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.options import StorageOptions
+from aquifer_storage.domain.ownership.stored_clusters import StoredClusters
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.entries import TrashEntries
 from aquifer_storage.domain.trash.intake import TrashIntake
@@ -83,6 +85,12 @@ class Store:
     async def sweep(self):
         sweeper = LeftoverSweeper(self.objects, self, KEYS, older_than_s=1)
         return await sweeper.sweep() + await sweeper.sweep()
+
+    async def copied_by(self, owner):
+        """Stores a segment whose manifest names an owner, and returns its keys."""
+        storage = self.process()
+        storage.writer._owner = SimpleNamespace(of_topic=lambda _: asyncio.sleep(0, owner))
+        return KEYS.of(await copied(storage, builders.segment(partition=PARTITION)))
 
     async def delete_remains(self):
         purge = TrashPurge(self.objects, self, KEYS, self.clock)
@@ -491,7 +499,7 @@ async def test_the_later_of_two_restores_keeps_the_data_in_a_replica_that_has_bo
 
 @pytest.mark.parametrize("has_manifest", [False, True])
 async def test_remains_go_only_with_a_topic_that_is_erased(store, has_manifest):
-    keys = KEYS.of(await copied(store.process(), SEGMENT))
+    keys = await store.copied_by(SegmentOwner(cluster_id="c"))
     if not has_manifest:
         await store.files.delete([keys.manifest])
     stored = await store.keys()
@@ -524,3 +532,31 @@ async def test_the_remains_of_a_topic_exclude_what_a_restore_takes(store, left, 
     await store.delete_remains()
 
     assert await joined(store.process().fetch_log_segment(restored.metadata, 0)) == SEGMENT.log
+
+
+@pytest.mark.parametrize(
+    "owner", [SegmentOwner(cluster_id="other"), SegmentOwner(cluster_id="c", external=True), None]
+)
+async def test_a_topic_with_the_id_of_anothers_takes_only_its_own_remains(store, owner):
+    """The segment without a manifest may be the other's copy in progress."""
+    await store.copied_by(owner)
+    await store.files.delete([(await store.copied_by(owner)).manifest])
+    theirs = await store.keys()
+    await store.copied_by(SegmentOwner(cluster_id="c"))
+    store.disposal = ERASED
+
+    await store.delete_remains()
+
+    assert await store.keys() == theirs
+
+
+async def test_data_without_a_manifest_stays_in_a_store_that_another_cluster_uses(
+    store, monkeypatch
+):
+    await store.files.delete([(await store.copied_by(None)).manifest])
+    stored, store.disposal = await store.keys(), ERASED
+    monkeypatch.setattr(StoredClusters, "ids", lambda _: asyncio.sleep(0, {"c", "other"}))
+
+    await store.delete_remains()
+
+    assert await store.keys() == stored

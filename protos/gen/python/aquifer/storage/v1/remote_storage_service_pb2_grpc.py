@@ -199,7 +199,7 @@ class RemoteStorageServiceServicer:
 
     def DeleteRemains(self, request, context):
         """Erases every segment that the store still has of a partition, with or without a manifest, if metadata confirms that its topic
-        is deleted for good. It keeps what is in the trash, what a restored topic uses, and the objects of other programs.
+        is deleted for good. It keeps what is in the trash, what a restored topic uses, and whatever may be of another cluster or program.
 
         Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """

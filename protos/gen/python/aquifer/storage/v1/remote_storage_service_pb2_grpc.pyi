@@ -95,7 +95,7 @@ class RemoteStorageServiceStub:
     """
     DeleteRemains: _grpc.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteRemainsRequest, _remote_storage_service_pb2.DeleteRemainsResponse]
     """Erases every segment that the store still has of a partition, with or without a manifest, if metadata confirms that its topic
-    is deleted for good. It keeps what is in the trash, what a restored topic uses, and the objects of other programs.
+    is deleted for good. It keeps what is in the trash, what a restored topic uses, and whatever may be of another cluster or program.
 
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
@@ -224,7 +224,7 @@ class RemoteStorageServiceAsyncStub(RemoteStorageServiceStub):
     """
     DeleteRemains: _aio.UnaryUnaryMultiCallable[_remote_storage_service_pb2.DeleteRemainsRequest, _remote_storage_service_pb2.DeleteRemainsResponse]  # type: ignore[assignment]
     """Erases every segment that the store still has of a partition, with or without a manifest, if metadata confirms that its topic
-    is deleted for good. It keeps what is in the trash, what a restored topic uses, and the objects of other programs.
+    is deleted for good. It keeps what is in the trash, what a restored topic uses, and whatever may be of another cluster or program.
 
     Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
     """
@@ -386,7 +386,7 @@ class RemoteStorageServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_remote_storage_service_pb2.DeleteRemainsResponse, _abc.Awaitable[_remote_storage_service_pb2.DeleteRemainsResponse]]:
         """Erases every segment that the store still has of a partition, with or without a manifest, if metadata confirms that its topic
-        is deleted for good. It keeps what is in the trash, what a restored topic uses, and the objects of other programs.
+        is deleted for good. It keeps what is in the trash, what a restored topic uses, and whatever may be of another cluster or program.
 
         Errors: only the common ones. After `UNAVAILABLE` some objects may be gone already; retry.
         """

@@ -1,6 +1,7 @@
 """Deletes what the store still has of an erased partition once its recorded segments are gone.
 
 A lost region leaves data without a manifest, and an interrupted restore leaves segments that it had not recorded yet.
+A topic's id proves nothing, because an operator can create a topic with the id of another cluster's.
 """
 
 from collections.abc import AsyncIterator
@@ -8,10 +9,14 @@ from contextlib import aclosing
 from typing import Final
 
 from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.errors import CorruptSegmentError, PreconditionError, RemoteResourceNotFoundError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
+from aquifer_storage.domain.manifest.codec import decode_manifest
+from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.object_key import ObjectKeys, SegmentKeys, keys_of_base
+from aquifer_storage.domain.ownership.stored_clusters import StoredClusters
 from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.entries import TrashCursor, TrashEntries
@@ -37,9 +42,10 @@ class Remains:
         self._storage = storage
         self._purge = purge
         self._ask = ask
+        self._clusters = StoredClusters(objects, keys.prefix)
 
     async def delete(self, partition: TopicIdPartition) -> None:
-        """Deletes the segments that are not in the trash, if metadata confirms that the topic is deleted for good.
+        """Deletes this cluster's segments that are not in the trash, if metadata confirms that the topic is deleted for good.
 
         The partitions of a topic that has disabled tiering are deleted too, and may have new segments by now.
         """
@@ -53,19 +59,55 @@ class Remains:
     async def _unwanted(
         self, partition: TopicIdPartition
     ) -> AsyncIterator[RemoteLogSegmentMetadata]:
+        """Data without a manifest names no owner. It counts as ours only if nothing in the store points to anyone else."""
+        disposal, has_others = None, False
+        nameless: list[RemoteLogSegmentMetadata] = []
+        async for found in self._outside_trash(partition):
+            segment = _stand_in(self._keys, found)
+            disposal = disposal or await self._ask(segment.segment_id)
+            if not disposal.is_topic_erased:
+                return
+            try:
+                manifest = decode_manifest(await self._objects.get(found.manifest), found.manifest)
+            except RemoteResourceNotFoundError:
+                manifest = None
+            except (CorruptSegmentError, PreconditionError):
+                has_others = True
+                continue
+            if manifest is None:
+                nameless.append(segment)
+            elif _is_of(manifest, disposal.cluster_id):
+                yield segment
+            else:
+                has_others = True
+        if (
+            disposal
+            and nameless
+            and not has_others
+            and await self._clusters.ids() <= {disposal.cluster_id}
+        ):
+            for segment in nameless:
+                yield segment
+
+    async def _outside_trash(self, partition: TopicIdPartition) -> AsyncIterator[SegmentKeys]:
         folder, previous = self._keys.folder_of(partition), None
         in_trash = TrashCursor(TrashEntries(self._objects, self._keys), folder)
         async for listed in self._objects.list_objects(self._keys.prefix + folder):
-            if (base := self._keys.base_of(listed.key)) is None or base == previous:
-                continue
-            segment = _stand_in(self._keys, found := keys_of_base(base))
-            if previous is None:
-                if not (await self._ask(segment.segment_id)).is_topic_erased:
-                    return
+            if (base := self._keys.base_of(listed.key)) and base != previous:
                 await self._purge.repair_pins()
-            previous = base
-            if not await in_trash.has(found):
-                yield segment
+                previous, found = base, keys_of_base(base)
+                if not await in_trash.has(found):
+                    yield found
+
+
+def _is_of(manifest: Manifest, cluster_id: str) -> bool:
+    """Whether a cluster's broker nodes or one of its restores have written a segment. Apache Kafka may list its own elsewhere."""
+    owner = manifest.owner
+    return (
+        owner is not None
+        and owner.cluster_id == cluster_id
+        and not (owner.external and manifest.origin is None)
+    )
 
 
 def _stand_in(keys: ObjectKeys, found: SegmentKeys) -> RemoteLogSegmentMetadata:
