@@ -84,9 +84,14 @@ async def restore_segments(life, log=None):
 
 @operation("trash")
 async def empty_trash(life):
+    cluster = life.site.cluster
+
     def give_up(outcome):
         for log in life.logs if outcome.code == 0 or rules.admits_change(outcome) else ():
             if log.name == life.name and log.topic:
+                if log.may_be_deleted and cluster.healthy_brokers():
+                    # The last reading may be of a broker that had not heard of the deletion yet.
+                    log.is_live &= bool(cluster.configs(log.name))
                 log.keep_s *= log.is_live
                 if log.is_live:
                     checks.expire(life, log)
