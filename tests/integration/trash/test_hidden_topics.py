@@ -222,7 +222,11 @@ async def test_a_lost_segment_is_accepted_in_the_trash(cluster):
     )
 
     assert done["accepted_gaps"] == [{"partition": 0, "offsets": "10-19"}]
-    await cluster.json("aquifer trash restore coordinated")
+    restored = await cluster.run("aquifer trash restore coordinated")
+    assert (restored.code, "such as 10-19 of partition 0" in " ".join(restored.err.split())) == (
+        1,
+        True,
+    )
     expected = [b"%d" % each for each in (*range(10), *range(20, 30))]
     assert await cluster.read("coordinated", 20) == expected
 

@@ -232,6 +232,13 @@ async def _restore_topic(
     )
     report = with_notices(report, list(filter(None, [resume_notice(snapshot, made)])))
     report = await _checked(session, report, deleted.topic, deleted.topic_id)
+    hidden = (topic for topic in snapshot.hidden_topics if topic.topic_id == made.topic_id)
+    if gaps := [gap for topic in hidden for gap in topic.gaps if gap.accepted]:
+        report = _failed(
+            report,
+            f"{made.name} is restored without {counted(len(gaps), 'range')} of offsets whose loss was accepted, such as"
+            f" {offsets_text(gaps[0].offsets)} of partition {gaps[0].partition}; consumers skip them",
+        )
     scrub = f"`aquifer scrub {shell_arguments(made.name)}`"
     try:
         # Files first, because their records move to segments.
