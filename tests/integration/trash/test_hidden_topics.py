@@ -150,7 +150,7 @@ async def test_a_lost_wal_file_fails_status_and_its_remedy_spares_the_namesake(
     await eventually(lambda: list(cluster.store.glob(f"{topic}-{hidden.topic_id}/0/*.manifest")))
     await cluster.assert_serves(topic, range(10))
     assert not (await cluster.topics())[topic].gaps
-    await cluster.json(f"aquifer trash restore {topic} --replace --yes")
+    await cluster.json(f"aquifer trash restore {topic} --replace --yes", exit_code=1)
     assert await cluster.side(topic).values(range(5, 10)) == [b"5", b"6", b"7", b"8", b"9"]
 
 

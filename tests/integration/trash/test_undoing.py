@@ -313,11 +313,11 @@ async def test_a_broker_that_missed_tiering_going_off_and_on_copies_its_log_agai
     services = cluster.nodes[1].services
     log = services.logs.find("tiered", 0)
 
-    async def never_untiered(names, apply=services.partitions._apply_topics):
+    async def never_untiered(names, apply=services.partitions._apply_topics, **options):
         await eventually(
             lambda: cluster.nodes[1].view.topic("tiered").configs["remote.storage.enable"] == "true"
         )
-        await apply(names)
+        await apply(names, **options)
 
     services.partitions._apply_topics = never_untiered
     await cluster.json("aquifer topics alter tiered --set remote.storage.enable=false")
