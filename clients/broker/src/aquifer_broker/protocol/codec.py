@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from aquifer_client._kafka.shape import ArrayTooLongError, TooManyElementsError, Walk, request_walk
 from aquifer_core.bounds.bound import Bound
 from aquifer_core.bounds.requests import (
     COSTLY_REQUEST_ELEMENTS,
@@ -18,12 +19,6 @@ from kio.serial import entity_reader
 from kio.serial.errors import SerialError
 from kio.serial.readers import read_int16
 
-from aquifer_broker.protocol.request_shape import (
-    ArrayTooLongError,
-    TooManyElementsError,
-    Walk,
-    request_walk,
-)
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
 from aquifer_broker.protocol.writer import (
     Encoded,

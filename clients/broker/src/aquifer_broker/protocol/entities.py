@@ -8,11 +8,11 @@ what the version asked for does not have.
 import dataclasses
 import datetime
 import sys
-import types
 import typing
 import uuid
 from typing import Any, Final
 
+from aquifer_client._kafka.shape import without_none
 from aquifer_core.ids import KafkaUuid
 from kio.index import load_response_schema
 from kio.schema.index import api_key_map, schema_name_map
@@ -55,14 +55,6 @@ def blank_fields(entity_type: type[Any]) -> dict[str, Any]:
             else:
                 blank[field.name] = zeros.get(field.metadata.get("kafka_type", "struct"), 0)
     return blank
-
-
-def without_none(hint: Any) -> Any:
-    """`T` for the type hint `T | None`; any other hint unchanged."""
-    if isinstance(hint, types.UnionType) or typing.get_origin(hint) is typing.Union:
-        (inner,) = (part for part in typing.get_args(hint) if part is not type(None))
-        return inner
-    return hint
 
 
 def check_known(entity_type: type[Any], name: str) -> None:

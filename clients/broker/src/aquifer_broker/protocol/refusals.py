@@ -4,10 +4,11 @@ import functools
 import typing
 from typing import Any, Final
 
+from aquifer_client._kafka.shape import without_none
 from kio.index import load_response_schema
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.protocol.entities import Sparse, without_none
+from aquifer_broker.protocol.entities import Sparse
 from aquifer_broker.protocol.versions import ApiKey
 
 # Produce may expect no response, and librdkafka forgets the brokers that a Metadata response omits.

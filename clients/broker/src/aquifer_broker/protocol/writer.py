@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
+from aquifer_client._kafka.shape import without_none
 from aquifer_core.bounds.bound import Bound
 from aquifer_core.ids import KafkaUuid
 
@@ -19,7 +20,6 @@ from aquifer_broker.protocol.entities import (
     blank_fields,
     check_known,
     millis,
-    without_none,
 )
 
 _REFERENCE_FROM_BYTES: Final = 4096

@@ -11,6 +11,7 @@ import io
 import logging
 import os
 import ssl
+import struct
 import typing
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -24,6 +25,7 @@ from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import (
     ErrorReason,
     InvalidConfigurationError,
+    InvalidRequestError,
     UnauthenticatedError,
     UnavailableError,
 )
@@ -31,6 +33,7 @@ from aquifer_core.text.escaping import shortened
 from kio.index import load_request_schema, load_response_from_request
 from kio.schema.index import api_key_map
 from kio.serial import entity_reader, entity_writer
+from kio.serial.errors import SerialError
 
 from aquifer_client._kafka.brokers import (
     CLIENT_ID,
@@ -39,6 +42,7 @@ from aquifer_client._kafka.brokers import (
     UnsupportedError,
     address_text,
 )
+from aquifer_client._kafka.shape import readable_response
 
 # It would be printed for every connection, and only a user who set SASL_PLAINTEXT can get it.
 logging.getLogger("aiokafka.conn").addFilter(lambda record: "in the clear" not in str(record.msg))
@@ -110,7 +114,7 @@ class Connections(Generic[L]):
         """Sends a request. It has kio's name and fields, with mappings for nested entities.
 
         Raises:
-            UnavailableError: there was no response in time, or the identity provider is unavailable.
+            UnavailableError: there was no readable response in time, or the identity provider is unavailable.
             UnauthenticatedError: the login or the broker's certificate was refused.
             UnsupportedError: the broker is too old.
         """
@@ -138,11 +142,14 @@ class Connections(Generic[L]):
         async with asyncio.timeout(self._timeout_s):
             connection = await self._connection(address, token)
             try:
-                return await connection.send(request)
+                response = await connection.send(request)
             except (asyncio.CancelledError, *_CLOSED):
                 # Later responses would wait behind this one.
                 connection.close()
                 raise
+        if isinstance(response, UnavailableError):
+            raise response
+        return response
 
     def _is_open(self, address: Address) -> bool:
         return address in self._open and bool(self._open[address].connected())
@@ -237,6 +244,7 @@ class _Request:
         self.API_KEY = _API_KEYS[name]
         self._address = address
         self._name = name
+        self._title = name.title().replace("_", "")
         self._fields = fields
 
     def prepare(self, versions: Mapping[int, tuple[int, int]]) -> "_Request":
@@ -244,17 +252,26 @@ class _Request:
         usable = [version for version in _VERSIONS[self._name] if lowest <= version <= highest]
         if not usable:
             raise UnsupportedError(
-                f"broker at {address_text(self._address)} does not support"
-                f" {self._name.title().replace('_', '')}; upgrade it"
+                f"broker at {address_text(self._address)} does not support {self._title}; upgrade it"
             )
         self.API_VERSION = usable[0]
         self._schema = load_request_schema(self.API_KEY, self.API_VERSION)
-        read = entity_reader(load_response_from_request(self._schema))
-        # Unlike `read`, `getvalue` does not copy the response.
-        self.RESPONSE_TYPE = SimpleNamespace(
-            decode=lambda body: read(body.getvalue(), body.tell())[0]
-        )
+        self.RESPONSE_TYPE = SimpleNamespace(decode=self._decode)
         return self
+
+    def _decode(self, body: io.BytesIO) -> Any:
+        """Returns the response, or the error for one that cannot be read. aiokafka would take an exception for a closed connection."""
+        schema, position = load_response_from_request(self._schema), body.tell()
+        try:
+            # Unlike `read`, `getvalue` does not copy the response.
+            data = readable_response(schema, body.getvalue(), position)
+            return entity_reader(schema)(data, position)[0]
+        except (InvalidRequestError, LookupError, ValueError, struct.error, SerialError) as error:
+            return UnavailableError(
+                f"broker at {address_text(self._address)} sent a response to {self._title}"
+                f" that cannot be read ({shortened(str(error), 100)}); check for a proxy before it",
+                reason=ErrorReason.PEER_UNAVAILABLE,
+            )
 
     def build_request_header(self, correlation_id: int, client_id: str) -> Any:
         return api.RequestHeader_v2(self, correlation_id, client_id)

@@ -4,6 +4,7 @@ import struct
 from collections.abc import Iterable
 from typing import Any, Final
 
+from aquifer_client._kafka.shape import ArrayTooLongError, array_check
 from aquifer_core.bounds.coordination import CONVERTED_GROUP
 from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssignment
 from kio.schema.consumer_protocol_subscription.v0 import data as subscription_v0
@@ -25,7 +26,6 @@ from aquifer_broker.coordination.assigned.values import (
 from aquifer_broker.coordination.classic.group import Group
 from aquifer_broker.coordination.classic.values import JoinRequest, MemberIdentity
 from aquifer_broker.coordination.limits import check
-from aquifer_broker.protocol.request_shape import ArrayTooLongError, array_check
 from aquifer_broker.protocol.writer import message_bytes
 
 _VERSION_0: Final = bytes(2)

@@ -3,12 +3,11 @@
 import struct
 from collections.abc import Iterable
 
+from aquifer_client._kafka.shape import ArrayTooLongError, array_check
 from kio.schema.consumer_protocol_subscription.v0.data import ConsumerProtocolSubscription
 from kio.serial import entity_reader
 from kio.serial.errors import SerialError
 from kio.serial.readers import read_int16
-
-from aquifer_broker.protocol.request_shape import ArrayTooLongError, array_check
 
 _read_subscription = entity_reader(ConsumerProtocolSubscription)
 _check_subscription = array_check(ConsumerProtocolSubscription)

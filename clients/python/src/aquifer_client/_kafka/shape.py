@@ -1,20 +1,20 @@
-"""Checks the structure and size of a request before kio's native reader parses it.
+"""Checks the structure and size of a message before kio's native reader parses it.
 
 The reader preallocates arrays by their declared length, and a failed allocation aborts the process: a 40-byte
-request would suffice. It also rejects unknown tagged fields, which receivers must ignore (KIP-482).
+request would suffice. It also rejects unknown tagged fields, which receivers must ignore (KIP-482), and unknown error codes.
 """
 
 import dataclasses
 import functools
 import struct
+import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from aquifer_core.bounds.requests import REQUEST_ELEMENTS
 from aquifer_core.errors import InvalidRequestError
-
-from aquifer_broker.protocol.entities import without_none
+from kio.schema.errors import ErrorCode
 
 _Edit = tuple[int, int, bytes]
 """Start and end of some bytes, and their replacement."""
@@ -33,6 +33,8 @@ _FIXED_BYTES: Final[Mapping[str, int]] = {
     "timedelta_i64": 8,
     "datetime_i64": 8,
 }
+_ERROR_CODES: Final = frozenset(map(int, ErrorCode))
+_UNKNOWN_ERROR: Final = struct.pack(">h", ErrorCode.unknown_server_error)
 _INT16: Final = struct.Struct(">h").unpack_from
 _INT32: Final = struct.Struct(">i").unpack_from
 
@@ -55,7 +57,7 @@ class Walk:
     Attributes:
         elements: items of arrays, and tagged fields.
         data_bytes: in fields of the types records and bytes.
-        edits: remove the unknown tagged fields.
+        edits: remove the unknown tagged fields, and replace the unknown error codes.
     """
 
     __slots__ = ("_max_elements", "data_bytes", "edits", "elements")
@@ -113,6 +115,27 @@ def request_walk(schema: type[Any]) -> Callable[[memoryview, int], Walk]:
         return walk
 
     return walk_request
+
+
+def readable_response(schema: Any, body: bytes, position: int) -> bytes:
+    """Returns a response as the reader accepts it, with its fields still from `position` on. It raises as `request_walk`."""
+    walk, view = Walk(len(body)), memoryview(body)
+    if _response(schema)(view, position, walk) > len(body):
+        raise IndexError("the response ends too early")
+    return _edited(view, 0, len(body), walk.edits) if walk.edits else body
+
+
+def without_none(hint: Any) -> Any:
+    """`T` for the type hint `T | None`; any other hint unchanged."""
+    if isinstance(hint, types.UnionType) or typing.get_origin(hint) is typing.Union:
+        (inner,) = (part for part in typing.get_args(hint) if part is not type(None))
+        return inner
+    return hint
+
+
+@functools.cache
+def _response(schema: type[Any]) -> Skip:
+    return _entity(schema).skip
 
 
 def _entity(schema: type[Any]) -> _Shape:
@@ -196,6 +219,8 @@ def _scalar(kafka_type: str, flexible: bool) -> _Shape:
     fixed_bytes = _FIXED_BYTES.get(kafka_type)
     if fixed_bytes is not None:
         return _fixed(fixed_bytes)
+    if kafka_type == "error_code":
+        return _Shape(_skip_error_code, 2, None)
     if kafka_type == "string":
         return _Shape(_skip_compact_string, 1, None) if flexible else _Shape(_skip_string, 2, None)
     return _Shape(_skip_compact_bytes, 1, None) if flexible else _Shape(_skip_bytes, 4, None)
@@ -250,6 +275,12 @@ def _sequence(shapes: Sequence[_Shape]) -> _Shape:
         return position + run_bytes
 
     return _Shape(skip_all, sum(shape.min_bytes for shape in shapes), None)
+
+
+def _skip_error_code(buffer: memoryview, position: int, walk: Walk) -> int:
+    if _INT16(buffer, position)[0] not in _ERROR_CODES:
+        walk.edits.append((position, position + 2, _UNKNOWN_ERROR))
+    return position + 2
 
 
 def _skip_string(buffer: memoryview, position: int, _walk: Walk) -> int:
