@@ -85,7 +85,10 @@ services:
       AQUIFER_STORAGE_S3__ACCESS_KEY: ${AQUIFER_S3_ACCESS_KEY:-aquifer}
       AQUIFER_STORAGE_S3__SECRET_KEY: ${AQUIFER_S3_SECRET_KEY:-aquifer-local}
       AQUIFER_STORAGE_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
+      AQUIFER_STORAGE_ENCRYPTION__LOGIN_KEY_FILE: /var/lib/aquifer/keys/login.key
       AQUIFER_STORAGE_LOG__FORMAT: json
+    volumes:
+      - storage-keys:/var/lib/aquifer/keys
     ports:
       - "${AQUIFER_SERVICES_BIND:-${AQUIFER_BIND:-127.0.0.1}}:7100:7100"
     healthcheck:
@@ -415,4 +418,4 @@ services:
       jaeger:
         condition: service_healthy
 
-volumes: {postgres: {}, minio: {}, manager: {}, broker-1: {}, broker-2: {}, broker-3: {}, kafka: {}, replica-postgres: {}, prometheus: {}}
+volumes: {postgres: {}, minio: {}, storage-keys: {}, manager: {}, broker-1: {}, broker-2: {}, broker-3: {}, kafka: {}, replica-postgres: {}, prometheus: {}}

@@ -45,6 +45,10 @@ azure:
   # Its key and kind: account-key or sas-token.
   secretKey: account-key
 
+links:
+  # A Secret with `login.key`, 32 bytes in base64, which encrypts the logins of links. If empty, the chart generates one.
+  existingSecret: ""
+
 zones:
   # Values of the nodes' label topology.kubernetes.io/zone. Brokers run in these, with theirs as broker.rack.
   names: []

@@ -22,6 +22,7 @@ USER 10001:10001
 WORKDIR /var/lib/aquifer
 FROM runtime AS storage
 COPY --from=storage-build /venv /venv
+RUN mkdir keys
 ENV AQUIFER_STORAGE_GRPC__LISTEN=0.0.0.0:7100
 EXPOSE 7100
 HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7100"]

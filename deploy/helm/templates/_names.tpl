@@ -66,3 +66,8 @@ labels:
 {{- define "aquifer.credentialsSecret" -}}
 {{ .Values.security.existingSecret | default (include "aquifer.name" (list . "credentials")) }}
 {{- end }}
+
+{{/* The secret with the key for the logins of links. Takes $. */}}
+{{- define "aquifer.loginKeySecret" -}}
+{{ (.Values.links).existingSecret | default (include "aquifer.name" (list . "login-key")) }}
+{{- end }}

@@ -44,6 +44,7 @@ GRPC__TLS__CLIENT_CA_FILE: /etc/aquifer/tls/ca.crt
 
 {{- define "aquifer.settings.storage" -}}
 {{ include (print "aquifer.settings." (include "aquifer.store" .)) . }}
+ENCRYPTION__LOGIN_KEY_FILE: /etc/aquifer/login/login.key
 METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
 {{- end }}

@@ -37,3 +37,12 @@ data:
   access-key: {{ required "set s3.accessKey too" $s3.accessKey | b64enc | quote }}
   secret-key: {{ required "set s3.secretKey too" $s3.secretKey | b64enc | quote }}
 {{- end }}
+{{- if and $store (not (.Values.links).existingSecret) }}
+{{- $installed := (lookup "v1" "Secret" .Release.Namespace (include "aquifer.loginKeySecret" .)).data | default dict }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{- include "aquifer.metadata" (list . "login-key") | nindent 2 }}
+data:
+  login.key: {{ get $installed "login.key" | default (randBytes 32 | b64enc) | quote }}
+{{- end }}

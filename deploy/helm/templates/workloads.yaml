@@ -174,6 +174,9 @@ spec:
             {{- if $providerSecret }}
             - {name: oauth, mountPath: /etc/aquifer/oauth, readOnly: true}
             {{- end }}
+            {{- if eq $program "storage" }}
+            - {name: login-key, mountPath: /etc/aquifer/login, readOnly: true}
+            {{- end }}
             {{- if $gcsSecret }}
             - {name: gcs, mountPath: /etc/aquifer/gcs, readOnly: true}
             {{- end }}
@@ -199,6 +202,9 @@ spec:
         {{- end }}
         {{- with $providerSecret }}
         - {name: oauth, secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}}
+        {{- end }}
+        {{- if eq $program "storage" }}
+        - {name: login-key, secret: {secretName: {{ include "aquifer.loginKeySecret" $ | quote }}}}
         {{- end }}
         {{- with $gcsSecret }}
         - {name: gcs, secret: {secretName: {{ quote . }}, items: [{key: credentials.json, path: credentials.json}]}}

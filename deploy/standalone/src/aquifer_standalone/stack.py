@@ -484,6 +484,7 @@ class Stack:
         return {
             **(self._emulator.storage_environment() if self._emulator else self._s3_environment()),
             "AQUIFER_STORAGE_METADATA__ENDPOINTS": self.address("metadata"),
+            "AQUIFER_STORAGE_ENCRYPTION__LOGIN_KEY_FILE": str(self._root / "login.key"),
             **self.settings.storage,
         }
 

@@ -40,6 +40,7 @@ from aquifer_storage.adapters.disk_cache.cache import DiskCache
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.hedged_writes import HedgedWrites
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
+from aquifer_storage.adapters.keys.login_key import LoginKey
 from aquifer_storage.adapters.limits_file import LimitsFile
 from aquifer_storage.adapters.metadata_view import GrpcMetadataView
 from aquifer_storage.adapters.s3.bulk_reads import S3BulkReader
@@ -234,7 +235,7 @@ async def running_server(
             add_ClusterManifestServiceServicer_to_server,
             ClusterManifestServicer(manifests, takeover, mirrors),
         )
-        server.add(add_SecretServiceServicer_to_server, SecretServicer(ring))
+        server.add(add_SecretServiceServicer_to_server, _secrets(settings, ring))
         wal = WalFiles(
             objects,
             writer=writer,
@@ -270,6 +271,11 @@ async def running_server(
             ):
                 await stack.enter_async_context(loop)
         yield await stack.enter_async_context(server)
+
+
+def _secrets(settings: StorageSettings, ring: KeyRing | None) -> SecretServicer:
+    path = settings.encryption.login_key_file
+    return SecretServicer(LoginKey(path, ring) if path else ring)
 
 
 async def _key_ring_probe(ring: KeyRing | None) -> dict[str, Callable[[], Awaitable[None]]]:

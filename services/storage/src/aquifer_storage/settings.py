@@ -231,6 +231,8 @@ class EncryptionSettings(Group):
 
     key_ring_file: Path | None = None
     """JSON file that lists the key-encryption keys, reloaded on change. Enables encryption of new segments."""
+    login_key_file: Path | None = None
+    """File with a key that encrypts only the logins of links, where there is no key ring. It is created if it is missing and its folder is writable."""
 
 
 class MetadataLinkSettings(Group):

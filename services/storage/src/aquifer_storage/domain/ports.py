@@ -215,15 +215,8 @@ class StoredChunk:
     is_encrypted: bool = False
 
 
-class KeyRing(Protocol):
-    """Key-encryption keys; what a KMS provider implements.
-
-    Wrapped keys name the key that wrapped them. Calls may be made concurrently; each has its own
-    deadline.
-    """
-
-    async def active_key_id(self) -> str:
-        """Return the id of the key that wraps new data keys."""
+class KeyWrapper(Protocol):
+    """Wraps and unwraps data keys."""
 
     async def wrap(self, data_key: bytes) -> WrappedKey:
         """Wrap a data key with the active key.
@@ -240,6 +233,17 @@ class KeyRing(Protocol):
             PreconditionError: the key is missing or wrong (ENCRYPTION_KEY_UNAVAILABLE).
             UnavailableError: the provider does not respond.
         """
+
+
+class KeyRing(KeyWrapper, Protocol):
+    """Key-encryption keys; what a KMS provider implements.
+
+    Wrapped keys name the key that wrapped them. Calls may be made concurrently; each has its own
+    deadline.
+    """
+
+    async def active_key_id(self) -> str:
+        """Return the id of the key that wraps new data keys."""
 
     async def check(self) -> None:
         """Raise if new data keys cannot be wrapped."""

@@ -3,14 +3,14 @@
 from aquifer.storage.v1 import secret_service_pb2 as pb
 from aquifer.storage.v1.secret_service_pb2_grpc import SecretServiceServicer
 
-from aquifer_storage.domain.ports import KeyRing
+from aquifer_storage.domain.ports import KeyWrapper
 from aquifer_storage.domain.transform.sealed_secrets import seal, unseal
 
 
 class SecretServicer(SecretServiceServicer):
     """Serves `SecretService`."""
 
-    def __init__(self, ring: KeyRing | None) -> None:
+    def __init__(self, ring: KeyWrapper | None) -> None:
         self._ring = ring
 
     async def SealSecret(

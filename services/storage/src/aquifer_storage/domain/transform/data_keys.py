@@ -1,6 +1,7 @@
 """Data keys of segments: new ones for copies, unwrapped ones for reads."""
 
 import secrets
+from typing import TypeVar
 
 from aquifer_core._concurrency.loading_cache import LoadingCache
 from aquifer_core.errors import ErrorReason, PreconditionError
@@ -8,7 +9,7 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_storage.domain.options import StorageOptions
-from aquifer_storage.domain.ports import KeyRing
+from aquifer_storage.domain.ports import KeyRing, KeyWrapper
 from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
 from aquifer_storage.domain.transform.cipher import SegmentCipher
 from aquifer_storage.domain.transform.envelope import (
@@ -20,8 +21,10 @@ from aquifer_storage.domain.transform.envelope import (
 )
 from aquifer_storage.domain.transform.zstd_codec import NO_CODEC
 
+_Ring = TypeVar("_Ring", bound=KeyWrapper)
 
-def require_ring(ring: KeyRing | None, key: WrappedKey, what: str) -> KeyRing:
+
+def require_ring(ring: _Ring | None, key: WrappedKey, what: str) -> _Ring:
     """Return the ring that is needed to read `what`, or raise `PreconditionError` if there is none."""
     if ring is None:
         raise key_unavailable(

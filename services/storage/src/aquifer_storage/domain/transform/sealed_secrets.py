@@ -8,7 +8,7 @@ from aquifer_core.errors import InvalidRequestError
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from aquifer_storage.domain.ports import KeyRing
+from aquifer_storage.domain.ports import KeyWrapper
 from aquifer_storage.domain.transform.data_keys import require_ring
 from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey, key_unavailable
 
@@ -16,7 +16,7 @@ from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey
 _NONCE: Final = bytes(12)
 
 
-async def seal(ring: KeyRing | None, secret: bytes, purpose: str) -> tuple[bytes, str]:
+async def seal(ring: KeyWrapper | None, secret: bytes, purpose: str) -> tuple[bytes, str]:
     """Returns the sealed secret, and the id of the key that it needs.
 
     Raises:
@@ -25,8 +25,8 @@ async def seal(ring: KeyRing | None, secret: bytes, purpose: str) -> tuple[bytes
     if ring is None:
         raise key_unavailable(
             "",
-            "a login is stored only encrypted, and the storage service has no key ring;"
-            " set AQUIFER_STORAGE_ENCRYPTION__KEY_RING_FILE, which also encrypts new objects (docs/secure/encryption.md)",
+            "a login is stored only encrypted, and the storage service has no key;"
+            " set AQUIFER_STORAGE_ENCRYPTION__LOGIN_KEY_FILE, which encrypts nothing else (docs/secure/encryption.md)",
         )
     data_key = secrets.token_bytes(DATA_KEY_BYTES)
     key = await ring.wrap(data_key)
@@ -35,7 +35,7 @@ async def seal(ring: KeyRing | None, secret: bytes, purpose: str) -> tuple[bytes
     return json.dumps(fields).encode(), key.key_id
 
 
-async def unseal(ring: KeyRing | None, sealed: bytes, purpose: str) -> bytes:
+async def unseal(ring: KeyWrapper | None, sealed: bytes, purpose: str) -> bytes:
     """Inverts `seal`.
 
     Raises:

@@ -1,0 +1,65 @@
+"""A key for the logins of links, which encrypts no record."""
+
+import asyncio
+import base64
+import os
+import secrets
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from aquifer_core.text.redaction import quotable
+
+from aquifer_storage.adapters.keys.wrapping_keys import WrappingKey, parse_wrapping_key
+from aquifer_storage.domain.ports import KeyWrapper
+from aquifer_storage.domain.transform.data_keys import require_ring
+from aquifer_storage.domain.transform.envelope import DATA_KEY_BYTES, WrappedKey, key_unavailable
+
+KEY_ID: Final = "(login key)"
+
+
+class LoginKey:
+    """Implements `KeyWrapper` with one key file, which it reads on each use. A key ring, if there is one, wraps instead."""
+
+    def __init__(self, path: Path, ring: KeyWrapper | None) -> None:
+        self._path = path
+        self._ring = ring
+
+    async def wrap(self, data_key: bytes) -> WrappedKey:
+        if self._ring is not None:
+            return await self._ring.wrap(data_key)
+        key = await asyncio.to_thread(self._read, may_create=True)
+        return WrappedKey(key_id=KEY_ID, algorithm=key.algorithm, data=key.wrap(data_key))
+
+    async def unwrap(self, wrapped: WrappedKey) -> bytes:
+        """Raises `PreconditionError` if the key is missing, or is another one."""
+        if wrapped.key_id != KEY_ID:
+            return await require_ring(self._ring, wrapped, "the login").unwrap(wrapped)
+        key = await asyncio.to_thread(self._read, may_create=False)
+        if key.algorithm != wrapped.algorithm or (data_key := key.unwrap(wrapped.data)) is None:
+            raise key_unavailable(
+                KEY_ID, f"the login was encrypted with another key than {self._path} has"
+            )
+        return data_key
+
+    def _read(self, *, may_create: bool) -> WrappingKey:
+        shown = quotable(str(self._path))
+        try:
+            if may_create and not self._path.exists():
+                self._create()
+            return parse_wrapping_key(self._path.read_bytes(), f"the login key {shown}")
+        except OSError as error:
+            cause = f"the login key {shown} cannot be read or created: {error.strerror}"
+            raise key_unavailable(
+                KEY_ID, f"{cause}; check AQUIFER_STORAGE_ENCRYPTION__LOGIN_KEY_FILE"
+            ) from None
+
+    def _create(self) -> None:
+        """Of several workers that create the key at once, the first wins."""
+        with tempfile.NamedTemporaryFile(dir=self._path.parent) as file:
+            file.write(base64.b64encode(secrets.token_bytes(DATA_KEY_BYTES)) + b"\n")
+            file.flush()
+            os.fsync(file.fileno())
+            with suppress(FileExistsError):
+                os.link(file.name, self._path)
