@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from aquifer_core.cluster_metadata._links import LINK_FEATURE
+from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE, LINK_FEATURE
 from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.cluster_metadata.identity import USED_STORE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
@@ -444,6 +444,11 @@ class BrokerNode:
                 ),
                 # Its partitions have homes too.
                 *((READ_REPLICA_FEATURE, COORDINATED_FEATURE) if components.read_replica else ()),
+                *(
+                    (ENFORCED_ACLS_FEATURE,)
+                    if self.config.security.authorizes and not self.config.allow_everyone_if_no_acl
+                    else ()
+                ),
                 *((STATELESS_FEATURE,) if self.config.is_stateless else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),

@@ -2,7 +2,8 @@
 
 import re
 import zlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
+from enum import StrEnum
 from typing import Any, Final
 
 from aquifer_core.bounds.coordination import REGEX_EXPANSIONS, REGEX_PROGRAM
@@ -17,9 +18,11 @@ from aquifer_core.cluster_metadata.access import (
 )
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.text._patterns import compile_pattern
-from aquifer_core.text.escaping import shortened
+from aquifer_core.text.escaping import shell_arguments, shortened
 
 LINK_FEATURE: Final = "linked-topics"
+ENFORCED_ACLS_FEATURE: Final = "enforced-acls"
+"""The broker denies what no ACL allows."""
 GROUPS, ACLS, QUOTAS = SKIPPABLE = ("groups", "acls", "quotas")
 
 PLAIN_PROPERTIES: Final = frozenset(
@@ -36,7 +39,33 @@ STORAGE_CONFIGS: Final = (
 )
 """The prefixes of the topic configs that say where a cluster keeps replicas and segments. A link does not copy them."""
 
+WITHHELD: Final = "ACLs and quotas that would also affect the clients of other topics here, for"
+"""The start of a link's note."""
+OTHER_WAY: Final = (
+    "a source that a link cannot read moves with MirrorMaker 2 (docs/install/moving-from-kafka.md)"
+)
+
+_NO_LIMIT: Final = str(2**63 - 1)
+_NAMED: Final = 5
 _BRACKETED: Final = re.compile(r"\{[^{}]*\}|\[[^\[\]]*\]")
+
+
+class Check(StrEnum):
+    """The kinds of item on the checklist before a promotion."""
+
+    LINK = "link"
+    RECORDS = "records"
+    TRANSACTIONS = "transactions"
+    GROUPS = "groups"
+    MEMBERS = "members"
+    ACLS = "acls"
+    EVERYONE = "everyone"
+    CONFIGS = "configs"
+    RETENTION = "retention"
+
+
+ACCEPTABLE: Final = tuple(Check)[3:]
+"""The kinds that `--accept` takes. Only `--force` passes the others, because they can leave records behind."""
 
 
 class LinkPatterns:
@@ -110,12 +139,59 @@ def fence_of(topic: str) -> Acl:
     )
 
 
+def unfence_command(link: str, *, needs_login: bool) -> str:
+    """The command that lifts a link's fences, between backticks."""
+    options = "--command-config FILE" if needs_login else ""
+    return f"`aquifer link unfence {shell_arguments(link, options=options)}`"
+
+
 def part_of(acl: Acl, parts: int) -> int:
     """The number of the request that carries an ACL, if all of them take this many. A principal's ACLs change together."""
     return zlib.crc32(acl.principal.encode()) % max(1, parts)
+
+
+def acl_text(acl: Acl) -> str:
+    """Describes a valid ACL, as in `allow read on group * for User:billing`."""
+    words = [
+        Permission(acl.permission_type).name,
+        Operation(acl.operation).name,
+        "on",
+        ResourceType(acl.resource_type).name,
+    ]
+    name = shortened(acl.resource_name, 100) + WILDCARD * (acl.pattern_type == PatternType.PREFIXED)
+    return f"{' '.join(words).lower().replace('_', ' ')} {name} for {shortened(acl.principal, 100)}"
+
+
+def covers(acl: Acl, name: str) -> bool:
+    """Whether an ACL applies to a resource of its type with this name."""
+    if acl.pattern_type == PatternType.PREFIXED:
+        return name.startswith(acl.resource_name)
+    return acl.resource_name in (name, WILDCARD)
 
 
 def topic_of(acl: Acl) -> str | None:
     """The topic that an ACL names, if it applies to only one."""
     is_literal = (acl.resource_type, acl.pattern_type) == (ResourceType.TOPIC, PatternType.LITERAL)
     return acl.resource_name if is_literal and acl.resource_name != WILDCARD else None
+
+
+def named(what: str, names: Collection[str]) -> list[str]:
+    """Returns a note that lists the first few names, or none if there are no names."""
+    shown = ", ".join(shortened(name, 100) for name in sorted(names)[:_NAMED])
+    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
+    return [f"{what}: {shown}{more}"] if names else []
+
+
+def equivalent_configs(values: Mapping[str, str]) -> dict[str, str]:
+    """Returns the values that mean here what a source topic's effective configs mean there, for those that differ.
+
+    Before Kafka 4.0, one limit covers past and future timestamps unless theirs are set. Kafka takes any negative size for no limit.
+    """
+    found = {}
+    if (both := values.get("message.timestamp.difference.max.ms")) is not None:
+        for key in ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"):
+            if values.get(key, _NO_LIMIT) == _NO_LIMIT:
+                found[key] = both
+    if values.get("retention.bytes", "").startswith("-"):
+        found["retention.bytes"] = "-1"
+    return found

@@ -81,10 +81,12 @@ class FindingCode(StrEnum):
     REPLICA_EMPTY = "replica_empty", "warning", "No tiered topic of a read replica's source matches its pattern. Correct the pattern, or enable tiering."
     LINK_DOWN = "link_down", "error", "No manager runs a link, or it cannot follow its source. The finding has the cause. A warning once all its topics are promoted."
     LINK_BLOCKED = "link_blocked", "error", "A link cannot copy a topic, group offsets or ACLs, for example because its user lacks a right, or the source has lost records. The finding has the remedy."
-    LINK_EMPTY = "link_empty", "warning", "No topic that a link's user may describe matches its pattern. Correct the pattern, or grant the right."
+    LINK_EMPTY = "link_empty", "warning", "No topic or no group that a link's user may describe matches its pattern. Correct the pattern, or grant the right."
     LINK_BEHIND = "link_behind", "warning", "A linked topic is over five minutes behind its source. See `aquifer link status`."
     LINK_TOO_LATE = "link_too_late", "warning", "Records have expired at a link's source in the last day before they were copied. Raise the link's rate, or the source's retention."
-    SOURCE_WRITTEN = "source_written", "error", "The source has records that a promoted topic lacks. Move the producer, copy those records, and delete the link."
+    LINK_RESTARTED = "link_restarted", "warning", "A link had missed a tombstone, and has begun its copy of a compacted topic again. Raise the link's rate, or the topic's `delete.retention.ms` at the source."
+    SOURCE_FENCED = "source_fenced", "error", "An interrupted promotion may have left writes denied at the source. Repeat it, or run `aquifer link unfence`."
+    SOURCE_WRITTEN = "source_written", "error", "The source has records that a promoted topic lacks. Move the producer, copy those records, and delete the link with `--force`."
     # fmt: on
 
     def found(

@@ -35,6 +35,7 @@ class TopicConfig:
     remote_log_retention_bytes: int | None = None
     expiration_paused: bool = False
     rewrite: RewriteConfig | None = None
+    is_linked: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

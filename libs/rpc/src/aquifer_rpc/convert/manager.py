@@ -24,6 +24,7 @@ def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
         remote_log_retention_minutes=config.remote_log_retention_minutes,
         remote_log_retention_bytes=config.remote_log_retention_bytes,
         expiration_paused=config.expiration_paused,
+        is_linked=config.is_linked,
         rewrite=None if config.rewrite is None else common.RewriteConfig(**asdict(config.rewrite)),
     )
 
@@ -41,6 +42,7 @@ def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
         remote_log_retention_minutes=config.remote_log_retention_minutes if minutes else None,
         remote_log_retention_bytes=config.remote_log_retention_bytes if size_bytes else None,
         expiration_paused=config.expiration_paused,
+        is_linked=config.is_linked,
         rewrite=_rewrite_from_pb(config.rewrite) if config.HasField("rewrite") else None,
     )
 

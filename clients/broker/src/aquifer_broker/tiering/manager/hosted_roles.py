@@ -73,6 +73,7 @@ class HostedRoles:
             remote_log_retention_minutes=config.remote_log_retention_minutes,
             remote_log_retention_bytes=config.remote_log_retention_bytes,
             rewrite=_rewrite_config(config) if config.diskless_enable else None,
+            is_linked=config.is_linked,
         )
 
 

@@ -113,6 +113,7 @@ class TopicConfig(_message.Message):
     REMOTE_LOG_RETENTION_BYTES_FIELD_NUMBER: _builtins.int
     EXPIRATION_PAUSED_FIELD_NUMBER: _builtins.int
     REWRITE_FIELD_NUMBER: _builtins.int
+    IS_LINKED_FIELD_NUMBER: _builtins.int
     remote_storage_enable: _builtins.bool
     """`remote.storage.enable`: whether segments of the topic are tiered."""
     retention_ms: _builtins.int
@@ -131,6 +132,8 @@ class TopicConfig(_message.Message):
     """`remote.log.retention.bytes`: overrides `retention_bytes` for remote segments when present."""
     expiration_paused: _builtins.bool
     """`aquifer.expiration.paused`: expiration deletes nothing; a dry run still reports what it would delete."""
+    is_linked: _builtins.bool
+    """A link copies the topic, so its source decides what is retained."""
     @_builtins.property
     def rewrite(self) -> Global___RewriteConfig:
         """Present for a diskless topic."""
@@ -148,10 +151,11 @@ class TopicConfig(_message.Message):
         remote_log_retention_bytes: _builtins.int | None = ...,
         expiration_paused: _builtins.bool = ...,
         rewrite: Global___RewriteConfig | None = ...,
+        is_linked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes", "_remote_log_retention_minutes", b"_remote_log_retention_minutes", "remote_log_retention_bytes", b"remote_log_retention_bytes", "remote_log_retention_minutes", b"remote_log_retention_minutes", "rewrite", b"rewrite"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes", "_remote_log_retention_minutes", b"_remote_log_retention_minutes", "expiration_paused", b"expiration_paused", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "remote_log_copy_disable", b"remote_log_copy_disable", "remote_log_retention_bytes", b"remote_log_retention_bytes", "remote_log_retention_minutes", b"remote_log_retention_minutes", "remote_storage_enable", b"remote_storage_enable", "retention_bytes", b"retention_bytes", "retention_ms", b"retention_ms", "rewrite", b"rewrite"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes", "_remote_log_retention_minutes", b"_remote_log_retention_minutes", "expiration_paused", b"expiration_paused", "is_linked", b"is_linked", "local_retention_bytes", b"local_retention_bytes", "local_retention_ms", b"local_retention_ms", "remote_log_copy_disable", b"remote_log_copy_disable", "remote_log_retention_bytes", b"remote_log_retention_bytes", "remote_log_retention_minutes", b"remote_log_retention_minutes", "remote_storage_enable", b"remote_storage_enable", "retention_bytes", b"retention_bytes", "retention_ms", b"retention_ms", "rewrite", b"rewrite"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remote_log_retention_bytes: _TypeAlias = _typing.Literal["remote_log_retention_bytes"]  # noqa: Y015
     _WhichOneofArgType__remote_log_retention_bytes: _TypeAlias = _typing.Literal["_remote_log_retention_bytes", b"_remote_log_retention_bytes"]  # noqa: Y015

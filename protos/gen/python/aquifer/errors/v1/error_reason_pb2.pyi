@@ -110,6 +110,10 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     """The database has lost commits, or is not the one that the caller has used. Run `aquifer metadata rebuild`."""
     ERROR_REASON_CLUSTER_MISMATCH: _ErrorReason.ValueType  # 43
     """The caller serves another cluster than this service, or another database of it, as in a rehearsal. Correct the address."""
+    ERROR_REASON_LINK_NOT_FOUND: _ErrorReason.ValueType  # 44
+    """The link does not exist."""
+    ERROR_REASON_LINK_ALREADY_EXISTS: _ErrorReason.ValueType  # 45
+    """A link with this name has another definition."""
 
 class ErrorReason(_ErrorReason, metaclass=_ErrorReasonEnumTypeWrapper):
     """Value of `google.rpc.ErrorInfo.reason` (without the enum prefix) in the domain `aquifer`. Programs switch on it; the message
@@ -204,4 +208,8 @@ ERROR_REASON_DATABASE_OUTDATED: ErrorReason.ValueType  # 42
 """The database has lost commits, or is not the one that the caller has used. Run `aquifer metadata rebuild`."""
 ERROR_REASON_CLUSTER_MISMATCH: ErrorReason.ValueType  # 43
 """The caller serves another cluster than this service, or another database of it, as in a rehearsal. Correct the address."""
+ERROR_REASON_LINK_NOT_FOUND: ErrorReason.ValueType  # 44
+"""The link does not exist."""
+ERROR_REASON_LINK_ALREADY_EXISTS: ErrorReason.ValueType  # 45
+"""A link with this name has another definition."""
 Global___ErrorReason: _TypeAlias = ErrorReason  # noqa: Y015

@@ -59,6 +59,7 @@ class Link(_message.Message):
     KEY_ID_FIELD_NUMBER: _builtins.int
     EXCLUDED_TOPICS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
+    COPIES_SHARED_ACCESS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Has the form of a topic name."""
     source_cluster_id: _builtins.str
@@ -75,9 +76,11 @@ class Link(_message.Message):
     """An RE2 expression for the topics to leave out; empty for none."""
     groups: _builtins.str
     """An RE2 expression for the groups whose offsets are copied; empty for all."""
+    copies_shared_access: _builtins.bool
+    """Also copy the ACLs and quotas that affect the clients of other topics in this cluster."""
     @_builtins.property
     def bootstrap(self) -> _containers.RepeatedCompositeFieldContainer[Global___BrokerAddress]:
-        """Brokers of the source."""
+        """Brokers of the source. There are none if the link only serves to promote copies whose link was deleted."""
 
     @_builtins.property
     def skipped(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -101,10 +104,11 @@ class Link(_message.Message):
         key_id: _builtins.str = ...,
         excluded_topics: _builtins.str = ...,
         groups: _builtins.str = ...,
+        copies_shared_access: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_delay_ms", b"_delay_ms", "delay_ms", b"delay_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delay_ms", b"_delay_ms", "bootstrap", b"bootstrap", "delay_ms", b"delay_ms", "excluded_topics", b"excluded_topics", "groups", b"groups", "key_id", b"key_id", "max_bytes_per_second", b"max_bytes_per_second", "name", b"name", "properties", b"properties", "skipped", b"skipped", "source_cluster_id", b"source_cluster_id", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_delay_ms", b"_delay_ms", "bootstrap", b"bootstrap", "copies_shared_access", b"copies_shared_access", "delay_ms", b"delay_ms", "excluded_topics", b"excluded_topics", "groups", b"groups", "key_id", b"key_id", "max_bytes_per_second", b"max_bytes_per_second", "name", b"name", "properties", b"properties", "skipped", b"skipped", "source_cluster_id", b"source_cluster_id", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__delay_ms: _TypeAlias = _typing.Literal["delay_ms"]  # noqa: Y015
     _WhichOneofArgType__delay_ms: _TypeAlias = _typing.Literal["_delay_ms", b"_delay_ms"]  # noqa: Y015
@@ -149,6 +153,7 @@ class StoredLink(_message.Message):
     ACLS_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
     SEALED_PROPERTIES_FIELD_NUMBER: _builtins.int
+    FENCED_FIELD_NUMBER: _builtins.int
     sealed_properties: _builtins.bytes
     """As in `PutLinkRequest`."""
     @_builtins.property
@@ -167,6 +172,10 @@ class StoredLink(_message.Message):
     def quotas(self) -> _containers.RepeatedCompositeFieldContainer[_access_control_service_pb2.ClientQuota]:
         """The quotas that the link has added."""
 
+    @_builtins.property
+    def fenced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The topics that are not promoted, and whose writes a promotion may have denied at the source."""
+
     def __init__(
         self,
         *,
@@ -175,10 +184,11 @@ class StoredLink(_message.Message):
         acls: _abc.Iterable[_access_control_service_pb2.Acl] | None = ...,
         quotas: _abc.Iterable[_access_control_service_pb2.ClientQuota] | None = ...,
         sealed_properties: _builtins.bytes = ...,
+        fenced: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["link", b"link"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "link", b"link", "promoted", b"promoted", "quotas", b"quotas", "sealed_properties", b"sealed_properties"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acls", b"acls", "fenced", b"fenced", "link", b"link", "promoted", b"promoted", "quotas", b"quotas", "sealed_properties", b"sealed_properties"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -195,6 +205,7 @@ class PromotedTopic(_message.Message):
     SOURCE_TOPIC_ID_FIELD_NUMBER: _builtins.int
     COPIED_OFFSETS_FIELD_NUMBER: _builtins.int
     LOSSES_FIELD_NUMBER: _builtins.int
+    END_OFFSETS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name."""
     topic_id: _builtins.str
@@ -207,6 +218,10 @@ class PromotedTopic(_message.Message):
     def losses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What a forced promotion has left behind or overridden."""
 
+    @_builtins.property
+    def end_offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The end offset that was copied of each partition. Release 0.5.0 has recorded none."""
+
     def __init__(
         self,
         *,
@@ -215,10 +230,11 @@ class PromotedTopic(_message.Message):
         source_topic_id: _builtins.str = ...,
         copied_offsets: _builtins.int = ...,
         losses: _abc.Iterable[_builtins.str] | None = ...,
+        end_offsets: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_offsets", b"copied_offsets", "losses", b"losses", "name", b"name", "source_topic_id", b"source_topic_id", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied_offsets", b"copied_offsets", "end_offsets", b"end_offsets", "losses", b"losses", "name", b"name", "source_topic_id", b"source_topic_id", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -235,6 +251,7 @@ class LinkedTopic(_message.Message):
     SOURCE_TOPIC_ID_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     SEALED_FIELD_NUMBER: _builtins.int
+    LINK_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name."""
     topic_id: _builtins.str
@@ -245,6 +262,8 @@ class LinkedTopic(_message.Message):
     """Number of partitions."""
     sealed: _builtins.bool
     """It waits for `OpenLinkedTopics`."""
+    link: _builtins.str
+    """The name of its link."""
     def __init__(
         self,
         *,
@@ -253,10 +272,11 @@ class LinkedTopic(_message.Message):
         source_topic_id: _builtins.str = ...,
         partitions: _builtins.int = ...,
         sealed: _builtins.bool = ...,
+        link: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "partitions", b"partitions", "sealed", b"sealed", "source_topic_id", b"source_topic_id", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["link", b"link", "name", b"name", "partitions", b"partitions", "sealed", b"sealed", "source_topic_id", b"source_topic_id", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -277,6 +297,10 @@ class LinkReport(_message.Message):
     BLOCKERS_FIELD_NUMBER: _builtins.int
     OBSTACLES_FIELD_NUMBER: _builtins.int
     DELAY_MS_FIELD_NUMBER: _builtins.int
+    CHECKLIST_FIELD_NUMBER: _builtins.int
+    REVIEW_FIELD_NUMBER: _builtins.int
+    MATCHES_NO_GROUP_FIELD_NUMBER: _builtins.int
+    HAS_CHECKLIST_FIELD_NUMBER: _builtins.int
     problem: _builtins.str
     """Why the source cannot be followed; usually empty."""
     broker_bytes: _builtins.int
@@ -287,6 +311,10 @@ class LinkReport(_message.Message):
     """The promotion that `blockers` is about."""
     delay_ms: _builtins.int
     """The present time between two segments of a partition that has caught up."""
+    matches_no_group: _builtins.bool
+    """The source has groups, and none of them matches the link's pattern."""
+    has_checklist: _builtins.bool
+    """The manager is of a release that has a checklist."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicProgress]:
         """The linked and promoted topics, and those that cannot be linked."""
@@ -303,6 +331,14 @@ class LinkReport(_message.Message):
     def obstacles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Why group offsets, ACLs or quotas cannot be copied, each with its remedy. They hold up every promotion."""
 
+    @_builtins.property
+    def checklist(self) -> _containers.RepeatedCompositeFieldContainer[Global___ChecklistItem]:
+        """What would hold up a promotion of all topics that are being copied."""
+
+    @_builtins.property
+    def review(self) -> Global___Review:
+        """What the manager has found for `promotion_id`; absent until it has read everything anew."""
+
     def __init__(
         self,
         *,
@@ -315,14 +351,86 @@ class LinkReport(_message.Message):
         blockers: _abc.Iterable[_builtins.str] | None = ...,
         obstacles: _abc.Iterable[_builtins.str] | None = ...,
         delay_ms: _builtins.int = ...,
+        checklist: _abc.Iterable[Global___ChecklistItem] | None = ...,
+        review: Global___Review | None = ...,
+        matches_no_group: _builtins.bool = ...,
+        has_checklist: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["review", b"review"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockers", b"blockers", "broker_bytes", b"broker_bytes", "bucket_bytes", b"bucket_bytes", "delay_ms", b"delay_ms", "not_copied", b"not_copied", "obstacles", b"obstacles", "problem", b"problem", "promotion_id", b"promotion_id", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockers", b"blockers", "broker_bytes", b"broker_bytes", "bucket_bytes", b"bucket_bytes", "checklist", b"checklist", "delay_ms", b"delay_ms", "has_checklist", b"has_checklist", "matches_no_group", b"matches_no_group", "not_copied", b"not_copied", "obstacles", b"obstacles", "problem", b"problem", "promotion_id", b"promotion_id", "review", b"review", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LinkReport: _TypeAlias = LinkReport  # noqa: Y015
+
+@_typing.final
+class ChecklistItem(_message.Message):
+    """Something that holds up a promotion."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    REMEDY_FIELD_NUMBER: _builtins.int
+    IS_PASSING_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """`link`, `records`, `transactions`, `groups`, `members`, `acls`, `everyone`, `configs` or `retention`."""
+    text: _builtins.str
+    """What was found."""
+    remedy: _builtins.str
+    """What to do about it."""
+    is_passing: _builtins.bool
+    """It ends by itself."""
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        text: _builtins.str = ...,
+        remedy: _builtins.str = ...,
+        is_passing: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_passing", b"is_passing", "kind", b"kind", "remedy", b"remedy", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChecklistItem: _TypeAlias = ChecklistItem  # noqa: Y015
+
+@_typing.final
+class Review(_message.Message):
+    """The result of a look at the source that began after a promotion or a dry run was requested."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ITEMS_FIELD_NUMBER: _builtins.int
+    LEFT_BEHIND_FIELD_NUMBER: _builtins.int
+    IS_AFTER_PROMOTION_FIELD_NUMBER: _builtins.int
+    is_after_promotion: _builtins.bool
+    """All of its topics were promoted before that look."""
+    @_builtins.property
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___ChecklistItem]:
+        """The open items of its topics that are being copied, and why the source could not be read."""
+
+    @_builtins.property
+    def left_behind(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For each of its promoted topics that lacks records of the source, a clause with the partitions and offsets."""
+
+    def __init__(
+        self,
+        *,
+        items: _abc.Iterable[Global___ChecklistItem] | None = ...,
+        left_behind: _abc.Iterable[_builtins.str] | None = ...,
+        is_after_promotion: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_after_promotion", b"is_after_promotion", "items", b"items", "left_behind", b"left_behind"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Review: _TypeAlias = Review  # noqa: Y015
 
 @_typing.final
 class TopicProgress(_message.Message):
@@ -343,6 +451,8 @@ class TopicProgress(_message.Message):
     EXPIRED_MS_FIELD_NUMBER: _builtins.int
     HAS_DIVERGED_FIELD_NUMBER: _builtins.int
     RETAINED_OFFSETS_FIELD_NUMBER: _builtins.int
+    LEFT_BEHIND_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name."""
     topic_id: _builtins.str
@@ -356,7 +466,7 @@ class TopicProgress(_message.Message):
     seen_ms: _builtins.int
     """When the source last described all partitions; 0 if it never has."""
     complete_ms: _builtins.int
-    """The copy has every decided record that the source had at this time, or it was empty then; 0 if that is unknown."""
+    """The copy has every record that the source had at this time, or it was empty then; 0 if that is unknown."""
     problem: _builtins.str
     """Why copying has stopped, with the remedy."""
     blocker: _builtins.str
@@ -369,6 +479,10 @@ class TopicProgress(_message.Message):
     """The source was found to lack records of the copy, and has not shown them since."""
     retained_offsets: _builtins.int
     """The offsets between the starts and the ends of the source's logs."""
+    left_behind: _builtins.str
+    """The partitions and offsets that the source has and a promoted topic lacks, in a clause."""
+    restarts: _builtins.int
+    """How often the copy was begun again, because it had missed a tombstone."""
     def __init__(
         self,
         *,
@@ -385,10 +499,12 @@ class TopicProgress(_message.Message):
         expired_ms: _builtins.int = ...,
         has_diverged: _builtins.bool = ...,
         retained_offsets: _builtins.int = ...,
+        left_behind: _builtins.str = ...,
+        restarts: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "complete_ms", b"complete_ms", "copied_offsets", b"copied_offsets", "expired_ms", b"expired_ms", "expired_offsets", b"expired_offsets", "has_diverged", b"has_diverged", "lag", b"lag", "name", b"name", "problem", b"problem", "retained_offsets", b"retained_offsets", "seen_ms", b"seen_ms", "source_offsets", b"source_offsets", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "complete_ms", b"complete_ms", "copied_offsets", b"copied_offsets", "expired_ms", b"expired_ms", "expired_offsets", b"expired_offsets", "has_diverged", b"has_diverged", "lag", b"lag", "left_behind", b"left_behind", "name", b"name", "problem", b"problem", "restarts", b"restarts", "retained_offsets", b"retained_offsets", "seen_ms", b"seen_ms", "source_offsets", b"source_offsets", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -403,6 +519,8 @@ class Promotion(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
+    ACCEPTED_FIELD_NUMBER: _builtins.int
+    REVIEWED_TOPICS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Chosen by the caller, and the same in each repetition."""
     force: _builtins.bool
@@ -411,16 +529,26 @@ class Promotion(_message.Message):
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names."""
 
+    @_builtins.property
+    def accepted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The kinds of `ChecklistItem` that do not hold it up."""
+
+    @_builtins.property
+    def reviewed_topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """In place of `topics`: the names for a dry run, which catches up and checks, and seals nothing."""
+
     def __init__(
         self,
         *,
         id: _builtins.str = ...,
         topics: _abc.Iterable[_builtins.str] | None = ...,
         force: _builtins.bool = ...,
+        accepted: _abc.Iterable[_builtins.str] | None = ...,
+        reviewed_topics: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "id", b"id", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "force", b"force", "id", b"id", "reviewed_topics", b"reviewed_topics", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -462,15 +590,23 @@ class PutLinkRequest(_message.Message):
     REPLACE_FIELD_NUMBER: _builtins.int
     KEEP_PROPERTIES_FIELD_NUMBER: _builtins.int
     SEALED_PROPERTIES_FIELD_NUMBER: _builtins.int
+    EXPECTED_FIELD_NUMBER: _builtins.int
+    WITHOUT_SOURCE_FIELD_NUMBER: _builtins.int
     replace: _builtins.bool
     """The link exists, and this replaces its definition."""
     keep_properties: _builtins.bool
     """With `replace`, the stored properties stay."""
     sealed_properties: _builtins.bytes
     """The client security properties as JSON, sealed by `SecretService`, if one of them is a secret."""
+    without_source: _builtins.bool
+    """Creates a link without a source for the copies that have this link's name. Only `link.name` counts."""
     @_builtins.property
     def link(self) -> Global___Link:
         """The definition."""
+
+    @_builtins.property
+    def expected(self) -> Global___Link:
+        """With `replace`, the definition that the change is based on; absent to replace any."""
 
     def __init__(
         self,
@@ -479,10 +615,12 @@ class PutLinkRequest(_message.Message):
         replace: _builtins.bool = ...,
         keep_properties: _builtins.bool = ...,
         sealed_properties: _builtins.bytes = ...,
+        expected: Global___Link | None = ...,
+        without_source: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["link", b"link"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "link", b"link"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_properties", b"keep_properties", "link", b"link", "replace", b"replace", "sealed_properties", b"sealed_properties"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "keep_properties", b"keep_properties", "link", b"link", "replace", b"replace", "sealed_properties", b"sealed_properties", "without_source", b"without_source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -539,6 +677,8 @@ class ListLinksResponse(_message.Message):
     REPORT_FIELD_NUMBER: _builtins.int
     FINDINGS_FIELD_NUMBER: _builtins.int
     NOW_MS_FIELD_NUMBER: _builtins.int
+    FENCED_FIELD_NUMBER: _builtins.int
+    REQUESTED_FIELD_NUMBER: _builtins.int
     now_ms: _builtins.int
     """The database's time."""
     @_builtins.property
@@ -561,6 +701,14 @@ class ListLinksResponse(_message.Message):
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.Finding]:
         """What needs an operator."""
 
+    @_builtins.property
+    def fenced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in `StoredLink`."""
+
+    @_builtins.property
+    def requested(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The topics whose promotion is requested."""
+
     def __init__(
         self,
         *,
@@ -570,10 +718,12 @@ class ListLinksResponse(_message.Message):
         report: Global___LinkReport | None = ...,
         findings: _abc.Iterable[_health_pb2.Finding] | None = ...,
         now_ms: _builtins.int = ...,
+        fenced: _abc.Iterable[_builtins.str] | None = ...,
+        requested: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["link", b"link", "report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["findings", b"findings", "link", b"link", "now_ms", b"now_ms", "promoted", b"promoted", "report", b"report", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fenced", b"fenced", "findings", b"findings", "link", b"link", "now_ms", b"now_ms", "promoted", b"promoted", "report", b"report", "requested", b"requested", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -590,7 +740,7 @@ class DeleteLinkRequest(_message.Message):
     name: _builtins.str
     """The link."""
     force: _builtins.bool
-    """Also delete the topics that the source is not known to have."""
+    """Also delete the topics that the source is not known to have, and give up what is left at the source."""
     def __init__(
         self,
         *,
@@ -676,8 +826,12 @@ class PromoteLinkResponse(_message.Message):
     PROMOTED_FIELD_NUMBER: _builtins.int
     DONE_FIELD_NUMBER: _builtins.int
     BLOCKERS_FIELD_NUMBER: _builtins.int
+    REVIEW_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
     done: _builtins.bool
     """All of them are writable."""
+    lag: _builtins.int
+    """The offsets that the source has and the requested topics lack."""
     @_builtins.property
     def promoted(self) -> _containers.RepeatedCompositeFieldContainer[Global___PromotedTopic]:
         """The requested topics that are sealed or writable."""
@@ -686,20 +840,123 @@ class PromoteLinkResponse(_message.Message):
     def blockers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Otherwise, what the promotion waits for."""
 
+    @_builtins.property
+    def review(self) -> Global___Review:
+        """As in `LinkReport`, if that is about this promotion."""
+
     def __init__(
         self,
         *,
         promoted: _abc.Iterable[Global___PromotedTopic] | None = ...,
         done: _builtins.bool = ...,
         blockers: _abc.Iterable[_builtins.str] | None = ...,
+        review: Global___Review | None = ...,
+        lag: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["review", b"review"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockers", b"blockers", "done", b"done", "promoted", b"promoted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockers", b"blockers", "done", b"done", "lag", b"lag", "promoted", b"promoted", "review", b"review"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PromoteLinkResponse: _TypeAlias = PromoteLinkResponse  # noqa: Y015
+
+@_typing.final
+class RecordFencesRequest(_message.Message):
+    """A change of `StoredLink.fenced`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    ADDED_FIELD_NUMBER: _builtins.int
+    LIFTED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The link."""
+    @_builtins.property
+    def added(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The topics that are about to get a fence."""
+
+    @_builtins.property
+    def lifted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The topics that have none any more."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        added: _abc.Iterable[_builtins.str] | None = ...,
+        lifted: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "lifted", b"lifted", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordFencesRequest: _TypeAlias = RecordFencesRequest  # noqa: Y015
+
+@_typing.final
+class RecordFencesResponse(_message.Message):
+    """The change is stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordFencesResponse: _TypeAlias = RecordFencesResponse  # noqa: Y015
+
+@_typing.final
+class ListCopiedOffsetsRequest(_message.Message):
+    """Names a link."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The link."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListCopiedOffsetsRequest: _TypeAlias = ListCopiedOffsetsRequest  # noqa: Y015
+
+@_typing.final
+class ListCopiedOffsetsResponse(_message.Message):
+    """A page of offsets."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___CopiedOffset]:
+        """Only their groups, topic ids, partitions and offsets are set."""
+
+    def __init__(
+        self,
+        *,
+        offsets: _abc.Iterable[Global___CopiedOffset] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListCopiedOffsetsResponse: _TypeAlias = ListCopiedOffsetsResponse  # noqa: Y015
 
 @_typing.final
 class ClaimLinksRequest(_message.Message):
@@ -798,10 +1055,13 @@ class SyncLinkResponse(_message.Message):
     PROMOTION_FIELD_NUMBER: _builtins.int
     REPORT_FIELD_NUMBER: _builtins.int
     SEALED_PROPERTIES_FIELD_NUMBER: _builtins.int
+    ENFORCES_ACLS_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """The version of the cluster metadata. `link`, `sealed_properties` and the topics are set only if it differs from the request's."""
     sealed_properties: _builtins.bytes
     """As in `PutLinkRequest`."""
+    enforces_acls: _builtins.bool
+    """A broker of this cluster denies what no ACL allows. It is set along with `link`."""
     @_builtins.property
     def link(self) -> Global___Link:
         """The definition."""
@@ -832,10 +1092,11 @@ class SyncLinkResponse(_message.Message):
         promotion: Global___Promotion | None = ...,
         report: Global___LinkReport | None = ...,
         sealed_properties: _builtins.bytes = ...,
+        enforces_acls: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["link", b"link", "promotion", b"promotion", "report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["link", b"link", "promoted", b"promoted", "promotion", b"promotion", "report", b"report", "sealed_properties", b"sealed_properties", "topics", b"topics", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["enforces_acls", b"enforces_acls", "link", b"link", "promoted", b"promoted", "promotion", b"promotion", "report", b"report", "sealed_properties", b"sealed_properties", "topics", b"topics", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1059,7 +1320,7 @@ class CopiedOffset(_message.Message):
     partition: _builtins.int
     """The partition."""
     offset: _builtins.int
-    """The next offset to read."""
+    """The next offset to read; -1 if the source no longer has one."""
     leader_epoch: _builtins.int
     """The leader epoch of the record before it; -1 if unknown."""
     metadata: _builtins.str
@@ -1084,7 +1345,7 @@ Global___CopiedOffset: _TypeAlias = CopiedOffset  # noqa: Y015
 
 @_typing.final
 class CopyGroupOffsetsRequest(_message.Message):
-    """Offsets of linked or promoted topics."""
+    """Offsets of linked topics."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1230,6 +1491,10 @@ class CopyAccessResponse(_message.Message):
     REMOVED_ACLS_FIELD_NUMBER: _builtins.int
     QUOTAS_FIELD_NUMBER: _builtins.int
     WITHHELD_FIELD_NUMBER: _builtins.int
+    WITHHELD_ACLS_FIELD_NUMBER: _builtins.int
+    WITHHELD_ACL_COUNT_FIELD_NUMBER: _builtins.int
+    withheld_acl_count: _builtins.int
+    """The number of all such ACLs."""
     @_builtins.property
     def added_acls(self) -> _containers.RepeatedCompositeFieldContainer[_access_control_service_pb2.Acl]:
         """New ACLs."""
@@ -1246,6 +1511,10 @@ class CopyAccessResponse(_message.Message):
     def withheld(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What differs from the source for the sake of topics that the link does not copy, such as `topic orders`."""
 
+    @_builtins.property
+    def withheld_acls(self) -> _containers.RepeatedCompositeFieldContainer[_access_control_service_pb2.Acl]:
+        """The first 20 ACLs that the clients of the linked topics would lack for that reason."""
+
     def __init__(
         self,
         *,
@@ -1253,14 +1522,114 @@ class CopyAccessResponse(_message.Message):
         removed_acls: _abc.Iterable[_access_control_service_pb2.Acl] | None = ...,
         quotas: _abc.Iterable[_access_control_service_pb2.ClientQuota] | None = ...,
         withheld: _abc.Iterable[_builtins.str] | None = ...,
+        withheld_acls: _abc.Iterable[_access_control_service_pb2.Acl] | None = ...,
+        withheld_acl_count: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_acls", b"added_acls", "quotas", b"quotas", "removed_acls", b"removed_acls", "withheld", b"withheld"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_acls", b"added_acls", "quotas", b"quotas", "removed_acls", b"removed_acls", "withheld", b"withheld", "withheld_acl_count", b"withheld_acl_count", "withheld_acls", b"withheld_acls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CopyAccessResponse: _TypeAlias = CopyAccessResponse  # noqa: Y015
+
+@_typing.final
+class TopicRetention(_message.Message):
+    """A topic's retention."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    RETENTION_MS_FIELD_NUMBER: _builtins.int
+    RETENTION_BYTES_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Its id in this cluster."""
+    retention_ms: _builtins.int
+    """Its `retention.ms`; -1 for no limit."""
+    retention_bytes: _builtins.int
+    """Its `retention.bytes`; -1 for no limit."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        retention_ms: _builtins.int = ...,
+        retention_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["retention_bytes", b"retention_bytes", "retention_ms", b"retention_ms", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicRetention: _TypeAlias = TopicRetention  # noqa: Y015
+
+@_typing.final
+class CountExpiringOffsetsRequest(_message.Message):
+    """Topics that are being copied."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPICS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicRetention]:
+        """The topics."""
+
+    def __init__(
+        self,
+        *,
+        topics: _abc.Iterable[Global___TopicRetention] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CountExpiringOffsetsRequest: _TypeAlias = CountExpiringOffsetsRequest  # noqa: Y015
+
+@_typing.final
+class CountExpiringOffsetsResponse(_message.Message):
+    """What their retention would delete now."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class OffsetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    OFFSETS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def offsets(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The number of offsets by topic id, for the topics that have any."""
+
+    def __init__(
+        self,
+        *,
+        offsets: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offsets", b"offsets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CountExpiringOffsetsResponse: _TypeAlias = CountExpiringOffsetsResponse  # noqa: Y015
 
 @_typing.final
 class FinalTopic(_message.Message):

@@ -26,10 +26,10 @@ if _version_not_supported:
 
 
 class LinkServiceStub:
-    """Stores links and their topics. Operators use the first four RPCs, and the manager that runs a link uses the others.
+    """Stores links and their topics. Operators use the first six RPCs, and the manager that runs a link uses the sixth and the others.
 
     Errors of every RPC:
-    * `NOT_FOUND`: the named link does not exist.
+    * `NOT_FOUND` (LINK_NOT_FOUND): the named link does not exist.
     * `ABORTED` (CONCURRENT_UPDATE): the `run` of the request does not hold the link's lease.
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): retry as `RetryInfo` says.
     """
@@ -59,6 +59,16 @@ class LinkServiceStub:
                 '/aquifer.metadata.v1.LinkService/PromoteLink',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.PromoteLinkRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.PromoteLinkResponse.FromString,
+                _registered_method=True)
+        self.RecordFences = channel.unary_unary(
+                '/aquifer.metadata.v1.LinkService/RecordFences',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.RecordFencesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.RecordFencesResponse.FromString,
+                _registered_method=True)
+        self.ListCopiedOffsets = channel.unary_stream(
+                '/aquifer.metadata.v1.LinkService/ListCopiedOffsets',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ListCopiedOffsetsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ListCopiedOffsetsResponse.FromString,
                 _registered_method=True)
         self.ClaimLinks = channel.unary_unary(
                 '/aquifer.metadata.v1.LinkService/ClaimLinks',
@@ -90,6 +100,11 @@ class LinkServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CopyAccessRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CopyAccessResponse.FromString,
                 _registered_method=True)
+        self.CountExpiringOffsets = channel.unary_unary(
+                '/aquifer.metadata.v1.LinkService/CountExpiringOffsets',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CountExpiringOffsetsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CountExpiringOffsetsResponse.FromString,
+                _registered_method=True)
         self.SealLinkedTopics = channel.unary_unary(
                 '/aquifer.metadata.v1.LinkService/SealLinkedTopics',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.SealLinkedTopicsRequest.SerializeToString,
@@ -103,10 +118,10 @@ class LinkServiceStub:
 
 
 class LinkServiceServicer:
-    """Stores links and their topics. Operators use the first four RPCs, and the manager that runs a link uses the others.
+    """Stores links and their topics. Operators use the first six RPCs, and the manager that runs a link uses the sixth and the others.
 
     Errors of every RPC:
-    * `NOT_FOUND`: the named link does not exist.
+    * `NOT_FOUND` (LINK_NOT_FOUND): the named link does not exist.
     * `ABORTED` (CONCURRENT_UPDATE): the `run` of the request does not hold the link's lease.
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): retry as `RetryInfo` says.
     """
@@ -116,7 +131,8 @@ class LinkServiceServicer:
 
         Errors:
         * `INVALID_ARGUMENT`: the definition is invalid or names another source cluster than before, or this cluster cannot have links.
-        * `ALREADY_EXISTS`: the link is new, and one with its name has another definition.
+        * `ALREADY_EXISTS` (LINK_ALREADY_EXISTS): the link is new, and one with its name has another definition.
+        * `ABORTED` (CONCURRENT_UPDATE): the definition is no longer `expected`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -135,7 +151,8 @@ class LinkServiceServicer:
         """Deletes a link and the topics that it has not promoted. If it has promoted none, the ACLs and quotas that it has added go too.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way, or without `force` a topic may be the only copy of its records.
+        * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way. Without `force` also: a topic may be the only copy of its
+        records, the source may have records that a promoted topic lacks, or a fence may be left there.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -147,6 +164,24 @@ class LinkServiceServicer:
         Errors:
         * `INVALID_ARGUMENT`: a topic is not of this link.
         * `ABORTED` (CONCURRENT_UPDATE): another promotion is requested.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecordFences(self, request, context):
+        """Records that topics may have a fence at the source, or that it was lifted. Idempotent.
+
+        Errors: those of the service.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListCopiedOffsets(self, request, context):
+        """Lists the group offsets that the link has stored in the topics that it is copying, unless they were committed here since.
+
+        Errors: those of the service.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -191,7 +226,8 @@ class LinkServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CopyGroupOffsets(self, request, context):
-        """Stores the offsets of groups without members. One that was committed here, or whose topic is promoted, only moves forward. Idempotent.
+        """Stores or removes the offsets of groups without members, in topics that are being copied. One that was committed here only moves
+        forward. Idempotent.
 
         Errors:
         * `INVALID_ARGUMENT`: an id is malformed.
@@ -205,6 +241,16 @@ class LinkServiceServicer:
 
         Errors:
         * `INVALID_ARGUMENT`: one is invalid, or there are too many.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CountExpiringOffsets(self, request, context):
+        """Counts the offsets that retention would delete as soon as topics were promoted.
+
+        Errors:
+        * `INVALID_ARGUMENT`: an id is malformed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -253,6 +299,16 @@ def add_LinkServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.PromoteLinkRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.PromoteLinkResponse.SerializeToString,
             ),
+            'RecordFences': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordFences,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.RecordFencesRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.RecordFencesResponse.SerializeToString,
+            ),
+            'ListCopiedOffsets': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListCopiedOffsets,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ListCopiedOffsetsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ListCopiedOffsetsResponse.SerializeToString,
+            ),
             'ClaimLinks': grpc.unary_unary_rpc_method_handler(
                     servicer.ClaimLinks,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ClaimLinksRequest.FromString,
@@ -283,6 +339,11 @@ def add_LinkServiceServicer_to_server(servicer, server):
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CopyAccessRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CopyAccessResponse.SerializeToString,
             ),
+            'CountExpiringOffsets': grpc.unary_unary_rpc_method_handler(
+                    servicer.CountExpiringOffsets,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CountExpiringOffsetsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CountExpiringOffsetsResponse.SerializeToString,
+            ),
             'SealLinkedTopics': grpc.unary_unary_rpc_method_handler(
                     servicer.SealLinkedTopics,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.SealLinkedTopicsRequest.FromString,
@@ -302,10 +363,10 @@ def add_LinkServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LinkService:
-    """Stores links and their topics. Operators use the first four RPCs, and the manager that runs a link uses the others.
+    """Stores links and their topics. Operators use the first six RPCs, and the manager that runs a link uses the sixth and the others.
 
     Errors of every RPC:
-    * `NOT_FOUND`: the named link does not exist.
+    * `NOT_FOUND` (LINK_NOT_FOUND): the named link does not exist.
     * `ABORTED` (CONCURRENT_UPDATE): the `run` of the request does not hold the link's lease.
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): retry as `RetryInfo` says.
     """
@@ -408,6 +469,60 @@ class LinkService:
             '/aquifer.metadata.v1.LinkService/PromoteLink',
             aquifer_dot_metadata_dot_v1_dot_link__service__pb2.PromoteLinkRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_link__service__pb2.PromoteLinkResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordFences(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.LinkService/RecordFences',
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.RecordFencesRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.RecordFencesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListCopiedOffsets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.LinkService/ListCopiedOffsets',
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ListCopiedOffsetsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ListCopiedOffsetsResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -570,6 +685,33 @@ class LinkService:
             '/aquifer.metadata.v1.LinkService/CopyAccess',
             aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CopyAccessRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CopyAccessResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CountExpiringOffsets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.LinkService/CountExpiringOffsets',
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CountExpiringOffsetsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CountExpiringOffsetsResponse.FromString,
             options,
             channel_credentials,
             insecure,

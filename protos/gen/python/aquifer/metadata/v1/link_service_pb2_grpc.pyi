@@ -27,10 +27,10 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class LinkServiceStub:
-    """Stores links and their topics. Operators use the first four RPCs, and the manager that runs a link uses the others.
+    """Stores links and their topics. Operators use the first six RPCs, and the manager that runs a link uses the sixth and the others.
 
     Errors of every RPC:
-    * `NOT_FOUND`: the named link does not exist.
+    * `NOT_FOUND` (LINK_NOT_FOUND): the named link does not exist.
     * `ABORTED` (CONCURRENT_UPDATE): the `run` of the request does not hold the link's lease.
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): retry as `RetryInfo` says.
     """
@@ -44,7 +44,8 @@ class LinkServiceStub:
 
     Errors:
     * `INVALID_ARGUMENT`: the definition is invalid or names another source cluster than before, or this cluster cannot have links.
-    * `ALREADY_EXISTS`: the link is new, and one with its name has another definition.
+    * `ALREADY_EXISTS` (LINK_ALREADY_EXISTS): the link is new, and one with its name has another definition.
+    * `ABORTED` (CONCURRENT_UPDATE): the definition is no longer `expected`.
     """
     ListLinks: _grpc.UnaryStreamMultiCallable[_link_service_pb2.ListLinksRequest, _link_service_pb2.ListLinksResponse]
     """Lists links with their progress.
@@ -55,7 +56,8 @@ class LinkServiceStub:
     """Deletes a link and the topics that it has not promoted. If it has promoted none, the ACLs and quotas that it has added go too.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way, or without `force` a topic may be the only copy of its records.
+    * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way. Without `force` also: a topic may be the only copy of its
+      records, the source may have records that a promoted topic lacks, or a fence may be left there.
     """
     PromoteLink: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.PromoteLinkRequest, _link_service_pb2.PromoteLinkResponse]
     """Asks for a promotion, and says what it waits for. The request lapses unless it is repeated within 10 seconds.
@@ -63,6 +65,16 @@ class LinkServiceStub:
     Errors:
     * `INVALID_ARGUMENT`: a topic is not of this link.
     * `ABORTED` (CONCURRENT_UPDATE): another promotion is requested.
+    """
+    RecordFences: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.RecordFencesRequest, _link_service_pb2.RecordFencesResponse]
+    """Records that topics may have a fence at the source, or that it was lifted. Idempotent.
+
+    Errors: those of the service.
+    """
+    ListCopiedOffsets: _grpc.UnaryStreamMultiCallable[_link_service_pb2.ListCopiedOffsetsRequest, _link_service_pb2.ListCopiedOffsetsResponse]
+    """Lists the group offsets that the link has stored in the topics that it is copying, unless they were committed here since.
+
+    Errors: those of the service.
     """
     ClaimLinks: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.ClaimLinksRequest, _link_service_pb2.ClaimLinksResponse]
     """Renews a manager's leases, and gives it a link that has no manager.
@@ -87,7 +99,8 @@ class LinkServiceStub:
     * `ABORTED` (CONCURRENT_UPDATE): the topic is no longer being copied, or the segment does not continue the log or was rolled back.
     """
     CopyGroupOffsets: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.CopyGroupOffsetsRequest, _link_service_pb2.CopyGroupOffsetsResponse]
-    """Stores the offsets of groups without members. One that was committed here, or whose topic is promoted, only moves forward. Idempotent.
+    """Stores or removes the offsets of groups without members, in topics that are being copied. One that was committed here only moves
+    forward. Idempotent.
 
     Errors:
     * `INVALID_ARGUMENT`: an id is malformed.
@@ -97,6 +110,12 @@ class LinkServiceStub:
 
     Errors:
     * `INVALID_ARGUMENT`: one is invalid, or there are too many.
+    """
+    CountExpiringOffsets: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.CountExpiringOffsetsRequest, _link_service_pb2.CountExpiringOffsetsResponse]
+    """Counts the offsets that retention would delete as soon as topics were promoted.
+
+    Errors:
+    * `INVALID_ARGUMENT`: an id is malformed.
     """
     SealLinkedTopics: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.SealLinkedTopicsRequest, _link_service_pb2.SealLinkedTopicsResponse]
     """Ends the copying of topics for good, and starts their logs in the journal. They take no writes yet.
@@ -113,10 +132,10 @@ class LinkServiceStub:
 
 @_typing.type_check_only
 class LinkServiceAsyncStub(LinkServiceStub):
-    """Stores links and their topics. Operators use the first four RPCs, and the manager that runs a link uses the others.
+    """Stores links and their topics. Operators use the first six RPCs, and the manager that runs a link uses the sixth and the others.
 
     Errors of every RPC:
-    * `NOT_FOUND`: the named link does not exist.
+    * `NOT_FOUND` (LINK_NOT_FOUND): the named link does not exist.
     * `ABORTED` (CONCURRENT_UPDATE): the `run` of the request does not hold the link's lease.
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): retry as `RetryInfo` says.
     """
@@ -127,7 +146,8 @@ class LinkServiceAsyncStub(LinkServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT`: the definition is invalid or names another source cluster than before, or this cluster cannot have links.
-    * `ALREADY_EXISTS`: the link is new, and one with its name has another definition.
+    * `ALREADY_EXISTS` (LINK_ALREADY_EXISTS): the link is new, and one with its name has another definition.
+    * `ABORTED` (CONCURRENT_UPDATE): the definition is no longer `expected`.
     """
     ListLinks: _aio.UnaryStreamMultiCallable[_link_service_pb2.ListLinksRequest, _link_service_pb2.ListLinksResponse]  # type: ignore[assignment]
     """Lists links with their progress.
@@ -138,7 +158,8 @@ class LinkServiceAsyncStub(LinkServiceStub):
     """Deletes a link and the topics that it has not promoted. If it has promoted none, the ACLs and quotas that it has added go too.
 
     Errors:
-    * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way, or without `force` a topic may be the only copy of its records.
+    * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way. Without `force` also: a topic may be the only copy of its
+      records, the source may have records that a promoted topic lacks, or a fence may be left there.
     """
     PromoteLink: _aio.UnaryUnaryMultiCallable[_link_service_pb2.PromoteLinkRequest, _link_service_pb2.PromoteLinkResponse]  # type: ignore[assignment]
     """Asks for a promotion, and says what it waits for. The request lapses unless it is repeated within 10 seconds.
@@ -146,6 +167,16 @@ class LinkServiceAsyncStub(LinkServiceStub):
     Errors:
     * `INVALID_ARGUMENT`: a topic is not of this link.
     * `ABORTED` (CONCURRENT_UPDATE): another promotion is requested.
+    """
+    RecordFences: _aio.UnaryUnaryMultiCallable[_link_service_pb2.RecordFencesRequest, _link_service_pb2.RecordFencesResponse]  # type: ignore[assignment]
+    """Records that topics may have a fence at the source, or that it was lifted. Idempotent.
+
+    Errors: those of the service.
+    """
+    ListCopiedOffsets: _aio.UnaryStreamMultiCallable[_link_service_pb2.ListCopiedOffsetsRequest, _link_service_pb2.ListCopiedOffsetsResponse]  # type: ignore[assignment]
+    """Lists the group offsets that the link has stored in the topics that it is copying, unless they were committed here since.
+
+    Errors: those of the service.
     """
     ClaimLinks: _aio.UnaryUnaryMultiCallable[_link_service_pb2.ClaimLinksRequest, _link_service_pb2.ClaimLinksResponse]  # type: ignore[assignment]
     """Renews a manager's leases, and gives it a link that has no manager.
@@ -170,7 +201,8 @@ class LinkServiceAsyncStub(LinkServiceStub):
     * `ABORTED` (CONCURRENT_UPDATE): the topic is no longer being copied, or the segment does not continue the log or was rolled back.
     """
     CopyGroupOffsets: _aio.UnaryUnaryMultiCallable[_link_service_pb2.CopyGroupOffsetsRequest, _link_service_pb2.CopyGroupOffsetsResponse]  # type: ignore[assignment]
-    """Stores the offsets of groups without members. One that was committed here, or whose topic is promoted, only moves forward. Idempotent.
+    """Stores or removes the offsets of groups without members, in topics that are being copied. One that was committed here only moves
+    forward. Idempotent.
 
     Errors:
     * `INVALID_ARGUMENT`: an id is malformed.
@@ -180,6 +212,12 @@ class LinkServiceAsyncStub(LinkServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT`: one is invalid, or there are too many.
+    """
+    CountExpiringOffsets: _aio.UnaryUnaryMultiCallable[_link_service_pb2.CountExpiringOffsetsRequest, _link_service_pb2.CountExpiringOffsetsResponse]  # type: ignore[assignment]
+    """Counts the offsets that retention would delete as soon as topics were promoted.
+
+    Errors:
+    * `INVALID_ARGUMENT`: an id is malformed.
     """
     SealLinkedTopics: _aio.UnaryUnaryMultiCallable[_link_service_pb2.SealLinkedTopicsRequest, _link_service_pb2.SealLinkedTopicsResponse]  # type: ignore[assignment]
     """Ends the copying of topics for good, and starts their logs in the journal. They take no writes yet.
@@ -195,10 +233,10 @@ class LinkServiceAsyncStub(LinkServiceStub):
     """
 
 class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Stores links and their topics. Operators use the first four RPCs, and the manager that runs a link uses the others.
+    """Stores links and their topics. Operators use the first six RPCs, and the manager that runs a link uses the sixth and the others.
 
     Errors of every RPC:
-    * `NOT_FOUND`: the named link does not exist.
+    * `NOT_FOUND` (LINK_NOT_FOUND): the named link does not exist.
     * `ABORTED` (CONCURRENT_UPDATE): the `run` of the request does not hold the link's lease.
     * `UNAVAILABLE` (DATABASE_UNAVAILABLE, DATABASE_OUTDATED, NOT_READY): retry as `RetryInfo` says.
     """
@@ -213,7 +251,8 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT`: the definition is invalid or names another source cluster than before, or this cluster cannot have links.
-        * `ALREADY_EXISTS`: the link is new, and one with its name has another definition.
+        * `ALREADY_EXISTS` (LINK_ALREADY_EXISTS): the link is new, and one with its name has another definition.
+        * `ABORTED` (CONCURRENT_UPDATE): the definition is no longer `expected`.
         """
 
     @_abc_1.abstractmethod
@@ -236,7 +275,8 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
         """Deletes a link and the topics that it has not promoted. If it has promoted none, the ACLs and quotas that it has added go too.
 
         Errors:
-        * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way, or without `force` a topic may be the only copy of its records.
+        * `FAILED_PRECONDITION` (NOT_READY): a promotion is under way. Without `force` also: a topic may be the only copy of its
+          records, the source may have records that a promoted topic lacks, or a fence may be left there.
         """
 
     @_abc_1.abstractmethod
@@ -250,6 +290,28 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
         Errors:
         * `INVALID_ARGUMENT`: a topic is not of this link.
         * `ABORTED` (CONCURRENT_UPDATE): another promotion is requested.
+        """
+
+    @_abc_1.abstractmethod
+    def RecordFences(
+        self,
+        request: _link_service_pb2.RecordFencesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_link_service_pb2.RecordFencesResponse, _abc.Awaitable[_link_service_pb2.RecordFencesResponse]]:
+        """Records that topics may have a fence at the source, or that it was lifted. Idempotent.
+
+        Errors: those of the service.
+        """
+
+    @_abc_1.abstractmethod
+    def ListCopiedOffsets(
+        self,
+        request: _link_service_pb2.ListCopiedOffsetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_link_service_pb2.ListCopiedOffsetsResponse], _abc.AsyncIterator[_link_service_pb2.ListCopiedOffsetsResponse]]:
+        """Lists the group offsets that the link has stored in the topics that it is copying, unless they were committed here since.
+
+        Errors: those of the service.
         """
 
     @_abc_1.abstractmethod
@@ -304,7 +366,8 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _link_service_pb2.CopyGroupOffsetsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_link_service_pb2.CopyGroupOffsetsResponse, _abc.Awaitable[_link_service_pb2.CopyGroupOffsetsResponse]]:
-        """Stores the offsets of groups without members. One that was committed here, or whose topic is promoted, only moves forward. Idempotent.
+        """Stores or removes the offsets of groups without members, in topics that are being copied. One that was committed here only moves
+        forward. Idempotent.
 
         Errors:
         * `INVALID_ARGUMENT`: an id is malformed.
@@ -320,6 +383,18 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT`: one is invalid, or there are too many.
+        """
+
+    @_abc_1.abstractmethod
+    def CountExpiringOffsets(
+        self,
+        request: _link_service_pb2.CountExpiringOffsetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_link_service_pb2.CountExpiringOffsetsResponse, _abc.Awaitable[_link_service_pb2.CountExpiringOffsetsResponse]]:
+        """Counts the offsets that retention would delete as soon as topics were promoted.
+
+        Errors:
+        * `INVALID_ARGUMENT`: an id is malformed.
         """
 
     @_abc_1.abstractmethod

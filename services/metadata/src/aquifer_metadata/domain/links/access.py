@@ -19,12 +19,23 @@ class AccessScope:
 
     Attributes:
         withheld: What the planned changes leave different from the source, such as `topic orders`.
+        missing: The withheld ACLs that have no substitute for the link's topics.
     """
 
     def __init__(
-        self, *, copying: Iterable[str], promoted: Iterable[str], foreign: Iterable[str]
+        self,
+        *,
+        copying: Iterable[str],
+        promoted: Iterable[str],
+        foreign: Iterable[str],
+        copies_shared: bool = False,
     ) -> None:
-        """`copying` are the link's. `promoted` have moved from its source, and `foreign` do not come from there."""
+        """`copying` are the link's. `promoted` have moved from its source, and `foreign` do not come from there.
+
+        With `copies_shared`, the operator also wants the ACLs and quotas that are not about topics, whichever clients they affect.
+        """
+        self.missing: set[Acl] = set()
+        self._copies_shared = copies_shared
         self.withheld: set[str] = set()
         self._copying = sorted(copying)
         self._promoted = sorted(promoted)
@@ -43,6 +54,8 @@ class AccessScope:
                 kept.add(entry)
             else:
                 self.withheld.add(_resource(entry))
+                if entry.resource_type != ResourceType.TOPIC:
+                    self.missing.add(entry)
                 kept.update(
                     entry._replace(resource_name=name, pattern_type=PatternType.LITERAL.value)
                     for name in _covered(entry, self._copying)
@@ -63,7 +76,8 @@ class AccessScope:
             if wanted.get(key) == present.get(key):
                 continue
             name = key.user or key.client_id
-            if self._promoted or (self._others and not name and key not in own):
+            is_shared = self._promoted or (self._others and not name and key not in own)
+            if is_shared and not (self._copies_shared and key not in own):
                 self.withheld.add(f"quota of {name}" if name else "default quota")
             else:
                 changes[key] = wanted.get(key)
@@ -72,6 +86,8 @@ class AccessScope:
     def _reaches_others(self, entry: Acl) -> bool:
         if entry.resource_type == ResourceType.TOPIC:
             return any(_covered(entry, self._others))
+        if self._copies_shared:
+            return False
         if entry.resource_type == ResourceType.CLUSTER or _is_wildcard(entry):
             return bool(self._others)
         return bool(self._promoted) and entry.permission_type == Permission.DENY

@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata._links import named, unfence_command
 from aquifer_core.health.findings import Finding, FindingCode, Severity
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments, shortened
@@ -29,16 +30,22 @@ def promotion_state(
     status: pb.ListLinksResponse, promotion: pb.Promotion
 ) -> pb.PromoteLinkResponse:
     """Says how far a promotion has got."""
-    wanted = set(promotion.topics)
+    wanted = {*promotion.topics, *promotion.reviewed_topics}
     pending = [topic for topic in status.topics if topic.name in wanted]
     copying = {topic.name for topic in pending if not topic.sealed}
     promoted = [topic for topic in status.promoted if topic.name in wanted - copying]
     blockers: Sequence[str] = ()
+    is_current = status.report.promotion_id == promotion.id
     if len(promoted) < len(wanted) or pending:
-        is_current = status.report.promotion_id == promotion.id
         blockers = status.report.blockers if is_current else ()
         blockers = blockers or ["no manager has taken the promotion up; see `aquifer status`"]
-    return pb.PromoteLinkResponse(promoted=promoted, done=not blockers, blockers=blockers)
+    return pb.PromoteLinkResponse(
+        promoted=promoted,
+        done=not blockers,
+        blockers=blockers,
+        review=status.report.review if is_current and status.report.HasField("review") else None,
+        lag=sum(row.lag for row in status.report.topics if row.name in copying),
+    )
 
 
 def _of_link(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding]:
@@ -52,9 +59,7 @@ def _of_link(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding
     else:
         return
     if status.promoted and not status.topics:
-        remedy = (
-            f"if the source is gone for good, run `aquifer link delete {shell_arguments(name)}`"
-        )
+        remedy = f"if the source is gone for good, run `aquifer link delete {shell_arguments(name, options='--force')}`"
         yield replace(FindingCode.LINK_DOWN.found(name, cause, remedy), severity=Severity.WARNING)
     else:
         yield FindingCode.LINK_DOWN.found(name, cause, remedy)
@@ -65,6 +70,21 @@ def _of_reading(status: pb.ListLinksResponse) -> Iterator[Finding]:
     name, report = status.link.name, status.report
     for obstacle in report.obstacles if status.topics else ():
         yield FindingCode.LINK_BLOCKED.found(name, f"link {name} {obstacle}", "")
+    if report.matches_no_group and status.topics:
+        yield FindingCode.LINK_EMPTY.found(
+            name,
+            f"the pattern {shortened(status.link.groups, 100)!r} of link {name} matches no group of the source",
+            f"run `aquifer link alter {shell_arguments(name, options='--groups PATTERN')}`; separate names with |, as in 'billing|audit'",
+        )
+    if fenced := sorted(set(status.fenced) - set(status.requested)):
+        unfence = unfence_command(name, needs_login=bool(status.link.key_id))
+        [cause] = named(
+            f"an interrupted promotion of link {name} may have left writes denied at the source, for",
+            fenced,
+        )
+        yield FindingCode.SOURCE_FENCED.found(
+            name, cause, f"repeat the promotion, or run {unfence}"
+        )
     has_topic = status.topics or status.promoted or report.topics
     if status.HasField("report") and not (has_topic or report.problem):
         yield FindingCode.LINK_EMPTY.found(
@@ -85,8 +105,9 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
         if topic.topic_id in promoted and topic.lag:
             yield FindingCode.SOURCE_WRITTEN.found(
                 name,
-                f"the source of link {link.name} has {topic.lag:,} offsets of {name} that were not copied before its promotion",
-                f"move their producer here and copy those records yourself; `aquifer link delete {shell_arguments(link.name)}` ends this finding",
+                f"the source of link {link.name} has {topic.lag:,} offsets of {name} that were not copied before its promotion"
+                + f": {topic.left_behind}" * bool(topic.left_behind),
+                f"move their producer here and copy those records yourself; `aquifer link delete {shell_arguments(link.name, options='--force')}` ends this finding",
             )
         if topic.topic_id and topic.topic_id not in copying:
             continue
@@ -98,6 +119,12 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
         elif topic.lag and topic.complete_ms and behind_ms > _BEHIND_MS + delay_ms:
             cause = f"{name} lacks {topic.lag:,} offsets of its source, and has been behind for {as_duration(behind_ms)}"
             yield FindingCode.LINK_BEHIND.found(name, cause, see)
+        if topic.restarts and topic.lag:
+            yield FindingCode.LINK_RESTARTED.found(
+                name,
+                f"link {link.name} had missed a tombstone of {name}, and is copying it again; this is attempt {topic.restarts + 1}",
+                "raise the link's --rate, or the topic's delete.retention.ms at the source",
+            )
         if topic.expired_offsets and now_ms - topic.expired_ms < _EXPIRED_MS:
             yield FindingCode.LINK_TOO_LATE.found(
                 name,
@@ -107,8 +134,10 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
 
 
 def _orphan(topic: pb.LinkedTopic) -> Finding:
+    promote = shell_arguments(topic.link, topic.name, options="--force")
     return FindingCode.LINK_BLOCKED.found(
         topic.name,
         f"{topic.name} is a read-only copy whose link was deleted",
-        f"create the link again under its name, or run `aquifer topics delete {shell_arguments(topic.name)}`",
+        f"create the link again under its name, run `aquifer link promote {promote}` to keep the copy as it is,"
+        f" or run `aquifer topics delete {shell_arguments(topic.name)}`",
     )

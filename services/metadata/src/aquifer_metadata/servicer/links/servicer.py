@@ -19,10 +19,13 @@ from aquifer_rpc.convert import segment_update_from_pb, tip_from_pb, uuid_from_p
 from aquifer_rpc.convert.access import acl_from_pb, quota_key_from_pb
 from aquifer_rpc.convert.health import finding_to_pb
 
+from aquifer_metadata.domain.topic_names import check_topic_name
 from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
 from aquifer_metadata.servicer.links.findings import link_findings, promotion_state
 from aquifer_metadata.servicer.links.gauges import LinkGauges
 
+_OFFSETS_PER_MESSAGE: Final = 100
+"""They fit even with the longest group ids."""
 _MAX_EPOCH: Final = 1 << 30
 _MAX_DELAY_MS: Final = 24 * 3_600_000
 
@@ -33,8 +36,8 @@ class LinkStore(Protocol):
     async def create(self, new: pb.Link, sealed: bytes) -> None:
         """Stores a new link with its sealed properties."""
 
-    async def replace(self, new: pb.Link, sealed: bytes | None) -> None:
-        """Replaces a link's definition. If `sealed` is None, its properties stay."""
+    async def replace(self, new: pb.Link, sealed: bytes | None, expected: pb.Link | None) -> None:
+        """Replaces a link's definition, unless it has become another than `expected`. If `sealed` is None, its properties stay."""
 
     async def statuses(self, name: str) -> list[tuple[pb.ListLinksResponse, int]]:
         """Describes one link or all, without findings, each with the time of its last report."""
@@ -44,6 +47,17 @@ class LinkStore(Protocol):
 
     async def promote(self, name: str, promotion: pb.Promotion, *, withdraw: bool) -> None:
         """Records, renews or withdraws the request for a promotion."""
+
+    async def record_fences(
+        self, name: str, added: Collection[str], lifted: Collection[str]
+    ) -> None:
+        """Changes the list of the topics that may have a fence at the source."""
+
+    def copied_offsets(self, name: str) -> AsyncIterator[Sequence[pb.CopiedOffset]]:
+        """Yields pages of the group offsets that a link has stored."""
+
+    async def count_expiring(self, topics: Sequence[pb.TopicRetention]) -> dict[str, int]:
+        """Counts the offsets that retention would delete now, by topic id."""
 
     async def claim(self, owner: str) -> list[str]:
         """Renews and takes leases, and returns the names of the owner's links."""
@@ -102,10 +116,17 @@ class LinkServicer(LinkServiceServicer):
 
     async def PutLink(self, request: pb.PutLinkRequest, context: object) -> pb.PutLinkResponse:
         LINK_DEFINITION.check(request.ByteSize())
+        if request.without_source:
+            _check_name(request.link.name)
+            await self._store.create(pb.Link(name=request.link.name, skipped=SKIPPABLE), b"")
+            return pb.PutLinkResponse()
         _check_link(request.link)
         sealed = request.sealed_properties
         if request.replace:
-            await self._store.replace(request.link, None if request.keep_properties else sealed)
+            expected = request.expected if request.HasField("expected") else None
+            await self._store.replace(
+                request.link, None if request.keep_properties else sealed, expected
+            )
         else:
             await self._store.create(request.link, sealed)
         return pb.PutLinkResponse()
@@ -126,12 +147,44 @@ class LinkServicer(LinkServiceServicer):
         self, request: pb.PromoteLinkRequest, context: object
     ) -> pb.PromoteLinkResponse:
         promotion = request.promotion
-        if not (request.name and promotion.id and promotion.topics):
-            raise InvalidRequestError("a promotion needs a link, an id and a topic")
-        LINK_TOPICS.check(len(promotion.topics))
+        if not (request.name and promotion.id) or bool(promotion.topics) == bool(
+            promotion.reviewed_topics
+        ):
+            raise InvalidRequestError(
+                "a promotion needs a link, an id, and topics to promote or to review"
+            )
+        LINK_TOPICS.check(len(promotion.topics) + len(promotion.reviewed_topics))
         await self._store.promote(request.name, promotion, withdraw=request.withdraw)
         [(status, _)] = await self._store.statuses(request.name)
         return promotion_state(status, promotion)
+
+    async def RecordFences(
+        self, request: pb.RecordFencesRequest, context: object
+    ) -> pb.RecordFencesResponse:
+        LINK_TOPICS.check(len(request.added))
+        for name in request.added:
+            check_topic_name(name)
+        await self._store.record_fences(request.name, request.added, request.lifted)
+        return pb.RecordFencesResponse()
+
+    async def ListCopiedOffsets(
+        self, request: pb.ListCopiedOffsetsRequest, context: object
+    ) -> AsyncIterator[pb.ListCopiedOffsetsResponse]:
+        async for page in self._store.copied_offsets(request.name):
+            for start in range(0, len(page), _OFFSETS_PER_MESSAGE):
+                yield pb.ListCopiedOffsetsResponse(
+                    offsets=page[start : start + _OFFSETS_PER_MESSAGE]
+                )
+
+    async def CountExpiringOffsets(
+        self, request: pb.CountExpiringOffsetsRequest, context: object
+    ) -> pb.CountExpiringOffsetsResponse:
+        LINK_TOPICS.check(len(request.topics))
+        for topic in request.topics:
+            uuid_from_pb(topic.topic_id, "topic_id")
+        return pb.CountExpiringOffsetsResponse(
+            offsets=await self._store.count_expiring(request.topics)
+        )
 
     async def ClaimLinks(
         self, request: pb.ClaimLinksRequest, context: object

@@ -1,6 +1,7 @@
 """Stores the ACLs and quotas that a link copies."""
 
 from collections.abc import Callable, Collection, Mapping
+from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata._links import topic_of
@@ -19,6 +20,8 @@ from aquifer_metadata.adapters.postgres.cluster.access import (
 from aquifer_metadata.adapters.postgres.links import rows
 from aquifer_metadata.adapters.postgres.tables import acl, link, topic
 from aquifer_metadata.domain.links.access import AccessScope
+
+_NAMED_ACLS: Final = 20
 
 
 async def copy_access(
@@ -40,6 +43,7 @@ async def copy_access(
         copying=copying[stored.link.name],
         promoted={row.name for one in of_source for row in one.promoted} - copies,
         foreign=set(await connection.scalars(select(topic.c.name))) - copies,
+        copies_shared=stored.link.copies_shared_access,
     )
     return await _apply(connection, stored, scope, acls, quotas, is_covered=is_covered)
 
@@ -101,6 +105,8 @@ async def _apply(
         removed_acls=map(acl_to_pb, removed),
         quotas=(quota_to_pb(*change) for change in changed.items()),
         withheld=sorted(scope.withheld),
+        withheld_acls=map(acl_to_pb, sorted(scope.missing)[:_NAMED_ACLS]),
+        withheld_acl_count=len(scope.missing),
     )
 
 

@@ -1,37 +1,37 @@
 """Stores the group offsets that a link copies."""
 
 import uuid
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.groups import StoredGroup
 from aquifer_core.config._linked import LINKED
 from aquifer_core.ids import KafkaUuid
-from sqlalchemy import ARRAY, bindparam, select, text
+from sqlalchemy import ARRAY, bindparam, select, text, tuple_
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.client_text import ClientText
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
-from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_text_of, to_uuid
 from aquifer_metadata.adapters.postgres.tables import group_offset, group_state
 
 _COPIED: Final = -1
 """The commit time of an offset that a link has stored before the promotion. Such an offset follows the source backwards too."""
 _FIELDS: Final = ("group_id", "topic_id", "partition", "offset", "leader_epoch", "metadata")
-# An offset beyond the end of a promoted log would skip the records that are written here.
+# A topic has logs in the journal from its seal on, and the source then has no say in its offsets.
 _GIVEN: Final = f"""
 unnest({", ".join(f":{name}" for name in _FIELDS)}) n (group_id, topic_id, partition, "offset", leader_epoch, metadata)
-JOIN topic t USING (topic_id) JOIN topic_partition p ON (p.topic_id, p.partition) = (n.topic_id, n.partition) AND NOT EXISTS (
-  SELECT FROM coordinated_log l WHERE (l.topic_id, l.partition) = (n.topic_id, n.partition) AND l.end_offset < n."offset")
+JOIN topic t USING (topic_id) JOIN topic_partition p ON (p.topic_id, p.partition) = (n.topic_id, n.partition)
+  AND t.configs ? '{LINKED}' AND NOT EXISTS (SELECT FROM coordinated_log l WHERE l.topic_id = n.topic_id)
 """
 _ARRAYS: Final = [bindparam(name, type_=ARRAY(group_offset.c[name].type)) for name in _FIELDS]
 _DIFFERENT: Final = (
     text(f"""
 SELECT n.group_id, n.topic_id, bool_or(coalesce(o."offset" < n."offset" OR o.commit_timestamp_ms = {_COPIED}, true)) AS must_follow,
-  bool_or(o."offset" > n."offset" AND o.commit_timestamp_ms <> {_COPIED} AND t.configs ? '{LINKED}') AS is_ahead
+  bool_or(o."offset" > n."offset" AND o.commit_timestamp_ms <> {_COPIED}) AS is_ahead
 FROM {_GIVEN} LEFT JOIN group_offset o ON (o.group_id, o.topic, o.partition) = (n.group_id, t.name, n.partition)
-WHERE o."offset" IS DISTINCT FROM n."offset" GROUP BY 1, 2
+WHERE coalesce(o."offset", -1) <> n."offset" GROUP BY 1, 2
 """)
     .bindparams(*_ARRAYS)
     .columns(group_id=ClientText)
@@ -39,14 +39,18 @@ WHERE o."offset" IS DISTINCT FROM n."offset" GROUP BY 1, 2
 # The offsets' retention starts when a group coordinator sees them.
 _FOLLOW: Final = text(f"""
 INSERT INTO group_offset AS o (group_id, topic, partition, "offset", leader_epoch, metadata, commit_timestamp_ms, topic_id)
-SELECT n.group_id, t.name, n.partition, n."offset", n.leader_epoch, n.metadata,
-  CASE WHEN EXISTS (SELECT FROM coordinated_log l WHERE l.topic_id = n.topic_id) THEN {DATABASE_NOW_MS} ELSE {_COPIED} END, n.topic_id
+SELECT n.group_id, t.name, n.partition, n."offset", n.leader_epoch, n.metadata, {_COPIED}, n.topic_id
 FROM {_GIVEN} ORDER BY 1, 2, 3
 ON CONFLICT (group_id, topic, partition) DO UPDATE
 SET ("offset", leader_epoch, metadata, commit_timestamp_ms, topic_id, retention_ms, retained_from_ms)
   = (excluded."offset", excluded.leader_epoch, excluded.metadata, excluded.commit_timestamp_ms, excluded.topic_id, NULL, NULL)
 WHERE o."offset" < excluded."offset" OR o."offset" > excluded."offset" AND o.commit_timestamp_ms = {_COPIED}
 """).bindparams(*_ARRAYS)
+_REMOVE: Final = text(f"""
+DELETE FROM group_offset o USING {_GIVEN}
+WHERE (o.group_id, o.topic, o.partition, o.commit_timestamp_ms) = (n.group_id, t.name, n.partition, {_COPIED})
+""").bindparams(*_ARRAYS)
+_PAGE: Final = 1_000
 _ADOPT: Final = text(f"""
 UPDATE group_offset SET commit_timestamp_ms = {DATABASE_NOW_MS}
 WHERE topic = (SELECT name FROM topic WHERE topic_id = :topic_id) AND commit_timestamp_ms = {_COPIED}
@@ -56,17 +60,20 @@ WHERE topic = (SELECT name FROM topic WHERE topic_id = :topic_id) AND commit_tim
 async def copy_offsets(
     connection: AsyncConnection, offsets: Sequence[pb.CopiedOffset]
 ) -> pb.CopyGroupOffsetsResponse:
-    """Stores the offsets of groups without members, and names the groups that still differ.
+    """Stores or removes the offsets of groups without members, and names the groups that still differ.
 
-    An offset that was committed here, or whose topic is promoted, only moves forward.
+    An offset that was committed here only moves forward.
     """
     different = (await connection.execute(_DIFFERENT, _columns(offsets))).all()
     moving = {row.group_id for row in different if row.must_follow}
     states = await connection.execute(select(group_state).where(group_state.c.group_id.in_(moving)))
     active = {row.group_id for row in states if StoredGroup(row.version, row.document).is_in_use}
     moving -= active
-    if moved := [offset for offset in offsets if offset.group_id in moving]:
-        await connection.execute(_FOLLOW, _columns(moved))
+    moved = [row for row in offsets if row.group_id in moving]
+    if stored := [row for row in moved if row.offset >= 0]:
+        await connection.execute(_FOLLOW, _columns(stored))
+    if removed := [row for row in moved if row.offset < 0]:
+        await connection.execute(_REMOVE, _columns(removed))
     return pb.CopyGroupOffsetsResponse(
         active_groups=sorted(active),
         advanced_groups=sorted({row.group_id for row in different if row.is_ahead}),
@@ -76,6 +83,24 @@ async def copy_offsets(
             if row.must_follow and row.group_id in active
         },
     )
+
+
+async def copied_page(
+    connection: AsyncConnection, topics: Mapping[str, str], after: pb.CopiedOffset | None
+) -> list[pb.CopiedOffset]:
+    """Lists the next offsets that a link has stored in some topics, which are given as names by id."""
+    own, ids = group_offset.c, {name: topic_id for topic_id, name in topics.items()}
+    key = (own.group_id, own.topic, own.partition)
+    query = select(*key, own.offset).where(has_text_of(own.topic, ids))
+    if after is not None:
+        query = query.where(
+            tuple_(*key) > (after.group_id, topics[after.topic_id], after.partition)
+        )
+    query = query.where(own.commit_timestamp_ms == _COPIED).order_by(*key).limit(_PAGE)
+    return [
+        pb.CopiedOffset(group_id=group_id, topic_id=ids[name], partition=number, offset=offset)
+        for group_id, name, number, offset in await connection.execute(query)
+    ]
 
 
 async def adopt_offsets(connection: AsyncConnection, topic_id: uuid.UUID) -> None:

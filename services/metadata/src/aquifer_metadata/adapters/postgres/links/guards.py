@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import LINK_FEATURE
+from aquifer_core.cluster_metadata._links import LINK_FEATURE, unfence_command
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE, BrokerInfo
 from aquifer_core.config._linked import LINKED
@@ -59,9 +59,14 @@ async def check_may_link(connection: AsyncConnection) -> None:
 
 
 async def check_may_delete(
-    connection: AsyncConnection, name: str, topics: Sequence[pb.LinkedTopic], *, force: bool
+    connection: AsyncConnection,
+    stored: pb.StoredLink,
+    topics: Sequence[pb.LinkedTopic],
+    *,
+    force: bool,
 ) -> None:
-    """Raises `PreconditionError` while a link's topics are being promoted, or without `force` if one may be the only copy."""
+    """Raises `PreconditionError` while a link's topics are being promoted, or without `force` if either side may have the only copy of a record."""
+    name = stored.link.name
     see = f"see `aquifer link status {shell_arguments(name)}`"
     pending = await load_promotion(connection, name)
     requested = set(pending.topics if pending else ())
@@ -72,6 +77,8 @@ async def check_may_delete(
     if force:
         return
     report = pb.LinkReport.FromString(await connection.scalar(_FRESH_REPORT, {"name": name}) or b"")
+    if cause := _left_at_source(stored, report):
+        raise PreconditionError(cause, reason=ErrorReason.NOT_READY)
     at_source = {
         topic.topic_id
         for topic in report.topics
@@ -88,6 +95,21 @@ async def check_may_delete(
             f" To keep it, run `aquifer link promote {shell_arguments(name, only, options='--force')}`; to delete it, add --force",
             reason=ErrorReason.NOT_READY,
         )
+
+
+def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
+    """Says what nothing would report once the link is gone, with the remedy, or returns an empty text."""
+    link, watched = stored.link, {row.topic_id: row for row in report.topics}
+    if stored.fenced:
+        return f"writes to {stored.fenced[0]} may still be denied at the source; run {unfence_command(link.name, needs_login=bool(link.key_id))}, or add --force"
+    for promoted in stored.promoted if link.bootstrap else ():
+        row = watched.get(promoted.topic_id)
+        if row is not None and row.lag:
+            return f"only the source has {row.left_behind or f'{row.lag:,} offsets of {row.name}'}; copy those records yourself, and add --force"
+        if row is None or not row.seen_ms or report.problem:
+            cause = report.problem or "no manager has looked lately"
+            return f"the source may have records that {promoted.name} lacks, and cannot be read ({cause}); if it is gone for good, add --force"
+    return ""
 
 
 async def check_serves_links(connection: AsyncConnection, broker: BrokerInfo) -> None:

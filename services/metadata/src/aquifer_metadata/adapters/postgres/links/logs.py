@@ -15,7 +15,9 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.bounds import declare_starts
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import (
+    from_uuid,
     has_id_of,
     load_topics,
     to_uuid,
@@ -55,6 +57,34 @@ _REWIND_GROUPS: Final = text("""
 UPDATE group_offset g SET "offset" = l.end_offset, leader_epoch = -1 FROM coordinated_log l
 WHERE l.topic_id = :topic_id AND (g.topic, g.partition) = (:topic, l.partition) AND g."offset" > l.end_offset
 """)
+# Retention deletes the segments before the first one that is within both limits.
+_EXPIRING: Final = text(f"""
+SELECT topic_id, sum(greatest(0, kept - greatest(first, earliest_log_offset)))::bigint AS offsets FROM (
+  SELECT topic_id, partition, min(start_offset) AS first,
+    coalesce(min(start_offset) FILTER (WHERE is_young AND is_small), max(end_offset) + 1) AS kept
+  FROM (
+    SELECT topic_id, partition, start_offset, end_offset,
+      retention_ms < 0 OR max_timestamp_ms < 0 OR max_timestamp_ms >= {DATABASE_NOW_MS} - retention_ms AS is_young,
+      retention_bytes < 0 OR retention_bytes > sum(segment_size_bytes) OVER later - segment_size_bytes AS is_small
+    FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:ms AS bigint[]), CAST(:bytes AS bigint[])) t (topic_id, retention_ms, retention_bytes)
+    JOIN remote_log_segment USING (topic_id) WHERE state = {_FINISHED:d}
+    WINDOW later AS (PARTITION BY topic_id, partition ORDER BY start_offset DESC)) s
+  GROUP BY 1, 2) p
+JOIN remote_log_partition USING (topic_id, partition) GROUP BY 1
+""")
+
+
+async def count_expiring(
+    connection: AsyncConnection, topics: Sequence[pb.TopicRetention]
+) -> dict[str, int]:
+    """Counts the offsets that retention would delete now, by the id of each topic that has any."""
+    values = {
+        "topic_ids": [to_uuid(KafkaUuid.parse(one.topic_id)) for one in topics],
+        "ms": [one.retention_ms for one in topics],
+        "bytes": [one.retention_bytes for one in topics],
+    }
+    rows = await connection.execute(_EXPIRING, values)
+    return {str(from_uuid(row.topic_id)): row.offsets for row in rows if row.offsets}
 
 
 async def extend_log(
@@ -146,8 +176,10 @@ async def seal_topics(
     promoted = {
         entry.name: entry for entry in (*stored.promoted, *(final.topic for final in finals))
     }
-    kept = pb.StoredLink(promoted=promoted.values())
+    fenced = [name for name in stored.fenced if name not in promoted]
+    kept = pb.StoredLink(promoted=promoted.values(), fenced=fenced)
     stored.ClearField("promoted")
+    stored.ClearField("fenced")
     stored.MergeFrom(kept)
 
 

@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config._linked import LINKED, Linked, link_of
-from aquifer_core.errors import ConcurrentUpdateError, RemoteResourceNotFoundError
+from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 from google.protobuf import json_format
 from sqlalchemy import Boolean, ColumnElement, func, literal_column, select, text
@@ -40,6 +40,14 @@ class OwnTopic(NamedTuple):
     linked: Linked
 
 
+def no_such_link(name: str) -> RemoteResourceNotFoundError:
+    """Returns the error for a link that does not exist."""
+    return RemoteResourceNotFoundError(
+        f"link {shortened(name)!r} does not exist; see `aquifer link status`",
+        reason=ErrorReason.LINK_NOT_FOUND,
+    )
+
+
 async def load_link(connection: AsyncConnection, name: str) -> pb.StoredLink:
     """Reads a link. Raises `RemoteResourceNotFoundError` if there is none."""
     return await _load(connection, name, link.c.document)
@@ -55,9 +63,7 @@ async def _load(
 ) -> pb.StoredLink:
     query = select(column).where(link.c.name == name).select_from(link)
     if "\0" in name or (document := await connection.scalar(query)) is None:
-        raise RemoteResourceNotFoundError(
-            f"link {shortened(name)!r} does not exist; see `aquifer link status`"
-        )
+        raise no_such_link(name)
     return json_format.ParseDict(document, pb.StoredLink(), ignore_unknown_fields=True)
 
 
@@ -101,6 +107,7 @@ async def list_topics(
                     source_topic_id=linked.source_topic_id,
                     partitions=partitions,
                     sealed=linked.is_sealed,
+                    link=linked.link,
                 )
             )
     return found

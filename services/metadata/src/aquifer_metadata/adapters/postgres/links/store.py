@@ -1,13 +1,21 @@
 """The operations of `LinkService` on PostgreSQL. Its contract documents them."""
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from copy import deepcopy
+from functools import partial
 from typing import Final, TypeVar
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.bounds.services import LINK_TOPICS, LINKS
+from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.quotas import QuotaKey
-from aquifer_core.errors import AlreadyExistsError, ConcurrentUpdateError, InvalidRequestError
+from aquifer_core.errors import (
+    AlreadyExistsError,
+    ConcurrentUpdateError,
+    ErrorReason,
+    InvalidRequestError,
+)
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
@@ -40,6 +48,9 @@ T = TypeVar("T")
 _NAMED_ACLS: Final = 1_000
 """All of a link's ACLs might not fit a response."""
 _NOW_MS: Final = literal_column(DATABASE_NOW_MS, link_run.c.claimed_ms.type)
+_ENFORCES_ACLS: Final = text(
+    f"SELECT EXISTS (SELECT FROM broker WHERE '{ENFORCED_ACLS_FEATURE}' = ANY (features))"
+)
 _CLAIM: Final = text(f"""
 INSERT INTO link_run AS r (name, owner, claimed_ms, reported_ms)
 SELECT name, :owner, {DATABASE_NOW_MS}, {DATABASE_NOW_MS} FROM link ORDER BY name
@@ -77,9 +88,13 @@ class SqlLinkStore:
                 stored = await rows.load_link(connection, new.name)
                 if (stored.link, stored.sealed_properties) == (new, sealed):
                     return
-                raise AlreadyExistsError(
-                    f"link {new.name!r} exists; change it with `aquifer link alter {shell_arguments(new.name)}`"
-                )
+                if stored.link.bootstrap or stored.promoted:
+                    raise AlreadyExistsError(
+                        f"link {new.name!r} exists; change it with `aquifer link alter {shell_arguments(new.name)}`",
+                        reason=ErrorReason.LINK_ALREADY_EXISTS,
+                    )
+            elif not new.bootstrap and not await rows.list_topics(connection, new.name):
+                raise rows.no_such_link(new.name)
             await check_may_link(connection)
             if new.source_cluster_id == changes.cluster_id:
                 raise InvalidRequestError("--source leads to this cluster; name the one to copy")
@@ -93,7 +108,7 @@ class SqlLinkStore:
 
         await self._change(work)
 
-    async def replace(self, new: pb.Link, sealed: bytes | None) -> None:
+    async def replace(self, new: pb.Link, sealed: bytes | None, expected: pb.Link | None) -> None:
         async def work(changes: ClusterTransaction) -> None:
             stored = await rows.load_link(changes.connection, new.name)
             before = stored.link
@@ -102,12 +117,18 @@ class SqlLinkStore:
                     f"link {new.name!r} follows cluster {before.source_cluster_id}, not {new.source_cluster_id};"
                     " correct --source, or create another link"
                 )
+            is_outdated, earlier = expected not in (None, before), deepcopy(before)
             login = pb.Link(properties=before.properties, key_id=before.key_id)
             before.CopyFrom(new)
             if sealed is None:
                 before.MergeFrom(login)
             else:
                 stored.sealed_properties = sealed
+            # A repeated request finds its own result.
+            if is_outdated and before != earlier:
+                raise ConcurrentUpdateError(
+                    f"link {new.name!r} was changed meanwhile; repeat the command"
+                )
             await rows.save_link(changes.connection, stored)
             await changes.finish(force=True)
 
@@ -123,7 +144,10 @@ class SqlLinkStore:
             ]:
                 query = select(link_run).filter_by(name=stored.link.name)
                 run = (await connection.execute(query)).one_or_none()
+                pending = await rows.load_promotion(connection, stored.link.name)
                 status = pb.ListLinksResponse(
+                    fenced=stored.fenced,
+                    requested=pending.topics if pending else (),
                     link=stored.link,
                     topics=topics.pop(stored.link.name, ()),
                     promoted=stored.promoted,
@@ -146,7 +170,7 @@ class SqlLinkStore:
             stored = await rows.load_link(connection, name)
             topics = (await rows.list_topics(connection, name)).get(name, [])
             await _lock_run(connection, name)
-            await check_may_delete(connection, name, topics, force=force)
+            await check_may_delete(connection, stored, topics, force=force)
             topic_ids = [KafkaUuid.parse(topic.topic_id) for topic in topics]
             await self._topics.delete_within(changes, (), topic_ids)
             removed = await access.release_access(connection, stored, [one.name for one in topics])
@@ -164,7 +188,9 @@ class SqlLinkStore:
             stored = await rows.load_without_access(connection, name)
             topics = (await rows.list_topics(connection, name)).get(name, [])
             known = {topic.name for topic in topics} | {topic.name for topic in stored.promoted}
-            if not withdraw and (unknown := set(promotion.topics) - known):
+            if not withdraw and (
+                unknown := {*promotion.topics, *promotion.reviewed_topics} - known
+            ):
                 raise InvalidRequestError(
                     f"link {name!r} has no copy of {shortened(min(unknown))!r}; see `aquifer link status {shell_arguments(name)}`"
                 )
@@ -173,9 +199,10 @@ class SqlLinkStore:
             if pending is not None and pending.id != promotion.id:
                 if withdraw:
                     return
-                raise ConcurrentUpdateError(
-                    f"another promotion of link {name!r} is waiting; let it end, and repeat"
-                )
+                if pending.topics or not promotion.topics:  # A dry run gives way.
+                    raise ConcurrentUpdateError(
+                        f"another promotion of link {name!r} is waiting; let it end, and repeat"
+                    )
             request = None if withdraw else promotion.SerializeToString()
             await connection.execute(
                 update(link_run)
@@ -184,6 +211,36 @@ class SqlLinkStore:
             )
 
         await self._database.write(work)
+
+    async def record_fences(
+        self, name: str, added: Collection[str], lifted: Collection[str]
+    ) -> None:
+        async def work(changes: ClusterTransaction) -> None:
+            stored = await rows.load_link(changes.connection, name)
+            gone = {*lifted, *(topic.name for topic in stored.promoted)}
+            if (fenced := sorted({*stored.fenced, *added} - gone)) != list(stored.fenced):
+                LINK_TOPICS.check(len(fenced))
+                stored.fenced[:] = fenced
+                await rows.save_link(changes.connection, stored)
+                await changes.finish(force=True)
+
+        await self._change(work)
+
+    async def copied_offsets(self, name: str) -> AsyncIterator[Sequence[pb.CopiedOffset]]:
+        async def read_names(connection: AsyncConnection) -> dict[str, str]:
+            await rows.load_without_access(connection, name)
+            topics = (await rows.list_topics(connection, name)).get(name, [])
+            return {topic.topic_id: topic.name for topic in topics}
+
+        names, last = await self._database.read(read_names), None
+        while page := await self._database.read(
+            partial(clients.copied_page, topics=names, after=last)
+        ):
+            yield page
+            last = page[-1]
+
+    async def count_expiring(self, topics: Sequence[pb.TopicRetention]) -> dict[str, int]:
+        return await self._database.read(partial(logs.count_expiring, topics=topics))
 
     async def claim(self, owner: str) -> list[str]:
         if not await self._database.scalar(select(func.count()).select_from(link)):
@@ -212,6 +269,7 @@ class SqlLinkStore:
                 response.link.CopyFrom(stored.link)
                 response.sealed_properties = stored.sealed_properties
                 response.promoted.extend(stored.promoted)
+                response.enforces_acls = bool(await connection.scalar(_ENFORCES_ACLS))
                 response.topics.extend(
                     (await rows.list_topics(connection, run.name)).get(run.name, ())
                 )
@@ -281,7 +339,7 @@ class SqlLinkStore:
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> None:
             await _lock_run(changes.connection, run.name)
             pending = await rows.load_promotion(changes.connection, run.name)
-            if pending is None or pending.id != promotion_id:
+            if pending is None or pending.id != promotion_id or not pending.topics:
                 raise ConcurrentUpdateError("the promotion is no longer requested")
             await logs.seal_topics(changes, stored, topics)
             if missing := set(pending.topics) - {topic.name for topic in stored.promoted}:

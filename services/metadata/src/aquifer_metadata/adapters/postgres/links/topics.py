@@ -6,7 +6,7 @@ from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.topology import NewPartitions, NewTopic, PartitionInfo, TopicInfo
-from aquifer_core.config._linked import LINKED, Linked
+from aquifer_core.config._linked import LINKED, Linked, link_of
 from aquifer_core.config.declared import configs_to_store, with_factor, with_implied_mode
 from aquifer_core.errors import AlreadyExistsError, AquiferError
 from aquifer_core.ids import KafkaUuid
@@ -80,10 +80,11 @@ class TopicFollowing:
             if own is not None and own.linked.is_sealed:
                 return None
             if own is None or own.linked != linked:
-                raise AlreadyExistsError(
-                    f"this cluster has another topic {present.name!r}; delete it, or leave it out with"
-                    f" `aquifer link alter {shell_arguments(self._name, options='--topics PATTERN')}`"
-                )
+                alter = shell_arguments(self._name, options="--exclude PATTERN")
+                cause = f"this cluster has another topic {present.name!r}; delete it, or"
+                if (other := link_of(present.configs)) and other.link != self._name:
+                    cause = f"link {other.link!r} already copies {present.name!r};"
+                raise AlreadyExistsError(f"{cause} leave it out with `aquifer link alter {alter}`")
         elif source.name in self._promoted:
             return None
         before = present.configs if present else {}
