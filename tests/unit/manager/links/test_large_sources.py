@@ -7,7 +7,8 @@ import pytest
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata._links import LinkPatterns
 from aquifer_core.errors import ErrorReason
-from aquifer_manager.adapters.links import clients
+from aquifer_manager.adapters.links import access as of_access
+from aquifer_manager.adapters.links import groups as of_groups
 from aquifer_manager.adapters.links.reader import SourceReader
 from aquifer_manager.domain.links.pacing import automatic_delay_ms
 from aquifer_manager.domain.quota import ByteQuota
@@ -26,7 +27,10 @@ class LargeSource:
 
     async def ask(self, _address, request, groups=(), principal_filter=None, **_):
         if request == "list_groups":
-            listed = [Row(group_id=name, protocol_type="consumer") for name in self.topics]
+            listed = [
+                Row(group_id=name, protocol_type="consumer", group_state="Empty")
+                for name in self.topics
+            ]
             return Row(error_code=OK, groups=listed)
         if request == "offset_fetch":
             groups = [group for group in groups if group["group_id"] in self.topics]
@@ -64,27 +68,33 @@ def context(monkeypatch):
         is_access = isinstance(request, pb.CopyAccessRequest)
         return pb.CopyAccessResponse() if is_access else pb.CopyGroupOffsetsResponse()
 
-    monkeypatch.setattr(clients, "call_unary", call)
+    async def list_nothing(*_, **__):
+        yield pb.ListCopiedOffsetsResponse()
+
+    for module in (of_access, of_groups):
+        monkeypatch.setattr(module, "call_unary", call)
+    monkeypatch.setattr(of_groups, "call_stream", list_nothing)
     made = Row(
         sent=[],
         run=pb.LinkRun(name="old"),
         link=pb.Link(),
         patterns=LinkPatterns("t"),
         clock=ManualClock(),
-        service=Row(CopyAccess=None, CopyGroupOffsets=None),
+        service=Row(CopyAccess=None, CopyGroupOffsets=None, ListCopiedOffsets=None),
+        enforces_acls=False,
         broker_bytes=0,
     )
     return made
 
 
 async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promotion(context):
-    source, groups = LargeSource(), clients.GroupOffsets(context)
+    source, groups = LargeSource(), of_groups.GroupOffsets(context)
     source.topics = {f"g{number}": "other" for number in range(4_500)} | {"ours": "t"}
 
     async def copied(*, is_last=False):
         source.fetched, context.sent = [], []
-        await groups.read(source, context.patterns.has_topic, is_last=is_last)
-        await groups.store({"t": "id"}, {}, (), everything=False)
+        await groups.read(source, {"t": "id"}, is_last=is_last, everything=False)
+        await groups.store({"t": "id"}, (), everything=False)
         return [row.group_id for request in context.sent for row in request.offsets]
 
     assert await copied() == ["ours"]
@@ -101,7 +111,7 @@ async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promoti
 
 
 async def test_acls_fit_their_messages_and_one_change_sends_one_of_them(context):
-    source, access = LargeSource(), clients.Access(context)
+    source, access = LargeSource(), of_access.Access(context)
     source.principals = [f"User:{number:01000}" for number in range(5_000)]
     await access.copy(source, bool, anyway=False)
     assert sum(len(request.acls) for request in context.sent) == 5_000
@@ -126,16 +136,18 @@ async def test_many_readers_together_keep_the_quota_from_their_first_read(contex
         wakeups.append((clock.now + int(seconds * 1000) + 1, woken := asyncio.Event()))
         await woken.wait()
 
-    async def fetch(_partition, _offset, max_bytes):
+    async def fetch(_partition, _offset, max_bytes, **_):
         nonlocal read_bytes
         read_bytes += max_bytes
         assert read_bytes <= rate * (clock.monotonic_s() - began_s + 1.1)
         return bytes(max_bytes)
 
     async def read():
-        reader = SourceReader(context, Row(fetch=fetch), None, is_tiered=False)
+        reader = SourceReader(
+            context, Row(fetch=fetch), Row(partition=None, stable=1), Row(is_tiered=False)
+        )
         for _ in range(10):
-            await reader.read(0, 0)
+            await reader.read_once(0, 0, 1)
 
     clock.sleep, context.link.max_bytes_per_second = sleep, rate
     context.quota = ByteQuota(rate, reason=ErrorReason.COPY_QUOTA, clock=clock)

@@ -1,23 +1,24 @@
 """Keeps a link's topics in step with the source's, and watches the source of the promoted ones."""
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.bounds.services import LINK_TOPICS
+from aquifer_core.cluster_metadata._links import OTHER_WAY, named
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.text.escaping import shortened
 from aquifer_rpc.client.calls import call_unary
 
-from aquifer_manager.adapters.links.clients import named
-from aquifer_manager.adapters.links.partition import Failure
+from aquifer_manager.adapters.links.failure import Failure
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import Source, SourceLog, SourceTopic
 from aquifer_manager.adapters.links.topic import TopicCopy
+from aquifer_manager.domain.links.checklist import left_behind
 from aquifer_manager.domain.links.configs import LinkedConfigs
 
 logger = structlog.get_logger(__name__)
@@ -65,13 +66,9 @@ class Topics:
             name in self.copying or name in self.promoted or self._context.patterns.has_topic(name)
         )
 
-    def continuing(self, at_ms: int) -> dict[str, str]:
-        """The ids of the promoted topics, by name, whose source has had no further record up to a time."""
-        return {
-            name: watched.topic_id
-            for name, watched in self._watched.items()
-            if watched.seen_ms >= at_ms and watched.complete_ms >= at_ms
-        }
+    def watched(self, names: Collection[str]) -> list[pb.TopicProgress]:
+        """What was last seen at the source of the promoted topics among these."""
+        return [self._watched[name] for name in names if name in self._watched]
 
     def adopt(self, state: pb.SyncLinkResponse) -> None:
         """Takes the link's topics from the database."""
@@ -82,7 +79,9 @@ class Topics:
             if topic.sealed:
                 continue
             if known is None or known.topic_id != topic.topic_id:
+                restarts = known.restarts + 1 if known and known.is_outdated else 0
                 known = TopicCopy(self._context, topic, self._earlier.pop(topic.topic_id, None))
+                known.restarts += restarts
             known.grow(topic.partitions)
             self.copying[topic.name] = known
             self._refused.pop(topic.name, None)
@@ -167,12 +166,16 @@ class Topics:
         if lists_all:
             pause_s = sum(len(topic.partitions) for topic in found.values()) * _LISTING_S
             self._listing_due_s, self._listed_for = now_s + pause_s, patterns
-        watched = [] if only_hurried else [found[name] for name in self.promoted if name in found]
+        promoted = [name for name in self.promoted if not only_hurried or name in hurried]
+        watched = [found[name] for name in promoted if name in found]
         described = [*watched, *(copy.source for copy in copies if copy.source)]
         logs = await source.logs(partition for topic in described for partition in topic.partitions)
         for copy in copies:
             if copy.source is not None:
                 copy.observe(logs, at_ms)
+        for name in promoted:
+            if name not in found:  # It gets no further record, but those that it had stay missing.
+                self._watched[name].seen_ms = at_ms
         for topic in watched:
             listed = [logs[partition] for partition in topic.partitions]
             self._watch(topic, [log for log in listed if isinstance(log, SourceLog)], at_ms)
@@ -192,8 +195,9 @@ class Topics:
         ]
         room = _MAX_TEXTS
         for row in rows:
-            if (room := room - len(row.problem) - len(row.blocker)) < 0:
+            if (room := room - len(row.problem) - len(row.blocker) - len(row.left_behind)) < 0:
                 row.problem, row.blocker = shortened(row.problem, 50), shortened(row.blocker, 50)
+                row.left_behind = shortened(row.left_behind, 50)
         return rows
 
     def notes(self) -> list[str]:
@@ -239,6 +243,7 @@ class Topics:
         for topic in new:
             if not topic.topic_id:
                 cause = "the source gives it no id; raise the source's inter.broker.protocol.version to 3.1 or later"
+                cause += f"; {OTHER_WAY}"
                 self._refuse(topic.name, InvalidRequestError(cause))
             elif isinstance(read := configs.get(topic.name), LinkedConfigs):
                 wanted.append(_followed(topic, read))
@@ -301,7 +306,7 @@ class Topics:
         logger.warning("linked_topic_outdated", link=self._context.run.name, topic=name)
         return True
 
-    def _watch(self, topic: SourceTopic, logs: Collection[SourceLog], at_ms: int) -> None:
+    def _watch(self, topic: SourceTopic, logs: Sequence[SourceLog], at_ms: int) -> None:
         """Compares a promoted topic's source with what was copied. A producer can also create the topic there again."""
         if len(logs) < len(topic.partitions):
             return
@@ -310,9 +315,14 @@ class Topics:
         progress.topic_id, progress.seen_ms = promoted.topic_id, at_ms
         progress.copied_offsets = promoted.copied_offsets
         progress.source_offsets = sum(log.end for log in logs)
-        progress.lag = max(0, progress.source_offsets - (promoted.copied_offsets if is_same else 0))
-        if is_same and progress.source_offsets == promoted.copied_offsets and not promoted.losses:
-            progress.complete_ms = at_ms
+        if is_same and not promoted.end_offsets:
+            progress.lag = max(0, progress.source_offsets - promoted.copied_offsets)
+        else:
+            ends, offsets = (
+                promoted.end_offsets if is_same else (),
+                [range(log.start, log.end) for log in logs],
+            )
+            progress.lag, progress.left_behind = left_behind(topic.name, ends, offsets)
         self._watched[topic.name] = progress
 
 

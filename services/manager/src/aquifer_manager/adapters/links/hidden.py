@@ -5,9 +5,10 @@ from contextlib import suppress
 from typing import Any, Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata.access import CLUSTER_NAME, ResourceType
+from aquifer_core.cluster_metadata._links import covers
+from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Acl, ResourceType
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
-from aquifer_core.errors import InvalidRequestError
+from aquifer_core.errors import InvalidRequestError, PermissionDeniedError
 from aquifer_core.text._patterns import alternatives
 
 from aquifer_manager.adapters.links.parts import LinkContext
@@ -15,6 +16,7 @@ from aquifer_manager.adapters.links.source import Source
 
 _SAMPLE: Final = "aquifer-link-probe"
 """Completes the start of a pattern to a name that no ACL has."""
+_ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 _MAX_NAMES: Final = 1_000
 _ANY: Final = 1
 
@@ -97,6 +99,35 @@ async def hides_groups(source: Source, pattern: str) -> bool:
         )
         return bool(response.error_code.name == "cluster_authorization_failed")
     return False
+
+
+async def may_allow_everyone(source: Source, acls: Collection[Acl]) -> bool:
+    """Whether the source may let any client use a resource without an ACL.
+
+    Kafka shows that the config is set, but not its value. A refusal for a name without an ACL proves that it is false.
+    """
+    with suppress(PermissionDeniedError):  # The refusals below can still tell.
+        value = (await source.broker_config(_ALLOW_EVERYONE)).get(_ALLOW_EVERYONE, "false")
+        if value is not None:
+            return value.strip().lower() == "true"
+    guarded = {acl.resource_type for acl in acls if covers(acl, _SAMPLE)}
+    if ResourceType.TOPIC not in guarded:
+        topics = [{"name": _SAMPLE, "topic_id": None}]
+        response = await source.ask(
+            None,
+            "metadata",
+            topics=topics,
+            allow_auto_topic_creation=False,
+            include_topic_authorized_operations=False,
+        )
+        return all(
+            topic.error_code.name != "topic_authorization_failed" for topic in response.topics
+        )
+    if ResourceType.GROUP not in guarded:
+        groups = [{"group_id": _SAMPLE, "topics": ()}]
+        response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)
+        return not any(map(is_denied, response.groups))
+    return ResourceType.TRANSACTIONAL_ID not in guarded
 
 
 def is_denied(group: Any) -> bool:

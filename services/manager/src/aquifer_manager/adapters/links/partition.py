@@ -9,14 +9,7 @@ from typing import Final
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata.read_replica import SourceRange
-from aquifer_core.errors import (
-    AquiferError,
-    ConcurrentUpdateError,
-    DeadlineExceededError,
-    QuotaExceededError,
-    StaleLeaderEpochError,
-    UnavailableError,
-)
+from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_core.formats.batches.filler import MAX_FILLED
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.formats.log_dir.leader_epoch_checkpoint import parse_leader_epochs
@@ -30,10 +23,15 @@ from aquifer_core.text.escaping import shell_arguments
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert import segment_update_to_pb, tip_to_pb
 
-from aquifer_manager.adapters.links.parts import PATIENCE_S, LinkContext
-from aquifer_manager.adapters.links.reader import SourceReader
+from aquifer_manager.adapters.links.failure import Failure
+from aquifer_manager.adapters.links.parts import LinkContext
+from aquifer_manager.adapters.links.reader import SilentError, SourceReader
+from aquifer_manager.adapters.links.second_reading import compare_further
 from aquifer_manager.adapters.links.source import Source, SourceLog
+from aquifer_manager.domain.links.checklist import conflict_remedy
+from aquifer_manager.domain.links.completeness import Completeness
 from aquifer_manager.domain.links.configs import LinkedConfigs
+from aquifer_manager.domain.links.history import is_comparable, lost_offset
 from aquifer_manager.domain.links.next_segment import (
     CopyEnd,
     DivergedError,
@@ -41,6 +39,7 @@ from aquifer_manager.domain.links.next_segment import (
     may_be_same_batch,
 )
 from aquifer_manager.domain.links.pacing import segment_bytes
+from aquifer_manager.domain.links.tombstones import Comparison, may_have_missed
 from aquifer_manager.domain.ports import segment_attributes, segment_log_fields
 
 logger = structlog.get_logger(__name__)
@@ -48,38 +47,9 @@ logger = structlog.get_logger(__name__)
 SEGMENT_BYTES: Final = 32 << 20
 """With its last fetch, a segment takes the storage service one request, and its default budget has room for four."""
 
-_EMPTY_FETCHES: Final = 3
 _RETRY_S: Final = 5.0
-_FIRST_PASS_MS: Final = 60_000
-"""The time that a copy from the start may always take. With a tiny `delete.retention.ms`, none could end otherwise."""
-_PASSING: Final = (
-    UnavailableError,
-    DeadlineExceededError,
-    ConcurrentUpdateError,
-    QuotaExceededError,
-    StaleLeaderEpochError,
-)
-
-
-class Failure:
-    """The latest failure of something that is repeated."""
-
-    def __init__(self) -> None:
-        self.cause = ""
-        self._reported_s = math.inf
-
-    def note(self, error: Exception | None, now_s: float) -> None:
-        """Records the outcome of an attempt."""
-        if error is None:
-            self.cause, self._reported_s = "", math.inf
-        else:
-            self.cause = str(error) or type(error).__name__
-            due_s = now_s + (PATIENCE_S if isinstance(error, _PASSING) else 0)
-            self._reported_s = min(self._reported_s, due_s)
-
-    def lasting(self, now_s: float) -> str:
-        """The cause, unless it may still pass by itself."""
-        return self.cause if now_s >= self._reported_s else ""
+_COMPARISON_PAUSE: Final = 10
+"""After a second reading, the next one waits this many times as long, unless a promotion needs it."""
 
 
 class PartitionCopy:
@@ -88,10 +58,10 @@ class PartitionCopy:
     Attributes:
         extent: The copy's bounds; None until they are read.
         seen: The source's log; None until it is read.
-        complete_ms: See `TopicProgress`.
         is_busy: A step is running, or waits for a connection.
         is_held: A promotion wants no further segment.
-        is_outdated: The source may have removed a tombstone before it was copied.
+        is_doubtful: The source may have removed a tombstone before it was copied.
+        is_outdated: A second reading has shown that it did.
         has_diverged: The source was found to lack records of the copy, and has not shown them since.
     """
 
@@ -103,19 +73,26 @@ class PartitionCopy:
         self.extent: SourceRange | None = None
         self.seen: SourceLog | None = None
         self.seen_ms = 0
-        self.complete_ms = earlier.complete_ms
         self.has_diverged = earlier.has_diverged
         self.expired_offsets = 0
         self.listing: Final = Failure()
         self.copying: Final = Failure()
-        self.is_busy = self.is_held = self.is_outdated = False
+        self.is_busy = self.is_held = self.is_doubtful = self.is_outdated = False
         self._context = context
         self._end: CopyEnd | None = None
         self._checked_epoch: int | None = None
         self._first_start: int | None = None
-        self._is_first_pass = False
+        self._completeness = Completeness(earlier.complete_ms)
+        self._is_inherited = True
+        self._safe_ms = self._compared_ms = self._comparison_due_ms = 0
+        self._comparison: Comparison | None = None
         self._stepped_for: SourceLog | None = None
         self._stepped_s = self._copied_s = -math.inf
+
+    @property
+    def complete_ms(self) -> int:
+        """See `TopicProgress`. It stands still while the copy is doubtful, which passes the doubt on to the next manager."""
+        return self._completeness.complete_ms
 
     @property
     def lag(self) -> int:
@@ -131,7 +108,8 @@ class PartitionCopy:
         return (
             seen is not None
             and extent is not None
-            and not (self.copying.cause or self.is_outdated or self._is_unchecked(seen, extent))
+            and not (self.copying.cause or self._is_inherited or self.is_doubtful)
+            and not self._is_unchecked(seen, extent)
             and extent.start_offset >= seen.start
             and extent.end_offset >= seen.stable
         )
@@ -147,12 +125,23 @@ class PartitionCopy:
         """Whether the copy is known to end inside a transaction."""
         return self._end is not None and bool(self._end.transactions)
 
-    def observe(self, log: SourceLog | AquiferError, at_ms: int) -> None:
+    @property
+    def _step_bytes(self) -> int:
+        return segment_bytes(self._context.link.max_bytes_per_second, SEGMENT_BYTES)
+
+    def observe(
+        self, log: SourceLog | AquiferError, at_ms: int, configs: LinkedConfigs | None
+    ) -> None:
         """Takes what the source has said after a time."""
+        if self._is_inherited and configs is not None and self.extent is not None:
+            # Another manager may have read a compacted range after its last report.
+            has_records = self.extent.start_offset < self.extent.end_offset
+            self.is_doubtful, self._is_inherited = has_records and self._is_too_late(configs), False
         error = log if isinstance(log, AquiferError) else None
         self.listing.note(error, self._context.clock.monotonic_s())
         if isinstance(log, SourceLog):
             self.seen, self.seen_ms = log, at_ms
+            self._completeness.saw(log.end, at_ms)
             if self._first_start is None:
                 self._first_start = log.start
             self._note_progress()
@@ -163,19 +152,28 @@ class PartitionCopy:
             self._checked_epoch = None  # This manager has not written that end.
         self.extent = extent
         if not self.complete_ms and extent.start_offset == extent.end_offset:
-            self.complete_ms = self._context.clock.now_ms()
+            self._completeness.complete_ms = self._context.clock.now_ms()
 
-    def is_due(self, delay_s: float) -> bool:
-        """Whether to take a step now. `delay_s` is the shortest time between two segments."""
+    def is_due(self, delay_s: float, *, is_hurried: bool) -> bool:
+        """Whether to take a step now. `delay_s` is the shortest time between two segments, unless a promotion is waiting."""
+        if is_hurried:
+            delay_s = self._comparison_due_ms = 0
         seen, extent, now_s = self.seen, self.extent, self._context.clock.monotonic_s()
         if seen is None or extent is None or seen is self._stepped_for or self.has_all:
             return False
-        if self.is_busy or self.is_held or (self.is_outdated and self.is_confirmed):
+        if (
+            self.is_busy
+            or self.is_held
+            or self._is_inherited
+            or (self.is_outdated and self.is_confirmed)
+        ):
             return False
         if self.copying.cause:
             return now_s - self._stepped_s >= min(delay_s, _RETRY_S)
         has_moved = seen.start > extent.start_offset or self._is_unchecked(seen, extent)
-        return has_moved or now_s - self._copied_s >= delay_s
+        is_comparing = self._comparison is not None or extent.end_offset >= seen.stable
+        has_more = extent.end_offset < seen.stable and now_s - self._copied_s >= delay_s
+        return has_moved or has_more or (is_comparing and self._must_compare())
 
     async def step(self, source: Source, configs: LinkedConfigs) -> bool:
         """Follows the source's log start, and copies at most one segment. Returns whether another is due at once."""
@@ -183,7 +181,7 @@ class PartitionCopy:
         assert seen is not None
         self._stepped_for, self._stepped_s = seen, clock.monotonic_s()
         try:
-            has_more = not self.is_held and await self._step(source, seen, self.seen_ms, configs)
+            has_more = not self.is_held and await self._step(source, seen, configs)
         except (AquiferError, OSError) as error:
             cause: Exception = error
             if isinstance(error, DivergedError):
@@ -237,12 +235,17 @@ class PartitionCopy:
         return is_doubtful or (has_records and is_other_leader)
 
     def _note_progress(self) -> None:
-        if self.has_all:
-            self.complete_ms, self._is_first_pass = self.seen_ms, False
+        if self.extent and self.is_confirmed and not (self._is_inherited or self.is_doubtful):
+            self._completeness.reached(self.extent.end_offset)
 
-    async def _step(
-        self, source: Source, seen: SourceLog, seen_ms: int, configs: LinkedConfigs
-    ) -> bool:
+    def _must_compare(self) -> bool:
+        return self.is_doubtful and self._context.clock.now_ms() >= self._comparison_due_ms
+
+    def _is_too_late(self, configs: LinkedConfigs) -> bool:
+        safe_ms = max(self._safe_ms, self.complete_ms)
+        return may_have_missed(configs.tombstone_ms, safe_ms, self._context.clock.now_ms())
+
+    async def _step(self, source: Source, seen: SourceLog, configs: LinkedConfigs) -> bool:
         context = self._context
         self.adopt(extent := (await context.ranges.of([self.where]))[self.where])
         if self._is_unchecked(seen, extent):
@@ -255,23 +258,65 @@ class PartitionCopy:
             return False
         if seen.start > extent.start_offset:
             extent = await self._raise_start(seen.start, extent, configs)
-        if extent.end_offset >= seen.stable:
-            return False
+        reader = SourceReader(context, source, seen, configs)
+        if self._comparison is not None or extent.end_offset >= seen.stable:
+            return self._must_compare() and await self._compare(reader, seen, extent)
+        return await self._copy(source, reader, seen, configs, extent)
+
+    async def _copy(
+        self,
+        source: Source,
+        reader: SourceReader,
+        seen: SourceLog,
+        configs: LinkedConfigs,
+        extent: SourceRange,
+    ) -> bool:
+        """Copies the next segment. Returns whether there is more to do."""
+        context = self._context
         if extent.start_offset == extent.end_offset:
-            self.complete_ms, self._is_first_pass = context.clock.now_ms(), True
+            self._safe_ms, self.is_doubtful = context.clock.now_ms(), False
         if self._end is None or self._end.offset != extent.end_offset:
             self._end = None
             self._end = await self._stored_end(extent)
         with context.parts.scratch() as file:
             segment = NextSegment(extent.start_offset, self._end, extent.last_epoch, file)
-            await self._read(source, seen, configs, segment, extent)
-            if self.is_outdated or not segment.size_bytes:
+            is_compacted = await self._read(source, reader, seen, segment)
+            self.is_doubtful |= is_compacted and self._is_too_late(configs)
+            if not segment.size_bytes:
                 return False
             await self._store(segment, extent)
         if segment.end.offset < seen.stable:
             return True
-        self.complete_ms, self._is_first_pass = max(self.complete_ms, seen_ms), False
         self._copied_s = context.clock.monotonic_s()
+        if self._must_compare():  # A busy source would otherwise always have more to copy first.
+            self._comparison = Comparison(extent.start_offset, context.clock.now_ms())
+        return self._comparison is not None
+
+    async def _compare(self, reader: SourceReader, seen: SourceLog, extent: SourceRange) -> bool:
+        """Goes on with the second reading of a doubtful copy. Returns whether there is more to do."""
+        parts = self._context.parts
+        comparison = self._comparison = self._comparison or Comparison(0, parts.clock.now_ms())
+        comparison.offset = max(comparison.offset, extent.start_offset)
+        seen_ms, is_within_copy = self.seen_ms, comparison.offset < extent.end_offset
+        has_ended = await compare_further(
+            parts,
+            self.where,
+            reader,
+            comparison,
+            copy_end=extent.end_offset,
+            source_end=seen.stable,
+            max_bytes=self._step_bytes,
+        )
+        if is_within_copy:
+            self._compared_ms = parts.clock.now_ms()
+        if not has_ended:
+            return True
+        if comparison.has_doubt and seen_ms <= self._compared_ms:
+            return False  # A successor can be newer than the end that was seen.
+        now_ms, self._comparison = parts.clock.now_ms(), None
+        self.is_outdated = self.is_doubtful = comparison.is_outdated(extent.start_offset)
+        self._safe_ms = comparison.began_ms
+        self._comparison_due_ms = now_ms + _COMPARISON_PAUSE * (now_ms - comparison.began_ms)
         return False
 
     async def _divergence(
@@ -281,22 +326,14 @@ class PartitionCopy:
 
         Fetches name the same leader epoch, so the result holds for them.
         """
-        epoch, end = extent.last_epoch, seen.end
-        has_records = extent.start_offset < extent.end_offset
-        is_comparable = has_records and seen.start < extent.end_offset
-        if epoch > seen.partition.leader_epoch or (
-            # A source that has deleted these offsets can no longer refute an earlier finding.
-            self.has_diverged and has_records and not is_comparable
-        ):
-            end = -1
-        elif is_comparable:
-            known, known_end = await source.epoch_end(seen.partition, epoch)
-            if known_end >= 0:
-                end = known_end if known == epoch else min(known_end, extent.end_offset - 1)
-        if end < extent.end_offset:
-            offset = extent.end_offset - 1 if end < 0 else end
-            return f"the source has lost records that were copied, at offset {offset} or before, as in an unclean election"
-        if is_comparable and not await self._has_last_batch(source, seen, extent, configs):
+        leader_epoch = seen.partition.leader_epoch
+        has_last = is_comparable(extent, seen.start) and extent.last_epoch <= leader_epoch
+        epoch_end = await source.epoch_end(seen.partition, extent.last_epoch) if has_last else None
+        offsets = range(seen.start, seen.end)
+        lost = lost_offset(extent, offsets, leader_epoch, epoch_end, had_diverged=self.has_diverged)
+        if lost is not None:
+            return f"the source has lost records that were copied, at offset {lost} or before, as in an unclean election"
+        if has_last and not await self._has_last_batch(source, seen, extent, configs):
             return f"the source has other records at offset {extent.end_offset - 1} than were copied, as after a restore from a backup"
         return ""
 
@@ -305,7 +342,7 @@ class PartitionCopy:
     ) -> bool:
         """Compares the copy's last batch with the source's, because a cluster that was restored uses its leader epochs again."""
         context, offset = self._context, extent.end_offset - 1
-        reader = SourceReader(context, source, seen.partition, is_tiered=configs.is_tiered)
+        reader = SourceReader(context, source, seen, configs)
         while (theirs := await reader.read(offset, extent.last_epoch)) is None:
             continue  # The fetch has waited for the source's quota.
         read = context.parts.storage.fetch_records(await self._last_segment(extent), offset, 1)
@@ -350,53 +387,35 @@ class PartitionCopy:
     async def _read(
         self,
         source: Source,
+        reader: SourceReader,
         seen: SourceLog,
-        configs: LinkedConfigs,
         segment: NextSegment,
-        extent: SourceRange,
-    ) -> None:
-        """Fills a segment until it is full or has the decided records."""
-        reader = SourceReader(self._context, source, seen.partition, is_tiered=configs.is_tiered)
-        empty_fetches = 0
-        max_bytes = segment_bytes(self._context.link.max_bytes_per_second, SEGMENT_BYTES)
-        while (offset := segment.end.offset) < seen.stable and segment.size_bytes < max_bytes:
-            if self.is_held:
-                return
+    ) -> bool:
+        """Fills a segment until it is full or has the decided records. Returns whether compaction has removed a record from that range."""
+        is_compacted = False
+        while (
+            (offset := segment.end.offset) < seen.stable
+            and segment.size_bytes < self._step_bytes
+            and not self.is_held
+        ):
             latest = segment.end.lineage.latest
             lowest_epoch = latest.epoch if latest else 0
-            data, is_compacted = await reader.read(offset, lowest_epoch), False
+            try:
+                data = await reader.read(offset, lowest_epoch)
+            except SilentError:
+                if segment.size_bytes:
+                    break
+                raise
             if data:
-                is_compacted = await asyncio.to_thread(segment.add, data, seen.stable)
-            if data is not None:
-                empty_fetches = empty_fetches + 1 if segment.end.offset == offset else 0
-            if is_stuck := segment.beyond is not None or empty_fetches == _EMPTY_FETCHES:
-                if segment.size_bytes and segment.end.offset == offset:
-                    return
+                is_compacted |= await asyncio.to_thread(segment.add, data, seen.stable)
+            if data == b"" or segment.beyond is not None:
                 if not segment.size_bytes:
-                    until = min(self._gap_end(seen, configs, segment), offset + MAX_FILLED)
+                    until = min(segment.beyond or seen.stable, offset + MAX_FILLED)
                     epoch, _ = await source.epoch_at(seen.partition, until - 1, lowest_epoch)
                     segment.fill(until, epoch)
-                    is_compacted = True
-            if is_compacted and offset > extent.start_offset and self._is_too_late(configs):
-                self.is_outdated = True
-                return
-            if is_stuck:
-                return
-
-    def _gap_end(self, seen: SourceLog, configs: LinkedConfigs, segment: NextSegment) -> int:
-        """The offset up to which the source is known to have no batch. Raises `UnavailableError` if it may only be slow."""
-        if segment.beyond is not None and segment.beyond > segment.end.offset:
-            return segment.beyond
-        if segment.beyond is None and configs.reads_at_once and configs.tombstone_ms is not None:
-            return seen.stable
-        raise UnavailableError(f"the source returns no batch for offset {segment.end.offset}")
-
-    def _is_too_late(self, configs: LinkedConfigs) -> bool:
-        """Whether a record that compaction has removed may be the tombstone of a value that was copied."""
-        if (limit_ms := configs.tombstone_ms) is None:
-            return False
-        limit_ms = max(limit_ms, _FIRST_PASS_MS if self._is_first_pass else 0)
-        return self._context.clock.now_ms() - self.complete_ms >= limit_ms
+                    return True
+                break
+        return is_compacted
 
     async def _store(self, segment: NextSegment, extent: SourceRange) -> None:
         """Uploads a segment and makes it the log's last. After any failure it is rolled back, which metadata refuses if it was finished."""
@@ -444,8 +463,3 @@ class PartitionCopy:
             finished=None if finished is None else segment_update_to_pb(finished),
         )
         await call_unary(self._context.service.ExtendLinkedLog, request)
-
-
-def conflict_remedy(topic: str) -> str:
-    """What to do about a copy that its source does not continue."""
-    return f"to copy it again, run `aquifer topics delete {shell_arguments(topic)}`; to keep the copy, promote it with --force"

@@ -16,9 +16,6 @@ from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
 
-PATIENCE_S: Final = 30.0
-"""A failure that a change of leader or a restart can cause is reported once it has lasted this long."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkParts:
@@ -49,6 +46,7 @@ class LinkContext:
 
     Attributes:
         link, patterns: The definition; empty until it has been read.
+        enforces_acls: This cluster denies what no ACL allows.
         delay_ms: The time between two segments of a partition that has caught up.
         broker_bytes, bucket_bytes: What has been read from the source's brokers, and from its segments.
     """
@@ -61,5 +59,6 @@ class LinkContext:
         self.ranges: Final = TieredRanges(parts.channels[0])
         self.quota: Final = ByteQuota(None, reason=ErrorReason.COPY_QUOTA, clock=parts.clock)
         self.link, self.patterns = pb.Link(), LinkPatterns("")
+        self.enforces_acls = False
         self.delay_ms = 0
         self.broker_bytes = self.bucket_bytes = 0

@@ -1,42 +1,48 @@
 """Decides when the topics of a promotion are final, and seals them."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.cluster_metadata._links import Check, named
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.errors import AquiferError
+from aquifer_core.text.escaping import shortened
 from aquifer_rpc.client.calls import call_unary
 
-from aquifer_manager.adapters.links.clients import named
 from aquifer_manager.adapters.links.following import Topics
-from aquifer_manager.adapters.links.partition import PartitionCopy, conflict_remedy
+from aquifer_manager.adapters.links.partition import PartitionCopy
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import Source
 from aquifer_manager.adapters.links.topic import TopicCopy
+from aquifer_manager.domain.links.checklist import Item, conflict_remedy, passing, shortlist
 
 logger = structlog.get_logger(__name__)
 
 _LAST_COPIES_MS: Final = 10_000
 """How long a forced promotion goes on copying from a source that responds."""
 _AT_ONCE: Final = 16
+_MAX_STRANDED: Final = 20
 _SEAL_S: Final = 60.0
 
 
 class Promotion:
-    """One request for a promotion.
+    """One request for a promotion, or for a dry run.
 
     Attributes:
         is_ripe: Nothing has stood in the way at the last look. The next one also reads the configs, groups and ACLs, and decides.
+        review: What the last such look has found; None before it, and while the next one is being prepared.
     """
 
     def __init__(self, context: LinkContext, topics: Topics, request: pb.Promotion) -> None:
         self.request: Final = request
-        self.names: Final = frozenset(request.topics)
-        self.is_ripe = request.force
+        self.names: Final = frozenset(request.topics or request.reviewed_topics)
+        self.is_dry_run: Final = not request.topics
+        self.is_ripe = request.force or self.is_dry_run
+        self.review: pb.Review | None = None
         self._context = context
         self._topics = topics
         self._since_ms = context.clock.now_ms()
@@ -51,34 +57,56 @@ class Promotion:
         for partition in _partitions(self.chosen):
             partition.is_held = False
 
-    async def advance(self, source: Source | None, doubts: Sequence[str]) -> list[str]:
+    async def advance(
+        self, source: Source | None, others: Sequence[Item], at_ms: int
+    ) -> list[Item]:
         """Seals the topics if it may, and otherwise returns what it waits for. Call it after each look at the source.
 
         Args:
             source: None if the look has failed.
-            doubts: What that look has failed to read or to store.
+            others: The open items that are not about the topics' logs.
+            at_ms: When the look began.
         """
-        chosen, was_ripe = self.chosen, self.is_ripe
+        chosen, was_ripe, self.review = self.chosen, self.is_ripe, None
         if gone := self.names.difference(self._topics.copying, self._topics.promoted):
-            return [f"the link has no copy of {min(gone)!r}"]
-        if self.request.force:
-            return await self._force(chosen, doubts, has_source=source is not None)
-        blockers = _blockers(chosen)
-        self.is_ripe = not blockers
-        if source is None or doubts or blockers:
-            return [*doubts, *blockers]
+            return [
+                Item(Check.LINK, f"the link has no copy of {min(gone)!r}", "name the other topics")
+            ]
+        others = shortlist(others, self.request.accepted)
+        if self.request.force and chosen and not self.is_dry_run:
+            return await self._force(chosen, others, has_source=source is not None)
+        items = [*items_of(chosen), *self._unread(source, at_ms)]
+        self.is_ripe = not items or self.is_dry_run
+        if source is not None and was_ripe and self.is_ripe:
+            items += await self._bound_to_others(source, chosen)
+        stranded = [row for row in self._topics.watched(self.names) if row.lag]
+        items = shortlist([*others, *items])
+        if was_ripe or not chosen:
+            self.review = pb.Review(
+                items=map(item_to_pb, items),
+                left_behind=[
+                    row.left_behind or f"{row.lag:,} offsets of {row.name}"
+                    for row in stranded[:_MAX_STRANDED]
+                ],
+                is_after_promotion=not chosen,
+            )
+        if source is None or items or self.is_dry_run or not chosen:
+            return items
         if not was_ripe or any(partition.is_busy for partition in _partitions(chosen)):
-            return ["the source is read a last time"]
-        blockers = (
-            await self._bound_to_others(source, chosen)
-            or await _unfinished(chosen)
-            or await self._look_again(source, chosen)
-        )
-        if not blockers:
+            return [passing("the source is read a last time")]
+        if not (items := await _unfinished(chosen) or await self._look_again(source, chosen)):
             await self._seal(list(map(_final, chosen)))
-        return blockers
+        return items
 
-    async def _look_again(self, source: Source, chosen: Sequence[TopicCopy]) -> list[str]:
+    def _unread(self, source: Source | None, at_ms: int) -> list[Item]:
+        """The items for the promoted topics that a source which responds has not described."""
+        rows = self._topics.watched(self.names) if source and not self.chosen else ()
+        names = [row.name for row in rows if row.seen_ms < at_ms]
+        return list(
+            map(Item.of_failure, named("the source does not describe all partitions of", names))
+        )
+
+    async def _look_again(self, source: Source, chosen: Sequence[TopicCopy]) -> list[Item]:
         """Returns what stands in the way now. The other checks take time, in which the source and the copy's bounds may have changed."""
         at_ms = self._context.clock.now_ms()
         logs = await source.logs(
@@ -86,11 +114,11 @@ class Promotion:
         )
         for copy in chosen:
             copy.observe(logs, at_ms)
-        return _blockers(chosen)
+        return items_of(chosen)
 
     async def _force(
-        self, chosen: Sequence[TopicCopy], doubts: Sequence[str], *, has_source: bool
-    ) -> list[str]:
+        self, chosen: Sequence[TopicCopy], others: Sequence[Item], *, has_source: bool
+    ) -> list[Item]:
         is_early = self._context.clock.now_ms() - self._since_ms < _LAST_COPIES_MS
         behind = [
             copy.name
@@ -99,26 +127,26 @@ class Promotion:
             and not all(partition.has_all for partition in copy.partitions)
         ]
         if has_source and is_early and behind:
-            return named("the last records are copied", behind)
+            return list(map(passing, named("the last records are copied", behind)))
         for partition in _partitions(chosen):
             partition.is_held = True
         if any(partition.is_busy for partition in _partitions(chosen)):
-            return ["the last uploads end"]
+            return [passing("the last uploads end")]
         finals = []
         for copy in chosen:
-            blocker = copy.blocker() if has_source else ""
+            overridden = [*others[:1], *(copy.items() if has_source else ())]
             cuts = []
             for start in range(0, len(copy.partitions), _AT_ONCE):
                 some = copy.partitions[start : start + _AT_ONCE]
                 cuts += await gather_all(partition.cut_off() for partition in some)
-            final = pb.FinalTopic(topic=_promoted(copy, sum(end for end, _ in cuts)))
-            final.topic.losses.extend(self._losses(copy, cuts, [*doubts[:1], blocker]))
+            final = pb.FinalTopic(topic=_promoted(copy, [end for end, _ in cuts]))
+            final.topic.losses.extend(self._losses(copy, cuts, overridden))
             finals.append(final)
         await self._seal(finals)
         return []
 
     def _losses(
-        self, copy: TopicCopy, cuts: Sequence[tuple[int, int]], overridden: Sequence[str]
+        self, copy: TopicCopy, cuts: Sequence[tuple[int, int]], overridden: Sequence[Item]
     ) -> list[str]:
         """Says what a forced promotion leaves behind."""
         missing = [
@@ -138,12 +166,12 @@ class Promotion:
             )
         if aborted := sum(count for _, count in cuts):
             losses.append(f"transactions without a copied outcome are aborted: {aborted}")
-        return losses + [f"overridden: {cause}" for cause in overridden if cause]
+        return losses + [f"overridden: {shortened(item.text, 400)}" for item in overridden]
 
-    async def _bound_to_others(self, source: Source, chosen: Sequence[TopicCopy]) -> list[str]:
+    async def _bound_to_others(self, source: Source, chosen: Sequence[TopicCopy]) -> list[Item]:
         """Names the linked topics that share a transactional producer with the chosen ones, and would stay behind."""
         copies = [copy for copy in self._topics.copying.values() if copy.source is not None]
-        if len(copies) == len(chosen):
+        if not chosen or self.names.issuperset(copy.name for copy in copies):
             return []
         listed = await source.transactional_producers(
             partition for copy in copies if copy.source for partition in copy.source.partitions
@@ -151,11 +179,12 @@ class Promotion:
         producers: dict[str, set[int]] = {}
         for partition, ids in listed.items():
             if isinstance(ids, AquiferError):
-                return [f"{partition.topic}: {ids.message}"]
+                return [Item.of_failure(ids.message, Check.TRANSACTIONS).about(partition.topic)]
             producers.setdefault(partition.topic, set()).update(ids)
-        own = set[int]().union(*(producers[copy.name] for copy in chosen))
+        own = set[int]().union(*(producers.get(copy.name, ()) for copy in chosen))
         bound = [name for name, ids in producers.items() if name not in self.names and ids & own]
-        return named("these topics share transactions with them, and must be promoted too", bound)
+        texts = named("these topics share transactions with them", bound)
+        return [Item(Check.TRANSACTIONS, text, "promote them too") for text in texts]
 
     async def _seal(self, finals: Sequence[pb.FinalTopic]) -> None:
         context = self._context
@@ -172,37 +201,49 @@ class Promotion:
             )
 
 
-async def _unfinished(chosen: Sequence[TopicCopy]) -> list[str]:
+async def _unfinished(chosen: Sequence[TopicCopy]) -> list[Item]:
     """Names the copies that end inside a transaction although the source has none open, as after the loss of a marker there."""
     partitions = _partitions(chosen)
     for start in range(0, len(partitions), _AT_ONCE):
         await gather_all(partition.reload() for partition in partitions[start : start + _AT_ONCE])
     return [
-        f"{where.topic}: partition {where.partition} has a transaction whose outcome the source no longer has; {conflict_remedy(where.topic)}"
+        Item(
+            Check.TRANSACTIONS,
+            f"partition {where.partition} has a transaction whose outcome the source no longer has",
+            conflict_remedy(where.topic),
+        ).about(where.topic)
         for where in (one.where for one in partitions if one.has_open_transaction)
     ]
 
 
-def _blockers(chosen: Sequence[TopicCopy]) -> list[str]:
-    return [f"{copy.name}: {cause}" for copy in chosen if (cause := copy.blocker())]
+def items_of(copies: Iterable[TopicCopy]) -> list[Item]:
+    """The open items about the logs of some topics."""
+    return [item.about(copy.name) for copy in copies for item in copy.items()]
+
+
+def item_to_pb(item: Item) -> pb.ChecklistItem:
+    """Converts an item, and bounds its size."""
+    text, remedy = shortened(item.text, 5000), shortened(item.remedy, 1000)
+    return pb.ChecklistItem(kind=item.kind, text=text, remedy=remedy, is_passing=item.is_passing)
 
 
 def _final(copy: TopicCopy) -> pb.FinalTopic:
     extents = [partition.extent for partition in copy.partitions if partition.extent]
     ends = [extent.end_offset for extent in extents]
     return pb.FinalTopic(
-        topic=_promoted(copy, sum(ends)),
+        topic=_promoted(copy, ends),
         start_offsets=[extent.start_offset for extent in extents],
         end_offsets=ends,
     )
 
 
-def _promoted(copy: TopicCopy, copied_offsets: int) -> pb.PromotedTopic:
+def _promoted(copy: TopicCopy, ends: Sequence[int]) -> pb.PromotedTopic:
     return pb.PromotedTopic(
         name=copy.name,
         topic_id=copy.topic_id,
         source_topic_id=copy.source_topic_id,
-        copied_offsets=copied_offsets,
+        copied_offsets=sum(ends),
+        end_offsets=ends,
     )
 
 

@@ -1,43 +1,79 @@
 """Reads a source partition from its tiered segments where it has any, and otherwise from its leader."""
 
-from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
+from typing import Final
+
+from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.lineage import batches_until
 from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
 from aquifer_manager.adapters.links.parts import LinkContext
-from aquifer_manager.adapters.links.source import FETCH_BYTES, Source, SourcePartition
+from aquifer_manager.adapters.links.source import FETCH_BYTES, Source, SourceLog
+from aquifer_manager.domain.links.configs import LinkedConfigs
+from aquifer_manager.domain.links.history import is_emptied, may_be_emptied
+from aquifer_manager.domain.links.next_segment import has_offset
 from aquifer_manager.domain.links.pacing import read_bytes
+
+_WAITS_S: Final = (0.5, 4.0, 30.0)
+"""The waits of the fetches for one offset. Kafka 3.6 and 3.7 cancel a read from the bucket after that time."""
+
+
+class SilentError(UnavailableError):
+    """The source returns no batch for an offset, and has not shown that it has none."""
 
 
 class SourceReader:
-    """Reads ascending offsets for one segment of the copy, within the link's quota."""
+    """Reads ascending offsets of a log as it was seen, within the link's quota."""
 
     def __init__(
-        self, context: LinkContext, source: Source, partition: SourcePartition, *, is_tiered: bool
+        self, context: LinkContext, source: Source, seen: SourceLog, configs: LinkedConfigs
     ) -> None:
         self._context = context
         self._source = source
-        self._partition = partition
-        self._may_be_tiered = is_tiered
+        self._partition, self._stable = seen.partition, seen.stable
+        self._configs = configs
+        self._may_be_tiered = configs.is_tiered
         self._segment: RemoteLogSegmentMetadata | None = None
         self._last_offset = -1
 
     async def read(self, offset: int, lowest_epoch: int) -> bytes | None:
-        """Returns batches from the one that holds an offset, like `Source.fetch`. None of them has an epoch below `lowest_epoch`."""
+        """Returns batches from the one that holds an offset, or from the next. None of them has an epoch below `lowest_epoch`.
+
+        Returns:
+            None if the source has throttled the link, and no bytes if it has shown that its decided records end before the offset.
+
+        Raises:
+            SilentError: It has done neither.
+        """
+        is_plausible = may_be_emptied(self._configs)
+        for wait_s in _WAITS_S:
+            data = await self.read_once(
+                offset, lowest_epoch, _WAITS_S[0] if is_plausible else wait_s
+            )
+            if data is None or has_offset(data, offset):
+                return data
+        offsets = range(offset, self._stable)
+        if is_plausible and is_emptied(offsets, await self._source.newest_offset(self._partition)):
+            return b""
+        raise SilentError(f"the source returns no batch for offset {offset}")
+
+    async def read_once(self, offset: int, lowest_epoch: int, wait_s: float) -> bytes | None:
+        """Makes one attempt, whose result is like that of `Source.fetch`."""
         context, data = self._context, None
         max_bytes = read_bytes(context.link.max_bytes_per_second, FETCH_BYTES)
-        wait_s = context.quota.charge(max_bytes)
+        quota_s = context.quota.charge(max_bytes)
         try:
-            if wait_s > 0:
-                await context.clock.sleep(wait_s)
-            data = await self._read(offset, lowest_epoch, max_bytes)
+            if quota_s > 0:
+                await context.clock.sleep(quota_s)
+            data = await self._read(offset, lowest_epoch, max_bytes, wait_s)
         finally:
             context.quota.give_back(max_bytes - len(data or b""))
         return data
 
-    async def _read(self, offset: int, lowest_epoch: int, max_bytes: int) -> bytes | None:
+    async def _read(
+        self, offset: int, lowest_epoch: int, max_bytes: int, wait_s: float
+    ) -> bytes | None:
         context = self._context
         data: bytes | None = (
             await self._tiered(offset, lowest_epoch, max_bytes) if self._may_be_tiered else b""
@@ -46,7 +82,9 @@ class SourceReader:
             context.bucket_bytes += len(data)
         else:
             self._may_be_tiered = False
-            data = await self._source.fetch(self._partition, offset, max_bytes)
+            data = await self._source.fetch(
+                self._partition, offset, max_bytes, until=self._stable, wait_s=wait_s
+            )
             context.broker_bytes += len(data or b"")
         return data
 

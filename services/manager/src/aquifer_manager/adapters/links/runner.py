@@ -3,7 +3,7 @@
 import asyncio
 import json
 import math
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Collection
 from contextlib import AsyncExitStack
 from typing import Final, Self
 
@@ -12,7 +12,7 @@ from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.storage.v1.secret_service_pb2 import OpenSecretRequest
 from aquifer.storage.v1.secret_service_pb2_grpc import SecretServiceStub
 from aquifer_core._concurrency.task_owner import TaskOwner
-from aquifer_core.cluster_metadata._links import GROUPS, LinkPatterns, login_purpose
+from aquifer_core.cluster_metadata._links import GROUPS, LinkPatterns, login_purpose, named
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,
@@ -24,14 +24,18 @@ from aquifer_core.text.escaping import shell_arguments, shortened
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_manager.adapters.links.clients import Access, GroupOffsets, named
+from aquifer_manager.adapters.links.access import Access
+from aquifer_manager.adapters.links.expiring import ExpiringOffsets
+from aquifer_manager.adapters.links.failure import Failure
 from aquifer_manager.adapters.links.following import Topics
+from aquifer_manager.adapters.links.groups import GroupOffsets
 from aquifer_manager.adapters.links.hidden import HiddenTopics
-from aquifer_manager.adapters.links.partition import Failure, PartitionCopy
+from aquifer_manager.adapters.links.partition import PartitionCopy
 from aquifer_manager.adapters.links.parts import LinkContext, LinkParts
-from aquifer_manager.adapters.links.promotion import Promotion
+from aquifer_manager.adapters.links.promotion import Promotion, item_to_pb, items_of
 from aquifer_manager.adapters.links.source import Login, Source
 from aquifer_manager.adapters.links.topic import TopicCopy
+from aquifer_manager.domain.links.checklist import Item, shortlist, unknown_configs
 from aquifer_manager.domain.links.pacing import automatic_delay_ms
 
 logger = structlog.get_logger(__name__)
@@ -58,6 +62,7 @@ class LinkRunner:
         self._topics = Topics(context)
         self._groups = GroupOffsets(context)
         self._access = Access(context)
+        self._expiring = ExpiringOffsets(context)
         self._hidden = HiddenTopics(context)
         self._of_clients = Failure()
         self._source: Source | None = None
@@ -68,7 +73,9 @@ class LinkRunner:
         self._version = 0
         self._sealed_login = b""
         self._report: pb.LinkReport | None = None
-        self._source_problem = self._groups_problem = self._access_problem = ""
+        self._source_problem = self._groups_problem = self._access_problem = (
+            self._retention_problem
+        ) = ""
         self._look_due_s = self._details_due_s = self._everything_due_s = (
             self._report_due_s
         ) = -math.inf
@@ -93,21 +100,23 @@ class LinkRunner:
             logger.info("link_not_held", link=self._context.run.name)
             return
         own_problem = await _failure(self._record())
-        promotion = self._promotion if self._promotion and self._promotion.chosen else None
+        promotion, at_ms = self._promotion, self._context.clock.now_ms()
         is_due = self._context.clock.monotonic_s() >= self._look_due_s
         if is_due or promotion:
             await topics.refresh_copies()
             self._source_problem = await _failure(self._look(promotion, is_due=is_due))
         blockers = [own_problem or "the promotion is stored in the bucket"] if topics.sealed else []
         if promotion:
-            blockers = await self._advance(promotion) or blockers
+            items = await self._advance(promotion, at_ms)
+            blockers = blockers if blockers and not promotion.chosen else list(map(str, items))
         if is_due or promotion:
             self._start_copies(promotion)
-        if is_due or self._promotion or self._context.clock.monotonic_s() >= self._report_due_s:
+        if is_due or promotion or self._context.clock.monotonic_s() >= self._report_due_s:
             self._report = self._reported(own_problem, blockers)
         if promotion or topics.has_news:
             topics.has_news = False
-            await asyncio.sleep(_HURRIED_ROUND_S if blockers else 0)
+            has_sealed = promotion and promotion.chosen and not (promotion.is_dry_run or blockers)
+            await asyncio.sleep(_HURRIED_ROUND_S if promotion and not has_sealed else 0)
             self._loop.wake()
 
     async def _sync(self) -> None:
@@ -123,6 +132,7 @@ class LinkRunner:
                 )
                 context.quota.set_rate(state.link.max_bytes_per_second or None)
                 self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
+            context.enforces_acls = state.enforces_acls
             before = {copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()}
             self._topics.adopt(state)
             if any(
@@ -160,17 +170,20 @@ class LinkRunner:
         source = self._source = self._source or await self._connect()
         if self._source_problem or not source.brokers:
             await source.topics(())
-        is_last = promotion is not None and promotion.is_ripe
+        is_last = promotion is not None and promotion.is_ripe and bool(promotion.chosen)
         with_details = is_last or (is_due and now_s >= self._details_due_s)
-        with_groups = with_details and GROUPS not in context.link.skipped
+        with_groups = with_details and bool(topics.copying) and GROUPS not in context.link.skipped
+        everything = is_last or now_s >= self._everything_due_s
+        ids = {name: copy.topic_id for name, copy in topics.copying.items()}
         if with_details:
             self._groups_problem = (
-                await _failure(self._groups.read(source, topics.is_linked, is_last=is_last))
+                await _failure(
+                    self._groups.read(source, ids, is_last=is_last, everything=everything)
+                )
                 if with_groups
                 else ""
             )
-        at_ms = clock.now_ms()
-        hurried = [copy.name for copy in promotion.chosen] if promotion else []
+        hurried = promotion.names if promotion else ()
         await topics.look(
             source,
             hurried,
@@ -182,36 +195,55 @@ class LinkRunner:
             self._look_due_s += topics.source_partitions * _ENTRY_S
         if not with_details:
             return
-        everything = is_last or now_s >= self._everything_due_s
         if everything and not is_last:
             await self._hidden.look(source)
         if with_groups and not self._groups_problem:
             copying = {
                 name: copy.topic_id for name, copy in topics.copying.items() if copy.is_confirmed
             }
-            promoted, doubtful = topics.continuing(at_ms), topics.copying.keys() - copying
             self._groups_problem = await _failure(
-                self._groups.store(copying, promoted, doubtful, everything=everything)
+                self._groups.store(copying, ids.keys() - copying, everything=everything)
             )
         if topics.copying:
             self._access_problem = await _failure(
                 self._access.copy(source, topics.is_linked, anyway=everything)
+            )
+            self._retention_problem = await _failure(
+                self._expiring.count(topics.copying.values(), anyway=is_last)
             )
         entries = self._groups.count + 10 * len(topics.copying)
         if everything and not self._groups_problem:
             self._everything_due_s = now_s + max(_EVERYTHING_S, 10 * entries * _ENTRY_S)
         self._details_due_s = now_s + max(_DETAILS_S, entries * _ENTRY_S)
 
-    async def _advance(self, promotion: Promotion) -> list[str]:
-        doubts = [self._source_problem]
-        if promotion.is_ripe and not self._source_problem:
-            unsettled = (self._groups.unsettled(copy.name) for copy in promotion.chosen)
-            doubts = [*self._client_problems(), *self._missing_rights(), *dict.fromkeys(unsettled)]
+    async def _advance(self, promotion: Promotion, at_ms: int) -> list[Item]:
         source = None if self._source_problem else self._source
         try:
-            return await promotion.advance(source, list(filter(None, doubts)))
+            is_read = promotion.is_ripe or source is None
+            return await promotion.advance(
+                source, self._items(promotion.chosen) if is_read else [], at_ms
+            )
         except AquiferError as error:
-            return [error.message]
+            return [Item.of_failure(error.message)]
+
+    def _items(self, copies: Collection[TopicCopy]) -> list[Item]:
+        """The open items for some topics that are not about their logs."""
+        if self._source_problem or not copies:
+            return [Item.of_failure(self._source_problem)] * bool(self._source_problem)
+        unsettled = (self._groups.unsettled(copy.name) for copy in copies)
+        failures = (
+            *self._client_problems(),
+            self._retention_problem,
+            *self._missing_rights(),
+            *unsettled,
+        )
+        return [
+            *map(Item.of_failure, filter(None, failures)),
+            *self._groups.items({copy.name for copy in copies}),
+            *self._access.items,
+            *unknown_configs({copy.name: copy.configs.unknown for copy in copies if copy.configs}),
+            *self._expiring.items(copies),
+        ]
 
     def _start_copies(self, promotion: Promotion | None) -> None:
         context, copies = self._context, self._topics.copying.values()
@@ -224,9 +256,14 @@ class LinkRunner:
         )
         for topic in copies if self._source else ():
             if topic.is_recorded and topic.source is not None:
-                delay_s = 0 if promotion and topic.name in promotion.names else topic.delay_s
+                is_hurried, delay_s = (
+                    promotion is not None and topic.name in promotion.names,
+                    topic.delay_s,
+                )
                 for partition in topic.partitions:
-                    if topic.configs is not None and partition.is_due(delay_s):
+                    if topic.configs is not None and partition.is_due(
+                        delay_s, is_hurried=is_hurried
+                    ):
                         self._start_copy(topic, partition)
 
     def _start_copy(self, topic: TopicCopy, partition: PartitionCopy) -> None:
@@ -307,7 +344,13 @@ class LinkRunner:
             *named("internal topics", hidden.internal),
             *["topics that the link's user may not describe, if any match"] * hidden.hides_some,
         ]
+        copies = self._topics.copying.values()
+        checklist = shortlist([*self._items(copies), *items_of(copies)]) if copies else ()
         return pb.LinkReport(
+            has_checklist=True,
+            checklist=map(item_to_pb, checklist),
+            review=self._promotion.review if self._promotion else None,
+            matches_no_group=self._groups.matches_none and GROUPS not in context.link.skipped,
             problem=own_problem or self._source_problem,
             topics=[*rows, *hidden.refused(seen)],
             obstacles=filter(None, [*self._missing_rights(), lasting]),
@@ -316,7 +359,7 @@ class LinkRunner:
             broker_bytes=context.broker_bytes,
             bucket_bytes=context.bucket_bytes,
             promotion_id=self._promotion.request.id if self._promotion else "",
-            blockers=[shortened(blocker, 1000) for blocker in blockers[:_MAX_BLOCKERS]],
+            blockers=[shortened(blocker, 6000) for blocker in blockers[:_MAX_BLOCKERS]],
         )
 
 

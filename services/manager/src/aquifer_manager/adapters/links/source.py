@@ -8,9 +8,10 @@ from datetime import timedelta
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
-from aquifer_client._kafka.brokers import Address, UnreachableError, address_text
+from aquifer_client._kafka.brokers import Address, UnreachableError, UnsupportedError, address_text
 from aquifer_client._kafka.login import check_portable
 from aquifer_client.kafka_security import security_arguments
+from aquifer_core.cluster_metadata._links import OTHER_WAY
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import (
     AquiferError,
@@ -37,8 +38,9 @@ _READING: Final = frozenset(
     }
 )
 _TOPIC_RESOURCE: Final = 2
+_BROKER_RESOURCE: Final = 4
 _SET_ON_TOPIC: Final = 1
-_EARLIEST, _LATEST = -2, -1
+_NEWEST, _EARLIEST, _LATEST = -3, -2, -1
 _UNCOMMITTED, _COMMITTED = 0, 1
 _OFFSET_OUT_OF_RANGE: Final = 1
 _TOPICS_PER_REQUEST: Final = 100
@@ -47,10 +49,10 @@ _RIGHTS: Final = {
     "Fetch": "Read on the topic",
     "DescribeProducers": "Read on the topic",
     "DescribeConfigs": "DescribeConfigs on the topic",
+    "DescribeConfigs of a broker": "DescribeConfigs on the cluster",
     "DescribeAcls": "Describe on the cluster",
     "DescribeClientQuotas": "DescribeConfigs on the cluster",
 }
-_MAX_WAIT: Final = timedelta(milliseconds=500)
 
 
 class SourcePartition(NamedTuple):
@@ -125,7 +127,10 @@ class Source:
         assert request in _READING
         if (address := address or self._responsive) is None:
             raise UnavailableError("the source has no broker for the request")
-        return await self._connections.ask(address, request, **fields)
+        try:
+            return await self._connections.ask(address, request, **fields)
+        except UnsupportedError as error:
+            raise UnsupportedError(f"{error.message}; {OTHER_WAY}") from error
 
     async def confirm(self, address: Address) -> None:
         """Raises `PreconditionError` if an address that the source advertises leads to another cluster.
@@ -269,10 +274,67 @@ class Source:
                 low = middle + 1
         return high, end
 
+    async def newest_offset(self, partition: SourcePartition) -> int:
+        """Returns the offset of the record with the highest timestamp; -1 if the partition has no record."""
+        rows = await self._list_offsets([partition], _NEWEST, _UNCOMMITTED)
+        if (row := rows.get((partition.topic, partition.number))) is None:
+            raise UnavailableError("the source omits the partition from its answer to ListOffsets")
+        if row.error_code:
+            raise refusal("ListOffsets", row.error_code)
+        return int(row.offset)
+
+    async def broker_config(self, key: str) -> dict[str, str | None]:
+        """Returns a broker's config with its value, or nothing if it is not set. Kafka hides the value of a plugin's key."""
+        broker_id, address = min(self.brokers.items())
+        resource = {"resource_type": _BROKER_RESOURCE, "resource_name": str(broker_id)}
+        resources = [resource | {"configuration_keys": (key,)}]
+        [result] = (await self.ask(address, "describe_configs", resources=resources)).results
+        if result.error_code:
+            raise refusal("DescribeConfigs of a broker", result.error_code)
+        return {row.name: row.value for row in result.configs if row.name == key}
+
     async def fetch(
-        self, partition: SourcePartition, offset: int, max_bytes: int = FETCH_BYTES
+        self,
+        partition: SourcePartition,
+        offset: int,
+        max_bytes: int = FETCH_BYTES,
+        *,
+        until: int = 0,
+        wait_s: float = 0.5,
     ) -> bytes | None:
-        """Fetches decided batches, aborted ones and markers included. Returns None if the source has only throttled the link."""
+        """Fetches decided batches, aborted ones and markers included, from the replica that the leader chooses.
+
+        Returns:
+            None if the source has only throttled the link. An empty result comes from a replica whose decided records reach `until`.
+        """
+        address = partition.leader
+        for _ in range(2):
+            row, throttle_s = await self._fetch_at(address, partition, offset, max_bytes, wait_s)
+            await asyncio.sleep(throttle_s)
+            if row is not None and row.records:
+                records: bytes = row.records
+                return records
+            if row is None or row.preferred_read_replica < 0:
+                break
+            if row.preferred_read_replica not in self.brokers:
+                await self.topics(())
+            if (address := self.brokers.get(row.preferred_read_replica)) is None:
+                break
+        if throttle_s:
+            return None
+        if row is None or row.preferred_read_replica >= 0 or row.last_stable_offset < until:
+            raise UnavailableError(f"no replica of the source serves offset {offset}")
+        return b""
+
+    async def _fetch_at(
+        self,
+        address: Address | None,
+        partition: SourcePartition,
+        offset: int,
+        max_bytes: int,
+        wait_s: float,
+    ) -> tuple[Any, float]:
+        """Returns the partition's part of the response, if any, and the time for which the link is throttled."""
         asked = {
             "partition": partition.number,
             "current_leader_epoch": partition.leader_epoch,
@@ -280,22 +342,19 @@ class Source:
             "partition_max_bytes": max_bytes,
         }
         response = await self.ask(
-            partition.leader,
+            address,
             "fetch",
-            max_wait=_MAX_WAIT,
+            max_wait=timedelta(seconds=wait_s),
             min_bytes=1,
             max_bytes=max_bytes,
             isolation_level=_COMMITTED,
             topics=[{"topic_id": partition.topic_id, "partitions": [asked]}],
             forgotten_topics_data=(),
         )
-        rows = [row for topic in response.responses for row in topic.partitions]
-        if code := response.error_code or (rows and rows[0].error_code):
+        row = next((row for topic in response.responses for row in topic.partitions), None)
+        if code := response.error_code or (row and row.error_code):
             raise refusal("Fetch", code)
-        if throttle_s := response.throttle_time.total_seconds():
-            await asyncio.sleep(throttle_s)
-        records: bytes = (rows and rows[0].records) or b""
-        return records if records or not throttle_s else None
+        return row, response.throttle_time.total_seconds()
 
     async def _metadata(self, names: Collection[str] | None) -> Any:
         """Asks the broker that answered last. If that fails, all are asked at once, and the first answer counts."""
@@ -321,7 +380,8 @@ class Source:
                 for task in tasks:
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
-        raise min(failures, key=lambda error: isinstance(error, UnreachableError))
+        none = InvalidRequestError("the link has no source; promote its topics with --force")
+        raise min(failures, key=lambda error: isinstance(error, UnreachableError), default=none)
 
     async def _metadata_at(self, address: Address, topics: Sequence[Any] | None) -> Any:
         response = await self.ask(

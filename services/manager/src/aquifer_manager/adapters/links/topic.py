@@ -4,15 +4,22 @@ from collections.abc import Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata.gaps import offsets_text
-from aquifer_core.cluster_metadata.read_replica import SourceRange
+from aquifer_core.cluster_metadata._links import Check
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.text.escaping import shortened
 
-from aquifer_manager.adapters.links.partition import Failure, PartitionCopy, conflict_remedy
+from aquifer_manager.adapters.links.failure import Failure
+from aquifer_manager.adapters.links.partition import PartitionCopy
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import SourceLog, SourcePartition, SourceTopic
+from aquifer_manager.domain.links.checklist import (
+    Item,
+    conflict_remedy,
+    lacking_start,
+    open_transaction,
+    passing,
+)
 from aquifer_manager.domain.links.configs import LinkedConfigs
 
 QUIET_MS: Final = 3_000
@@ -28,6 +35,7 @@ class TopicCopy:
         source: The topic at the source; None if it was not there at the last look.
         configs: None until they are read.
         following: The outcome of giving the copy the source's configs and partitions.
+        restarts: How often the copy was begun again.
         is_recorded: The bucket has a manifest with this topic. Until then, a rebuild would take its segments for a writable topic's.
     """
 
@@ -45,6 +53,7 @@ class TopicCopy:
         self.is_recorded = False
         self._context = context
         self._earlier = earlier or pb.TopicProgress()
+        self.restarts = self._earlier.restarts
         self._conflict = ""
         self._ends: list[int] = []
         self._quiet_since_ms = self._expired_ms = self._expired_offsets = 0
@@ -113,7 +122,7 @@ class TopicCopy:
         """Takes the offsets that the source has listed after a time."""
         assert self.source is not None
         for partition, theirs in zip(self.partitions, self.source.partitions, strict=False):
-            partition.observe(logs[theirs], at_ms)
+            partition.observe(logs[theirs], at_ms, self.configs)
         ends = [partition.seen.end if partition.seen else -1 for partition in self.partitions]
         if ends != self._ends:
             self._ends, self._quiet_since_ms = ends, self._context.clock.now_ms()
@@ -128,9 +137,18 @@ class TopicCopy:
                 return f"partition {partition.where.partition}: {cause}"
         return ""
 
-    def blocker(self) -> str:
-        """Why the topic cannot be promoted without force, or an empty text."""
-        return self.problem() or self.following.cause or self._unready() or self._unsettled()
+    def items(self) -> list[Item]:
+        """What keeps the topic's records and transactions from a promotion, without its name."""
+        if cause := self.problem() or self.following.cause:
+            return [Item.of_failure(cause, Check.RECORDS)]
+        logs = ((one.where.partition, one.seen) for one in self.partitions)
+        undecided = (
+            open_transaction(number, log.stable)
+            for number, log in logs
+            if log and log.stable < log.end
+        )
+        first = next(undecided, None)
+        return list(filter(None, [first, self._unready() or self._unsettled()]))
 
     def progress(self) -> pb.TopicProgress:
         """Returns the topic's part of the report. What this manager has not seen comes from the earlier report."""
@@ -149,48 +167,47 @@ class TopicCopy:
             problem=shortened(self.problem(), _MAX_TEXT),
             expired_offsets=earlier.expired_offsets + expired_offsets,
             expired_ms=self._expired_ms or earlier.expired_ms,
+            restarts=self.restarts,
             has_diverged=any(partition.has_diverged for partition in partitions),
         )
         progress.lag = self._lag() if self.seen_ms else max(earlier.lag, self._lag())
         if not progress.problem:
-            progress.blocker = shortened(self.blocker(), _MAX_TEXT)
+            progress.blocker = shortened(next(map(str, self.items()), ""), _MAX_TEXT)
         return progress
 
-    def _unready(self) -> str:
+    def _unready(self) -> Item | None:
         if self.source is None or self.configs is None or not self.is_recorded:
-            return "the link has not read the source yet"
+            return passing("the link has not read the source yet")
         if len(self.source.partitions) != len(self.partitions):
-            return f"it has {len(self.source.partitions)} partitions at the source, and {len(self.partitions)} here"
+            return passing(
+                f"it has {len(self.source.partitions)} partitions at the source, and {len(self.partitions)} here"
+            )
         if self.is_outdated:
-            return "it is copied again, because the source may have removed a tombstone before the link saw it"
-        return ""
+            return passing(
+                "it is copied again, because the source has removed a tombstone before the link saw it"
+            )
+        return None
 
-    def _unsettled(self) -> str:
+    def _unsettled(self) -> Item | None:
         for partition in self.partitions:
             number, seen = partition.where.partition, partition.seen
             if (cause := partition.listing.cause or partition.copying.cause) or seen is None:
-                return f"partition {number}: {cause or 'it has not been read at the source yet'}"
-            if partition.extent and (lack := _lack(partition.extent, seen)):
-                return f"partition {number} {lack}; {conflict_remedy(self.name)}"
-            if seen.stable < seen.end:
-                return f"partition {number} has an open transaction at the source, from offset {seen.stable}; let it end"
+                text = f"partition {number}: {cause or 'it has not been read at the source yet'}"
+                return Item.of_failure(text, Check.RECORDS) if cause else passing(text)
+            if partition.extent and (
+                item := lacking_start(self.name, number, partition.extent, seen.start)
+            ):
+                return item
         if self.seen_ms - self._quiet_since_ms < QUIET_MS:
-            return f"the source was written to in the last {QUIET_MS // 1000} s; stop its producers"
-        if not all(partition.has_all for partition in self.partitions):
-            return f"{self._lag():,} offsets have not arrived"
-        return ""
+            text = f"the source was written to in the last {QUIET_MS // 1000} s"
+            return Item(Check.RECORDS, text, "stop its producers")
+        if not (lacking := [partition for partition in self.partitions if not partition.has_all]):
+            return None
+        if all(partition.is_doubtful and not partition.lag for partition in lacking):
+            return passing(
+                "it is compared with the source, which may have removed a tombstone before the link saw it"
+            )
+        return passing(f"{self._lag():,} offsets have not arrived")
 
     def _lag(self) -> int:
         return sum(partition.lag for partition in self.partitions)
-
-
-def _lack(extent: SourceRange, seen: SourceLog) -> str:
-    """Says which offsets before its end a copy lacks although the source has them, or returns an empty text."""
-    if extent.start_offset > seen.start:
-        return f"starts at offset {extent.start_offset} here, and at {seen.start} at the source"
-    for gap in extent.gaps:
-        if not gap.accepted and gap.end_offset > seen.start:
-            return (
-                f"has lost the offsets {offsets_text(gap.offsets)} here, which the source still has"
-            )
-    return ""

@@ -159,6 +159,9 @@ def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
                 " The segment is deleted once the log start has passed its end"
             )
         return _explanation(segment, WhyReason.BEYOND_LOG_END, text)
+    if evidence.config is not None and evidence.config.is_linked:
+        text = "a link copies the topic, so it keeps what its source keeps"
+        return _explanation(segment, WhyReason.RETENTION_UNLIMITED, text)
     if retention is None or (retention.retention_ms < 0 and retention.retention_bytes < 0):
         return _explanation(
             segment, WhyReason.RETENTION_UNLIMITED, "retention has no time or size limit"

@@ -1,10 +1,11 @@
 """Chooses the configs that a linked topic takes from its source."""
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
-from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS
+from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS, equivalent_configs
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, TOPIC_DEFINITIONS, is_true
 
 # These decide which records are kept or accepted, so the source's defaults count too.
@@ -17,6 +18,9 @@ _EFFECTIVE: Final = frozenset(
         *("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"),
     }
 )
+
+_TIERING: Final = re.compile(r"tier|remote")
+"""Matches the switches of tiered storage, whichever vendor has named them."""
 
 
 class SourceConfig(NamedTuple):
@@ -56,10 +60,13 @@ class LinkedConfigs:
         is_tiered = is_true(values, REMOTE_STORAGE_ENABLE)
         keys = (own & TOPIC_DEFINITIONS.keys()) | (_EFFECTIVE & values.keys())
         return cls(
-            copied={key: values[key] for key in sorted(keys)},
+            copied={key: values[key] for key in sorted(keys)} | equivalent_configs(values),
             unknown=tuple(sorted(own - keys)),
             is_tiered=is_tiered,
-            reads_at_once=not (is_tiered or any(key.startswith("aquifer.") for key in values)),
+            reads_at_once=not any(
+                key.startswith("aquifer.") or (_TIERING.search(key) and is_true(values, key))
+                for key in values
+            ),
         )
 
     @property
@@ -74,6 +81,12 @@ class LinkedConfigs:
     def retention_ms(self) -> int | None:
         """The age at which the source deletes records; None if there is none."""
         text = self.copied.get("retention.ms", "")
+        return int(text) if self.expires and text.isdecimal() else None
+
+    @property
+    def retention_bytes(self) -> int | None:
+        """The size of a partition at which the source deletes records; None if there is none."""
+        text = self.copied.get("retention.bytes", "")
         return int(text) if self.expires and text.isdecimal() else None
 
     @property

@@ -211,6 +211,14 @@ class NextSegment:
                 )
 
 
+def has_offset(data: bytes, offset: int) -> bool:
+    """Whether a fetch's response reaches an offset. One that cannot be read counts, so that `NextSegment.add` explains it."""
+    try:
+        return any(batch.last_offset >= offset for batch in iter_batches(data))
+    except CorruptRecordError:
+        return True
+
+
 def may_be_same_batch(ours: RecordBatch, theirs: RecordBatch) -> bool:
     """Whether the first batches that the copy and the source return for one offset can be of one history.
 

@@ -1,0 +1,156 @@
+"""The items that hold up a promotion, each with its remedy."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, Self
+
+from aquifer_core.cluster_metadata._links import Check, acl_text, named
+from aquifer_core.cluster_metadata.access import Acl
+from aquifer_core.cluster_metadata.gaps import offsets_text
+from aquifer_core.cluster_metadata.read_replica import SourceRange
+from aquifer_core.text.escaping import shell_arguments
+
+_OF_A_KIND: Final = 10
+
+
+class Item(NamedTuple):
+    """An open item. `is_passing` says that it ends by itself."""
+
+    kind: Check
+    text: str
+    remedy: str
+    is_passing: bool = False
+
+    @classmethod
+    def of_failure(cls, message: str, kind: Check = Check.LINK) -> Self:
+        """Makes an item of an error's message, which may end with its remedy."""
+        text, _, remedy = message.partition("; ")
+        return cls(kind, text, remedy or "if that lasts, see `aquifer status`")
+
+    def about(self, topic: str) -> Self:
+        """The same item, with the name of its topic."""
+        return self._replace(text=f"{topic}: {self.text}")
+
+    def __str__(self) -> str:
+        return f"{self.text}; {self.remedy}"
+
+
+def passing(text: str) -> Item:
+    """An item about records that only takes time."""
+    return Item(Check.RECORDS, text, "wait", is_passing=True)
+
+
+def conflict_remedy(topic: str) -> str:
+    """What to do about a copy that its source does not continue."""
+    return f"to copy it again, run `aquifer topics delete {shell_arguments(topic)}`; to keep the copy, promote it with --force"
+
+
+def lacking_start(topic: str, number: int, copy: SourceRange, source_start: int) -> Item | None:
+    """The item for a copy that lacks offsets before its end, although the source has them."""
+    lost = (gap for gap in copy.gaps if not gap.accepted and gap.end_offset > source_start)
+    if copy.start_offset > source_start:
+        text = f"starts at offset {copy.start_offset} here, and at {source_start} at the source"
+    elif gap := next(lost, None):
+        text = f"has lost the offsets {offsets_text(gap.offsets)} here, which the source still has"
+    else:
+        return None
+    return Item(Check.RECORDS, f"partition {number} {text}", conflict_remedy(topic))
+
+
+def open_transaction(number: int, offset: int) -> Item:
+    """The item for a partition whose last stable offset is below its end."""
+    text = f"partition {number} has an open transaction at the source, from offset {offset}"
+    return Item(Check.TRANSACTIONS, text, "let it end")
+
+
+def left_out_groups(link: str, groups: Collection[str]) -> list[Item]:
+    """The item for groups that have offsets in the topics, and that the link's pattern does not match."""
+    alter = shell_arguments(link, options="--groups PATTERN")
+    remedy = f"include them with `aquifer link alter {alter}`"
+    return _items(
+        Check.GROUPS, "these groups have offsets at the source, and are left out", groups, remedy
+    )
+
+
+def active_groups(groups: Collection[str]) -> list[Item]:
+    """The item for groups that would process the same records on both sides."""
+    return _items(
+        Check.MEMBERS, "these groups still have members at the source", groups, "stop them"
+    )
+
+
+def withheld_acls(link: str, first: Sequence[Acl], count: int) -> list[Item]:
+    """The item for the ACLs that the link has not applied, for the sake of other topics."""
+    if not count:
+        return []
+    more = f", and {count - len(first):,} more" * (count > len(first))
+    text = f"these ACLs are withheld, because they would also affect other topics here: {', '.join(map(acl_text, first))}{more}"
+    alter = shell_arguments(link, options="--shared-access")
+    return [
+        _acceptable(
+            Check.ACLS, text, f"apply them with `aquifer link alter {alter}`, create narrower ones"
+        )
+    ]
+
+
+def unread_acls(cause: str) -> Item:
+    """The item for a source that cannot list its ACLs."""
+    text = f"the source's ACLs cannot be read ({cause.partition('; ')[0]})"
+    return _acceptable(Check.ACLS, text, "create the ACLs of its clients here")
+
+
+def open_source(cause: str) -> Item:
+    """The item for a source whose clients need no ACL, if this cluster's do."""
+    text = f"the source {cause}, and this cluster denies clients without an ACL"
+    return _acceptable(Check.EVERYONE, text, "create ACLs for them with `aquifer acls create`")
+
+
+def unknown_configs(keys_by_topic: Mapping[str, Iterable[str]]) -> list[Item]:
+    """The item for the topics' configs that this cluster lacks."""
+    keys = {f"{key} of {topic}" for topic, keys in keys_by_topic.items() for key in keys}
+    return _items(
+        Check.CONFIGS, "these configs will have no effect here", keys, "remove them at the source"
+    )
+
+
+def expiring_offsets(counts: Mapping[str, int]) -> list[Item]:
+    """The item for offsets that are past their retention. The source keeps them because its segments end elsewhere."""
+    texts = [f"{count:,} of {topic}" for topic, count in counts.items()]
+    what = "retention will delete offsets here at once that the source still has"
+    return _items(Check.RETENTION, what, texts, "raise the retention at the source")
+
+
+def shortlist(items: Iterable[Item], accepted: Collection[str] = ()) -> list[Item]:
+    """Returns the first few items of each kind that is not accepted, in the order of the kinds."""
+    by_kind: dict[Check, dict[Item, None]] = {kind: {} for kind in Check if kind not in accepted}
+    for item in items:
+        if item.kind in by_kind:
+            by_kind[item.kind][item] = None
+    found = []
+    for kind, alike in by_kind.items():
+        # What needs an operator goes first.
+        ordered = sorted(alike, key=lambda item: item.is_passing)
+        found += ordered[:_OF_A_KIND]
+        if rest := ordered[_OF_A_KIND:]:
+            text = f"{len(rest):,} more items are of this kind"
+            found.append(Item(kind, text, "see the topics' notes", rest[0].is_passing))
+    return found
+
+
+def left_behind(topic: str, copied_ends: Sequence[int], source: Sequence[range]) -> tuple[int, str]:
+    """Counts the offsets that the source has beyond a promoted topic's, and names them in a clause."""
+    ends = [*copied_ends, *[0] * (len(source) - len(copied_ends))]
+    missing = {
+        number: range(end, offsets.stop)
+        for number, (end, offsets) in enumerate(zip(ends, source, strict=False))
+        if offsets.stop > end
+    }
+    texts = [f"{offsets_text(offsets)} of {topic}-{number}" for number, offsets in missing.items()]
+    return sum(map(len, missing.values())), "".join(named("offsets", texts)).replace(":", "", 1)
+
+
+def _items(kind: Check, what: str, names: Collection[str], remedy: str) -> list[Item]:
+    return [_acceptable(kind, text, remedy) for text in named(what, names)]
+
+
+def _acceptable(kind: Check, text: str, remedy: str) -> Item:
+    return Item(kind, text, f"{remedy}, or promote with --accept {kind}")

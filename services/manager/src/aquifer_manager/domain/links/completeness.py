@@ -1,0 +1,30 @@
+"""Tracks the time up to which a copy has everything of its source."""
+
+from typing import Final
+
+_MAX_MARKS: Final = 16
+
+
+class Completeness:
+    """Remembers where the source's log has ended, until the copy gets there.
+
+    Attributes:
+        complete_ms: The copy has every record that the source had at this time; 0 if that is unknown.
+    """
+
+    __slots__ = ("_marks", "complete_ms")
+
+    def __init__(self, complete_ms: int) -> None:
+        self.complete_ms = complete_ms
+        self._marks: list[tuple[int, int]] = []
+
+    def saw(self, end_offset: int, at_ms: int) -> None:
+        """Takes the end of the source's log, open transactions included, as it was at a time or later."""
+        marks = [mark for mark in self._marks if mark[0] < end_offset]
+        self._marks = [*(marks[::2] if len(marks) >= _MAX_MARKS else marks), (end_offset, at_ms)]
+
+    def reached(self, end_offset: int) -> None:
+        """Takes the end of a copy that is known to have the source's records."""
+        times_ms = (at_ms for offset, at_ms in self._marks if offset <= end_offset)
+        self.complete_ms = max([self.complete_ms, *times_ms])
+        self._marks = [mark for mark in self._marks if mark[0] > end_offset]

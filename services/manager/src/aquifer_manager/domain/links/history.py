@@ -1,0 +1,51 @@
+"""Decides whether a source still has the history of a copy, and where it is known to have no batch."""
+
+from aquifer_core.cluster_metadata.read_replica import SourceRange
+
+from aquifer_manager.domain.links.configs import LinkedConfigs
+
+
+def is_comparable(copy: SourceRange, source_start: int) -> bool:
+    """Whether both sides have the copy's last offset."""
+    return max(copy.start_offset, source_start) < copy.end_offset
+
+
+def lost_offset(
+    copy: SourceRange,
+    source: range,
+    leader_epoch: int,
+    epoch_end: tuple[int, int] | None,
+    *,
+    had_diverged: bool,
+) -> int | None:
+    """Returns an offset of the copy at or before which the source has lost records, or None.
+
+    Args:
+        source: The offsets of the source's log.
+        leader_epoch: The present epoch of its leader.
+        epoch_end: Its last epoch up to the copy's, with that epoch's end; None if it was not asked.
+        had_diverged: An earlier comparison has failed. A source that has deleted these offsets can no longer refute that.
+    """
+    last, has_records = copy.end_offset - 1, copy.start_offset < copy.end_offset
+    if copy.last_epoch > leader_epoch:
+        return last
+    if had_diverged and has_records and not is_comparable(copy, source.start):
+        return last
+    end = source.stop
+    if epoch_end is not None and epoch_end[1] >= 0:
+        end = epoch_end[1] if epoch_end[0] == copy.last_epoch else min(epoch_end[1], last)
+    return end if end <= last else None
+
+
+def may_be_emptied(configs: LinkedConfigs) -> bool:
+    """Whether fetches without a batch can mean that compaction has emptied the end of a log, and not that the source is slow."""
+    return configs.reads_at_once and configs.tombstone_ms is not None
+
+
+def is_emptied(offsets: range, newest_offset: int) -> bool:
+    """Whether the source's time index agrees with fetches that have returned no batch for some offsets.
+
+    Args:
+        newest_offset: The offset of its record with the highest timestamp; -1 if it has no record.
+    """
+    return newest_offset not in offsets
