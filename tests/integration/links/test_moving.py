@@ -122,7 +122,9 @@ async def test_changes_follow_and_deleting_the_link_leaves_all_as_it_was(linked_
 
 
 @pytest.mark.wide
-async def test_a_reset_at_the_source_moves_a_group_back_unless_it_has_read_here(linked_pair):
+async def test_a_reset_at_the_source_moves_a_group_back_unless_it_has_read_here_or_moved(
+    linked_pair,
+):
     pair, groups = linked_pair, ("reset", "moved")
     offsets = WireProducer(pair.ours().port, "")
 
@@ -146,10 +148,11 @@ async def test_a_reset_at_the_source_moves_a_group_back_unless_it_has_read_here(
     await pair.target.json(PROMOTE)
     await until_committed(1, 3)
 
-    await pair.theirs().commit("reset", 0)
-    await pair.theirs().commit("later", 1)
+    for group in ("reset", "later"):
+        await pair.theirs().commit(group, 2)
     groups += ("later",)
-    await until_committed(1, 3, 1)
+    await pair.target.json(PROMOTE)  # It has the manager look at the source.
+    await until_committed(1, 3, -1)
 
 
 @pytest.mark.wide

@@ -114,7 +114,7 @@ async def test_an_outdated_copy_is_replaced_only_by_a_whole_one(linked_pair, obs
     await write_keys(pair, 0, b"b", b"c")
     await rewrite_source(
         pair,
-        lambda batches: batches[::2],
+        lambda batches: batches[2:],
         lambda batches: batches[:1] if obstacle == "lost records" else batches,
     )
 
@@ -128,8 +128,8 @@ async def test_an_outdated_copy_is_replaced_only_by_a_whole_one(linked_pair, obs
     await target.start(1)
 
     if obstacle == "none":
-        await pair.until_copied(3)
-        assert await read_committed(pair.bootstrap, "t") == [b"a", b"c"]
+        await pair.target.json("aquifer link promote old")
+        assert await read_committed(pair.bootstrap, "t") == [b"c"]
         assert await WireProducer(pair.ours().port, "").offset("billing", "t") == 1
     elif obstacle == "forced promotion":
         await eventually(is_promoted, interval_s=0.2)

@@ -173,6 +173,7 @@ async def test_with_a_secured_apache_kafka(linked_pair, kafka_installation, tmp_
         found = (await target.run(f"{verify} --timeout 3s --json")).document
         assert [row["difference"] for row in (*found["configs"], *found["groups"])] == [
             "retention.ms is -1 here, and 77777777 at the source",
+            "it has offsets at the source, and --groups leaves it out",
             "t-0 has offset 1 here, and 2 at the source",
         ]
         await target.start()

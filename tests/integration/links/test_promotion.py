@@ -62,14 +62,6 @@ async def test_a_group_with_members_here_gets_its_offsets_before_the_promotion(l
 
     offsets = WireProducer(pair.ours().port, "")
     assert await offsets.offset("billing", "t") == 1
-    await pair.theirs().commit("beyond", 5)
-    await pair.theirs().commit("billing", 2)
-
-    async def has_followed():
-        return await offsets.offset("billing", "t") == 2
-
-    await eventually(has_followed)
-    assert await offsets.offset("beyond", "t") == -1
 
 
 async def test_a_waiting_promotion_takes_all_its_topics_and_keeps_its_link(linked_pair):

@@ -113,6 +113,7 @@ async def test_configs_and_group_offsets_are_compared(sides):
     assert {row.subject: (row.difference, row.is_expected) for row in found} == {
         "behind": ("t-0 has offset 1 here, and 2 at the source", False),
         "further": ("t-0 has offset 3 here, and 2 at the source", True),
+        "other": ("it has offsets at the source, and --groups leaves it out", True),
         "missing": ("t-0 has no offset here, and 2 at the source", False),
     }
 

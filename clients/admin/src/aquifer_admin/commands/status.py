@@ -146,9 +146,8 @@ async def status(session: Session) -> Report:
         "read_replica": health.read_replica and _read_replica_document(health.read_replica),
         "trash": health.trash and asdict(health.trash),
     }
-    verdict = (
-        "Everything is up." if document["ok"] else f"Down: {', '.join(down) or 'see the errors'}."
-    )
+    failing = f"Down: {', '.join(document['down'])}." if document["down"] else "There are errors."
+    verdict = "Everything is up." if document["ok"] else failing
     notices = filter(None, [*health.notices, health.trash.notice if health.trash else None])
     body = stacked(*_tables(health, document), *notices, *finding_lines(health.findings), verdict)
     return Report(document=document, body=body, exit_code=int(not document["ok"]))

@@ -44,6 +44,11 @@ _KINDS: Final[Mapping[int, ErrorKind]] = {
         None,
         "raise the topic's segment.bytes",
     ),
+    KafkaError.POLICY_VIOLATION: (
+        InvalidRequestError,
+        None,
+        "the topic is read-only; if a link copies it (`aquifer link status`), write to the source, or run `aquifer link promote LINK`",
+    ),
     KafkaError.INVALID_RECORD: (InvalidRequestError, None, "a compacted topic needs keys"),
     KafkaError.INVALID_GROUP_ID: (InvalidRequestError, None, "use a shorter, non-empty group id"),
     KafkaError.GROUP_ID_NOT_FOUND: (

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from aquifer_core.errors import AquiferError, DeadlineExceededError
+from aquifer_core.errors import AquiferError, DeadlineExceededError, InvalidRequestError
 from confluent_kafka import KafkaError, KafkaException, Message
 
 from aquifer_admin.kafka.clients import IDLE_S, PATIENCE, create_client
@@ -150,7 +150,8 @@ class Sender:
 
     def account(self) -> str:
         """Says what is stored, which a user needs to resume after a failure."""
-        if not self._unconfirmed:
+        is_refused = isinstance(self._failure, InvalidRequestError) and not self._in_flight
+        if not self._unconfirmed or (is_refused and not self.records):
             return f"records produced: {self.records:,}"
         return (
             f"records produced: {self.records:,};"

@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Any, Final, NamedTuple
 
 from aquifer_client._kafka.brokers import Address
+from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
 from confluent_kafka import KafkaError
@@ -14,7 +15,8 @@ from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Results, Top
 from aquifer_admin.kafka.failures import refusal, whole
 
 _FETCH_BYTES: Final = 4 << 20
-_MAX_WAIT: Final = timedelta(milliseconds=500)
+_FIRST_WAIT_S: Final = 0.5
+_NEWEST: Final = -3
 
 
 class ExpiredError(UnavailableError):
@@ -28,10 +30,41 @@ class Batch(NamedTuple):
     is_aborted: bool
 
 
+class Pace:
+    """Keeps all reads that share it to a rate; 0 is no limit."""
+
+    def __init__(self, bytes_per_second: int = 0) -> None:
+        self.max_bytes: Final = (
+            min(_FETCH_BYTES, max(4 << 10, bytes_per_second // 4))
+            if bytes_per_second
+            else _FETCH_BYTES
+        )
+        self._rate = bytes_per_second
+        self._free_s = 0.0
+
+    async def charge(self, size_bytes: int) -> None:
+        """Waits for the time that a read has used."""
+        if self._rate:
+            now_s = asyncio.get_running_loop().time()
+            self._free_s = max(self._free_s, now_s) + size_bytes / self._rate
+            await asyncio.sleep(self._free_s - now_s)
+
+
 class Cursor:
     """A position in a partition."""
 
-    def __init__(self, cluster: KafkaCluster, topic: Topic, number: int) -> None:
+    def __init__(
+        self,
+        cluster: KafkaCluster,
+        topic: Topic,
+        number: int,
+        *,
+        is_compacted: bool,
+        pace: Pace | None = None,
+    ) -> None:
+        self._is_compacted = is_compacted
+        self._pace = pace or Pace()
+        self._wait_s, self._timestamp_ms = _FIRST_WAIT_S, -1
         self._cluster = cluster
         self._topic_id = topic.topic_id
         self._key = (topic.name, number)
@@ -48,45 +81,70 @@ class Cursor:
         self._offset, self._end = offsets.start, offsets.stop
 
     async def next(self) -> Batch | None:
-        """Returns the next batch, or None at the end. A broker that returns nothing until the timeout has no further batch.
+        """Returns the next batch, or None at the end.
 
         Raises:
             ExpiredError: The log start has passed the position.
+            UnavailableError: The broker returns nothing until the timeout, and does not show that it has nothing.
         """
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + self._cluster.timeout_s
+        loop, timeout_s = asyncio.get_running_loop(), self._cluster.timeout_s
+        deadline_s = loop.time() + timeout_s
         while not self._batches and self._offset < self._end:
             before = self._offset
-            self._take(whole(await self._cluster.at_leaders([self._key], self._fetch))[self._key])
+            fetched = whole(await self._cluster.at_leaders([self._key], self._fetch))[self._key]
+            self._take(fetched)
+            await self._pace.charge(len(fetched.records or b""))
             if self._offset > before:
-                deadline_s = loop.time() + self._cluster.timeout_s
-            elif loop.time() >= deadline_s:
+                deadline_s = loop.time() + timeout_s
+            elif loop.time() < deadline_s:
+                # Some releases of Kafka cancel a read from the bucket when the wait is over.
+                self._wait_s = max(_FIRST_WAIT_S, min(2 * self._wait_s, timeout_s / 2))
+            elif await self._is_emptied(fetched):
                 self._offset = self._end
+            else:
+                offsets = offsets_text(range(self._offset, self._end))
+                raise UnavailableError(
+                    f"cluster {self._cluster.cluster_id} returns no batch for offsets {offsets}; if it is only slow, raise --timeout"
+                )
         return self._batches.popleft() if self._batches else None
 
+    async def _is_emptied(self, fetched: Any) -> bool:
+        """Whether compaction has removed the rest. Searches by time, which take another way through the broker, must not find a record there."""
+        if not self._is_compacted or fetched.last_stable_offset < self._end:
+            return False
+        found = [await self.listed(timestamp) for timestamp in (self._timestamp_ms + 1, _NEWEST)]
+        return not any(self._offset <= offset < self._end for offset in found)
+
     async def _fetch(self, leader: Address, _: list[PartitionKey]) -> Results[PartitionKey, Any]:
-        name, number = self._key
+        (name, number), row = self._key, await self._fetch_at(leader)
+        if row and not row.records and row.preferred_read_replica >= 0:
+            replica = self._cluster.brokers.get(row.preferred_read_replica)
+            row = await self._fetch_at(replica) if replica else None
+        if row and row.error_code and row.error_code != KafkaError.OFFSET_OUT_OF_RANGE:
+            return {self._key: refusal(f"{name}-{number}", row.error_code)}
+        return {self._key: row} if row and (row.records or row.preferred_read_replica < 0) else {}
+
+    async def _fetch_at(self, address: Address) -> Any:
+        (name, number), max_bytes = self._key, self._pace.max_bytes
         asked = {
             "partition": number,
             "fetch_offset": self._offset,
-            "partition_max_bytes": _FETCH_BYTES,
+            "partition_max_bytes": max_bytes,
         }
         response = await self._cluster.ask(
-            leader,
+            address,
             "fetch",
-            max_wait=_MAX_WAIT,
+            max_wait=timedelta(seconds=self._wait_s),
             min_bytes=1,
-            max_bytes=_FETCH_BYTES,
+            max_bytes=max_bytes,
             isolation_level=1,
             topics=[{"topic_id": self._topic_id, "partitions": [asked]}],
             forgotten_topics_data=(),
         )
         await asyncio.sleep(response.throttle_time.total_seconds())
-        rows = [row for topic in response.responses for row in topic.partitions]
-        code = response.error_code or (rows and rows[0].error_code)
-        if code and code != KafkaError.OFFSET_OUT_OF_RANGE:
-            return {self._key: refusal(f"{name}-{number}", code)}
-        return {self._key: rows[0]} if rows else {}
+        if response.error_code:
+            raise refusal(f"{name}-{number}", response.error_code)
+        return next((row for topic in response.responses for row in topic.partitions), None)
 
     def _take(self, fetched: Any) -> None:
         if fetched.error_code:
@@ -111,3 +169,4 @@ class Cursor:
                 is_aborted = batch.is_transactional and batch.producer_id in aborting
                 self._batches.append(Batch(batch, is_aborted))
             self._offset = max(self._offset, batch.next_offset)
+            self._timestamp_ms = max(self._timestamp_ms, batch.max_timestamp_ms)

@@ -1,14 +1,14 @@
 """Compares what a link copies beside the records: topic configs and group offsets."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
 from functools import partial
 from typing import Any, Final
 
 from aquifer_client._kafka.brokers import Address
-from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS
+from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS, equivalent_configs
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 
@@ -29,11 +29,11 @@ _POLL_S: Final = 0.5
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mismatch:
-    """What differs in a topic's configs or in a group's offsets.
+    """What differs in a topic's configs, in a group's offsets, or in an ACL or a quota.
 
     Attributes:
-        subject: The topic or the group.
-        is_expected: The group is in use here, so its offsets are not meant to follow.
+        subject: The topic, the group or the user.
+        is_expected: It is not meant to follow the source, as for a group that is in use here.
     """
 
     subject: str
@@ -65,8 +65,15 @@ class GroupComparison:
         count: The number of the source's groups with an offset in the topics.
     """
 
-    def __init__(self, topics: Collection[str], has_group: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        topics: Collection[str],
+        has_group: Callable[[str], bool],
+        promoted: Collection[str] = (),
+    ) -> None:
+        """The groups of `promoted` topics are this cluster's own, and may differ."""
         self.count = 0
+        self._promoted = frozenset(promoted)
         self._topics = frozenset(topics)
         self._has_group = has_group
         self._wanted: dict[str, dict[PartitionKey, int]] = {}
@@ -74,17 +81,23 @@ class GroupComparison:
 
     async def read_source(self, source: KafkaCluster) -> None:
         """Reads the offsets that the copy must reach."""
-        ids = list(filter(self._has_group, await list_group_ids(source)))
+        ids = await list_group_ids(source)
         for start in range(0, len(ids), _AT_ONCE):
             some = ids[start : start + _AT_ONCE]
             found = await source.at_coordinators(some, partial(self._offsets, source))
             for group_id, offsets in found.items():
-                if isinstance(offsets, dict) and offsets:
+                if not self._has_group(group_id):
+                    if isinstance(offsets, dict) and offsets:
+                        text = "it has offsets at the source, and --groups leaves it out"
+                        self._unread.append(
+                            Mismatch(subject=group_id, difference=text, is_expected=True)
+                        )
+                elif isinstance(offsets, dict) and offsets:
                     self._wanted[group_id] = offsets
                 elif not isinstance(offsets, dict | RemoteResourceNotFoundError):
                     text = f"it cannot be read at the source: {offsets.message}"
                     self._unread.append(Mismatch(subject=group_id, difference=text))
-        self.count = len(self._wanted)
+        self.count = len(self._wanted) + len(self._unread)
 
     async def compare(self, source: KafkaCluster, target: KafkaCluster) -> list[Mismatch]:
         """Names the groups that differ. One that is behind here has until the timeout to follow."""
@@ -100,6 +113,40 @@ class GroupComparison:
                 break
             await asyncio.sleep(_POLL_S)
         return [*self._unread, *filter(None, found.values())]
+
+    async def find_stale(
+        self,
+        source: KafkaCluster,
+        read_copied: Callable[[], Awaitable[Collection[tuple[str, PartitionKey]]]],
+    ) -> list[Mismatch]:
+        """Names the groups with an offset that the link has stored and the source lacks. The link has until the timeout to remove it."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + source.timeout_s
+        while True:
+            copied = [
+                (group_id, key)
+                for group_id, key in await read_copied()
+                if key[0] in self._topics
+                and self._has_group(group_id)
+                and key not in self._wanted.get(group_id, ())
+            ]
+            ids, stale = sorted({group_id for group_id, _ in copied}), {}
+            found = await source.at_coordinators(ids, partial(self._offsets, source))
+            for group_id, key in copied:
+                offsets = found[group_id]
+                if isinstance(offsets, RemoteResourceNotFoundError) or (
+                    isinstance(offsets, dict) and key not in offsets
+                ):
+                    stale[group_id] = (
+                        f"{key[0]}-{key[1]} has a copied offset here, and none at the source"
+                    )
+                elif isinstance(offsets, AquiferError):
+                    stale[group_id] = f"it cannot be read at the source: {offsets.message}"
+            if not stale or loop.time() >= deadline_s:
+                return [
+                    Mismatch(subject=group_id, difference=text) for group_id, text in stale.items()
+                ]
+            await asyncio.sleep(_POLL_S)
 
     async def _offsets(
         self, source: KafkaCluster, coordinator: Address, ids: list[str]
@@ -131,7 +178,9 @@ class GroupComparison:
             offset, last = copied.get(key, -1), latest.get(key, first)
             here = f"offset {offset}" if key in copied else "no offset"
             text = f"{key[0]}-{key[1]} has {here} here, and {last} at the source"
-            if offset < min(first, last):
+            if key[0] in self._promoted and not min(first, last) <= offset <= max(first, last):
+                further = further or Mismatch(subject=group_id, difference=text, is_expected=True)
+            elif offset < min(first, last):
                 is_active = isinstance(ours, Group) and ours.is_active
                 text += "; the group has members here" if is_active else ""
                 return Mismatch(subject=group_id, difference=text, is_expected=is_active)
@@ -161,6 +210,7 @@ def _config_differences(theirs: Sequence[Any], ours: Sequence[Any]) -> list[str]
     original, copied = (
         {row.name: row.value for row in side if row.value is not None} for side in (theirs, ours)
     )
+    original |= equivalent_configs(original)
     own = {row.name for row in (*theirs, *ours) if row.config_source == _SET_ON_TOPIC}
     return [
         f"{key} is {shortened(copied[key])} here, and {shortened(original[key])} at the source"

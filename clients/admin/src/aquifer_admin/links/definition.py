@@ -2,13 +2,25 @@
 
 import json
 from collections.abc import Sequence
+from copy import deepcopy
 from pathlib import Path
 from typing import NamedTuple
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES, LinkPatterns, login_purpose
-from aquifer_core.errors import InvalidRequestError
+from aquifer_client._kafka.brokers import UnsupportedError
+from aquifer_core.cluster_metadata._links import (
+    OTHER_WAY,
+    PLAIN_PROPERTIES,
+    LinkPatterns,
+    login_purpose,
+)
+from aquifer_core.errors import (
+    InvalidConfigurationError,
+    InvalidRequestError,
+    RemoteResourceNotFoundError,
+)
 
+from aquifer_admin.kafka.failures import extended
 from aquifer_admin.kafka.settings import Security
 from aquifer_admin.links.source import connect_source, source_settings
 from aquifer_admin.links.status import read_link, requiring_links
@@ -26,6 +38,7 @@ class LinkOptions(NamedTuple):
     max_bytes_per_second: int | None
     delay_ms: int | None
     skipped: Sequence[str] | None
+    shared_access: bool | None = None
 
 
 async def create_link(session: Session, name: str, options: LinkOptions) -> None:
@@ -37,17 +50,31 @@ async def create_link(session: Session, name: str, options: LinkOptions) -> None
         await session.metadata.put_link(link=link, sealed_properties=sealed)
 
 
+async def read_or_revive(session: Session, name: str, wait_s: float) -> pb.ListLinksResponse:
+    """Reads a link. If it was deleted and its copies have returned from the trash, they get one without a source, which can promote them."""
+    try:
+        return await read_link(session.metadata, name, wait_s)
+    except RemoteResourceNotFoundError:
+        await session.metadata.put_link(link=pb.Link(name=name), without_source=True)
+        return await read_link(session.metadata, name, wait_s)
+
+
 async def alter_link(session: Session, name: str, options: LinkOptions) -> None:
     """Changes a link. Another address needs the login again."""
-    link = (await read_link(session.metadata, name)).link
+    expected = (await read_link(session.metadata, name)).link
+    link = deepcopy(expected)
     _apply(link, options)
     if options.source is None and options.command_config is None:
         link.ClearField("properties")
         link.ClearField("key_id")
-        await session.metadata.put_link(link=link, replace=True, keep_properties=True)
+        await session.metadata.put_link(
+            link=link, replace=True, expected=expected, keep_properties=True
+        )
     else:
         sealed = await _sign_in(session, link, options)
-        await session.metadata.put_link(link=link, replace=True, sealed_properties=sealed)
+        await session.metadata.put_link(
+            link=link, replace=True, expected=expected, sealed_properties=sealed
+        )
 
 
 def _apply(link: pb.Link, options: LinkOptions) -> None:
@@ -62,6 +89,8 @@ def _apply(link: pb.Link, options: LinkOptions) -> None:
         link.max_bytes_per_second = options.max_bytes_per_second
     if options.delay_ms is not None:
         link.delay_ms = options.delay_ms
+    if options.shared_access is not None:
+        link.copies_shared_access = options.shared_access
     if options.skipped is not None:
         link.skipped[:] = sorted(set(options.skipped))
 
@@ -71,9 +100,12 @@ async def _sign_in(session: Session, link: pb.Link, options: LinkOptions) -> byt
     settings = source_settings(link, options.source, options.command_config)
     if not settings.bootstrap:
         raise InvalidRequestError("name the brokers to copy from with --source HOST:PORT")
-    login = Security(settings.security, None).portable()
-    async with connect_source(session, settings, link.source_cluster_id) as source:
-        link.source_cluster_id = source.cluster_id or ""
+    try:
+        login = Security(settings.security, None).portable()
+        async with connect_source(session, settings, link.source_cluster_id) as source:
+            link.source_cluster_id = source.cluster_id or ""
+    except (InvalidConfigurationError, UnsupportedError) as error:
+        raise extended(error, OTHER_WAY) from error
     link.ClearField("bootstrap")
     link.ClearField("properties")
     link.ClearField("key_id")

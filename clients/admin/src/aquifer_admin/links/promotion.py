@@ -1,21 +1,50 @@
-"""Asks a link's manager for a promotion, and fences the source's topics if that is wanted."""
+"""Asks a link's manager for a promotion or for a dry run, and finds out how that has ended."""
 
 import asyncio
+import math
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final, Literal
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import fence_of
-from aquifer_core.cluster_metadata.access import WILDCARD, Acl, PatternType, ResourceType
-from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.cluster_metadata._links import ACCEPTABLE, Check, unfence_command
+from aquifer_core.errors import AquiferError, ConcurrentUpdateError, InvalidRequestError
 from aquifer_core.text.escaping import shell_arguments, shortened
 
-from aquifer_admin.access.acls import create_acls, delete_acls, read_acls
 from aquifer_admin.kafka.cluster import KafkaCluster
 from aquifer_admin.kafka.failures import extended
-from aquifer_admin.links.status import POLL_S, LinkStatus
+from aquifer_admin.links import fences
+from aquifer_admin.links.status import POLL_S, LinkStatus, OpenItem, items_from_pb
 from aquifer_admin.services.metadata import Metadata
+
+PATIENCE_S: Final = 60.0
+"""Without `--wait`, a promotion gives up once the lag has not fallen for this long."""
+_SETTLING_S: Final = 5.0
+"""A dry run waits this long for the source to be quiet, because its producers may just have stopped."""
+_NEEDS_OPERATOR: Final = frozenset(ACCEPTABLE) - {Check.MEMBERS}
+
+_State = pb.PromoteLinkResponse
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Result:
+    """How a promotion or a dry run has ended.
+
+    Attributes:
+        outcome: The topics are `promoted` if they take writes, and `final` if they will and nothing can stop that.
+        blockers: What stands in the way of the next outcome.
+        checklist: The open items; None if the manager has not come to check.
+        left_behind: What only the source has of the promoted topics; None if the source could not be read.
+        is_interrupted: The user or a signal has ended the wait.
+    """
+
+    outcome: Literal["unchanged", "final", "promoted"]
+    blockers: Sequence[str] = ()
+    checklist: Sequence[OpenItem] | None = None
+    left_behind: Sequence[str] | None = ()
+    is_interrupted: bool = False
 
 
 def chosen_topics(status: LinkStatus, names: Sequence[str]) -> list[str]:
@@ -37,68 +66,188 @@ def chosen_topics(status: LinkStatus, names: Sequence[str]) -> list[str]:
     return sorted(wanted)
 
 
-async def promote(
-    metadata: Metadata,
-    status: LinkStatus,
-    topics: Sequence[str],
-    *,
-    force: bool,
-    fenced: KafkaCluster | None,
-    wait_s: float,
-    on_wait: Callable[[Sequence[str]], None],
-) -> list[str]:
-    """Promotes topics. Returns what still stands in the way after the wait; the request is then withdrawn.
+class Promoter:
+    """The steps of one command for some topics of a link."""
 
-    Args:
-        fenced: The source, if writes to the topics are to be denied there. Those that are not promoted are left as they were.
-        on_wait: Gets the blockers after each poll that has not ended the wait.
-    """
-    promotion = pb.Promotion(id=uuid.uuid4().hex, topics=topics, force=force)
-    fences = await _missing_fences(fenced, topics) if fenced else []
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + wait_s
+    def __init__(
+        self,
+        metadata: Metadata,
+        status: LinkStatus,
+        topics: Sequence[str],
+        *,
+        accepted: Collection[str] = (),
+        wait_s: float | None = None,
+        timeout_s: float,
+        on_wait: Callable[[Sequence[str]], None] = lambda _: None,
+    ) -> None:
+        """`timeout_s` bounds the look at the source of promoted topics. `on_wait` gets the blockers after each poll that has not ended a wait."""
+        self._metadata = metadata
+        self._status = status
+        self._topics = topics
+        self._accepted = accepted
+        self._wait_s = wait_s
+        self._timeout_s = timeout_s
+        self._on_wait = on_wait
+        self._state = _State()
+        self._now_s = asyncio.get_running_loop().time
 
-    async def give_up() -> pb.PromoteLinkResponse:
-        try:
-            last = await metadata.promote_link(name=status.name, promotion=promotion, withdraw=True)
-            kept = {fence_of(topic.name) for topic in last.promoted}
-            if fenced:
-                await delete_acls(fenced, [fence for fence in fences if fence not in kept])
-        except AquiferError as error:
-            left = " and writes to the source may still be denied" if fences else ""
-            raise extended(
-                error, f"the topics may have been promoted{left}; repeat the command"
-            ) from error
-        return last
+    async def dry_run(self) -> Result:
+        """Lets the copies catch up, and returns the checklist. With a time to wait, it waits that long for the items to close."""
+        settled_s = self._now_s() + _SETTLING_S
 
-    try:
-        if fenced:
-            await create_acls(fenced, fences)
-        while True:
-            state = await metadata.promote_link(name=status.name, promotion=promotion)
-            if state.done or loop.time() >= deadline_s:
-                break
-            on_wait(state.blockers)
-            await asyncio.sleep(POLL_S)
-    except (AquiferError, asyncio.CancelledError):
-        await give_up()
-        raise
-    if not state.done:
-        return [] if (await give_up()).done else list(state.blockers)
-    with suppress(AquiferError):  # It lapses anyway.
-        await metadata.promote_link(name=status.name, promotion=promotion, withdraw=True)
-    return []
-
-
-async def _missing_fences(source: KafkaCluster, topics: Sequence[str]) -> list[Acl]:
-    acls = {acl for acl in await read_acls(source) if acl.resource_type == ResourceType.TOPIC}
-    names = {acl.resource_name for acl in acls if acl.pattern_type == PatternType.LITERAL}
-    prefixes = tuple(
-        {acl.resource_name for acl in acls if acl.pattern_type == PatternType.PREFIXED}
-    )
-    for topic in topics:
-        if names.isdisjoint((topic, WILDCARD)) and not topic.startswith(prefixes):
-            raise InvalidRequestError(
-                f"{topic!r} has no ACL at the source, so a fence could lock its readers out too; stop its producers, and omit --fence"
+        def is_over(state: _State) -> bool:
+            items = state.review.items
+            has_hope = any(
+                item.is_passing or (item.kind == Check.RECORDS and self._now_s() < settled_s)
+                for item in items
             )
-    return [fence for fence in map(fence_of, topics) if fence not in acls]
+            return state.HasField("review") and not (items if self._wait_s else has_hope)
+
+        return await self._review(is_over, self._wait_s)
+
+    async def await_readiness(self, *, will_fence: bool) -> Result:
+        """Waits until a promotion could seal the topics. Records and transactions do not count if a fence is going to stop the producers."""
+        later = (Check.RECORDS, Check.TRANSACTIONS) if will_fence else ()
+
+        def is_ready(state: _State) -> bool:
+            return state.HasField("review") and all(
+                item.kind in later for item in state.review.items
+            )
+
+        result = await self._review(
+            lambda state: is_ready(state) or self._is_stuck(state), self._wait_s
+        )
+        is_open = result.checklist is None or any(
+            item.kind not in later for item in result.checklist
+        )
+        return result if is_open else replace(result, blockers=())
+
+    async def look_at_source(self) -> Result:
+        """Has the manager compare promoted topics with their source now."""
+        return await self._review(lambda state: state.HasField("review"), self._timeout_s)
+
+    async def promote(self, *, force: bool, source: KafkaCluster | None) -> Result:
+        """Promotes the topics. Unless they are sealed, the request is withdrawn in the end, also after an error or a cancellation.
+
+        Args:
+            source: Given if writes to the topics are to be denied there. Those that are not promoted take writes again in the end.
+        """
+        name, request = (
+            self._status.name,
+            pb.Promotion(topics=self._topics, force=force, accepted=self._accepted),
+        )
+        request.id = uuid.uuid4().hex
+        new = await fences.unfenced(source, self._topics) if source else []
+        self._state, is_interrupted = _State(), False
+        failure: AquiferError | None = None
+        try:
+            if source:
+                await fences.fence(self._metadata, name, source, new)
+            await self._poll(
+                request, lambda state: state.done or self._is_stuck(state), self._wait_s
+            )
+            if self._state.done and not force:
+                await self._poll(
+                    request, lambda state: state.review.is_after_promotion, self._timeout_s
+                )
+        except asyncio.CancelledError:
+            is_interrupted = True
+        except AquiferError as error:
+            failure = error
+        last = state = self._state
+        try:
+            last = await self._metadata.promote_link(name=name, promotion=request, withdraw=True)
+        except AquiferError as error:
+            if len(state.promoted) < len(self._topics):  # Otherwise it lapses.
+                left = " and writes to the source may still be denied" if source else ""
+                raise extended(
+                    failure or error, f"the topics may have been promoted{left}; repeat the command"
+                ) from error
+        if len(last.promoted) == len(self._topics):
+            return _final(state if state.done else last, is_forced=force)
+        if source:
+            await self._lift(source, new, last)
+        if failure is not None:
+            raise extended(failure, "nothing was promoted") from failure
+        blockers = ["the command was interrupted"] if is_interrupted else state.blockers
+        return replace(_reviewed(state), blockers=list(blockers), is_interrupted=is_interrupted)
+
+    def _is_stuck(self, state: _State) -> bool:
+        """Whether to give up early, while the clients are stopped, because waiting cannot help."""
+        return not self._wait_s and any(item.kind in _NEEDS_OPERATOR for item in state.review.items)
+
+    async def _lift(self, source: KafkaCluster, new: Collection[str], last: _State) -> None:
+        """Lifts this command's fences, and those that an earlier one has left on the same topics."""
+        own = {*new, *set(self._status.fenced).intersection(self._topics)}
+        try:
+            topics = sorted(own - {topic.name for topic in last.promoted})
+            await fences.lift(self._metadata, self._status.name, source, topics)
+        except AquiferError as error:
+            unfence = unfence_command(self._status.name, needs_login=bool(self._status.key_id))
+            raise extended(
+                error,
+                f"nothing was promoted, but writes to the source may still be denied; run {unfence}",
+            ) from error
+
+    async def _review(self, is_over: Callable[[_State], bool], wait_s: float | None) -> Result:
+        request = pb.Promotion(
+            id=uuid.uuid4().hex, reviewed_topics=self._topics, accepted=self._accepted
+        )
+        try:
+            return _reviewed(await self._poll(request, is_over, wait_s))
+        finally:
+            with suppress(AquiferError):  # It lapses anyway.
+                await self._metadata.promote_link(
+                    name=self._status.name, promotion=request, withdraw=True
+                )
+
+    async def _poll(
+        self, request: pb.Promotion, is_over: Callable[[_State], bool], wait_s: float | None
+    ) -> _State:
+        """Repeats a request until its state suffices or the time is up. The request of a command that was killed can be in the way at first."""
+        deadline_s, lowest_lag = (
+            self._now_s() + (PATIENCE_S if wait_s is None else wait_s),
+            math.inf,
+        )
+        while True:
+            try:
+                state = self._state = await self._metadata.promote_link(
+                    name=self._status.name, promotion=request
+                )
+            except ConcurrentUpdateError as error:
+                if self._now_s() >= deadline_s:
+                    raise
+                state = _State(blockers=[error.message])
+            if wait_s is None and 0 < state.lag < lowest_lag:
+                deadline_s, lowest_lag = self._now_s() + PATIENCE_S, state.lag
+            if is_over(state) or self._now_s() >= deadline_s:
+                return state
+            self._on_wait(state.blockers)
+            await asyncio.sleep(POLL_S)
+
+
+def _reviewed(state: _State) -> Result:
+    if not state.HasField("review"):
+        blockers = list(state.blockers) or [
+            "no manager has looked at the source; see `aquifer status`"
+        ]
+        return Result(outcome="unchanged", blockers=blockers, left_behind=None)
+    items = items_from_pb(state.review.items)
+    is_unread = any(item.kind == Check.LINK for item in items)
+    return Result(
+        outcome="unchanged",
+        blockers=list(map(str, items)),
+        checklist=items,
+        left_behind=list(state.review.left_behind) or (None if is_unread else ()),
+    )
+
+
+def _final(state: _State, *, is_forced: bool) -> Result:
+    """A forced promotion names what it has left behind in its topics' notes."""
+    left = _reviewed(state).left_behind if state.review.is_after_promotion else None
+    return Result(
+        outcome="promoted" if state.done else "final",
+        blockers=() if state.done else ["the bucket has yet to record it; see `aquifer status`"],
+        checklist=(),
+        left_behind=() if is_forced else left,
+    )

@@ -1,7 +1,7 @@
 """Reads links with the progress of their topics."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -9,7 +9,7 @@ from typing import Final, Literal
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_client._kafka.brokers import address_text
 from aquifer_core.errors import AquiferError, InvalidRequestError
-from aquifer_core.health.findings import Finding
+from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.convert.health import finding_from_pb
 
 from aquifer_admin.services.metadata import Metadata
@@ -40,6 +40,27 @@ class TopicStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class OpenItem:
+    """Something that holds up a promotion, as in `ChecklistItem`."""
+
+    kind: str
+    text: str
+    remedy: str
+    is_passing: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.text}; {self.remedy}"
+
+
+def items_from_pb(items: Iterable[pb.ChecklistItem]) -> list[OpenItem]:
+    """Converts the items of a report or of a review."""
+    return [
+        OpenItem(kind=one.kind, text=one.text, remedy=one.remedy, is_passing=one.is_passing)
+        for one in items
+    ]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LinkStatus:
     """A link. The bytes count from when its present manager took it.
 
@@ -48,6 +69,8 @@ class LinkStatus:
         excluded_topics, groups: The patterns of `--exclude` and `--groups`; None without the option.
         delay_ms: The present time between two segments of a partition that has caught up; None before the first report.
         key_id: The key that its login is sealed with; None if the login has no secret.
+        checklist: What holds up a promotion of all its copies; None if it has none, or no manager has said lately.
+        fenced: The topics that are not promoted, and may have a fence at the source.
     """
 
     name: str
@@ -65,6 +88,9 @@ class LinkStatus:
     not_copied: Sequence[str]
     topics: Sequence[TopicStatus]
     findings: Sequence[Finding]
+    shared_access: bool = False
+    checklist: Sequence[OpenItem] | None = None
+    fenced: Sequence[str] = ()
 
 
 @contextmanager
@@ -102,9 +128,25 @@ async def read_link(metadata: Metadata, name: str, wait_s: float = 0) -> pb.List
         await asyncio.sleep(POLL_S)
 
 
+async def read_copied_offsets(
+    metadata: Metadata, link: pb.ListLinksResponse
+) -> list[tuple[str, tuple[str, int]]]:
+    """Lists the group, and the topic and partition, of each offset that a link has stored."""
+    names = {topic.topic_id: topic.name for topic in link.topics}
+    pages = await metadata.list_copied_offsets(name=link.link.name)
+    rows = (row for page in pages for row in page.offsets if row.topic_id in names)
+    return [(row.group_id, (names[row.topic_id], row.partition)) for row in rows]
+
+
 def link_status(found: pb.ListLinksResponse) -> LinkStatus:
     """Joins what is stored of a link with its manager's report."""
     link, report = found.link, found.report
+    findings = list(map(finding_from_pb, found.findings))
+    copies = {topic.topic_id for topic in found.topics if not topic.sealed}
+    is_down = any(finding.code == FindingCode.LINK_DOWN for finding in findings)
+    is_checked = (
+        report.has_checklist and copies and copies <= {row.topic_id for row in report.topics}
+    )
     return LinkStatus(
         name=link.name,
         source=",".join(address_text((row.host, row.port)) for row in link.bootstrap),
@@ -120,7 +162,12 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
         bucket_bytes=report.bucket_bytes,
         not_copied=list(report.not_copied),
         topics=sorted(_topics(found), key=lambda row: row.topic),
-        findings=list(map(finding_from_pb, found.findings)),
+        findings=findings,
+        shared_access=link.copies_shared_access,
+        checklist=items_from_pb(report.checklist)
+        if is_checked and (report.checklist or not is_down)
+        else None,
+        fenced=list(found.fenced),
     )
 
 
@@ -156,7 +203,10 @@ def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
                 copied_offsets=promoted.copied_offsets,
                 lag=row.lag if row.seen_ms else None,
                 behind_ms=None,
-                notes=list(promoted.losses),
+                notes=[
+                    *promoted.losses,
+                    *[f"only the source has {row.left_behind}"] * bool(row.left_behind),
+                ],
             )
     for row in found.report.topics:
         if not row.topic_id and row.name not in copying:

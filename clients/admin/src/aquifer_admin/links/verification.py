@@ -12,7 +12,7 @@ from aquifer_core.formats.batches.records import Record
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster
-from aquifer_admin.links.batches import Batch, Cursor, ExpiredError
+from aquifer_admin.links.batches import Batch, Cursor, ExpiredError, Pace
 from aquifer_admin.output.progress import Progress, unobserved
 
 _AT_ONCE: Final = 4
@@ -43,10 +43,12 @@ async def compare_topics(
     *,
     last: int | None = None,
     copying: Collection[str] = (),
+    bytes_per_second: int = 0,
     progress: Progress = unobserved,
 ) -> list[Comparison]:
     """Compares every partition, or only the `last` offsets of each. The topics in `copying` must also have no other bounds than the source allows."""
     results: list[Comparison] = []
+    pace = Pace(bytes_per_second)
     pairs: list[tuple[Comparison, _Pair]] = []
     for name in names:
         try:
@@ -58,8 +60,12 @@ async def compare_topics(
         for _, number in theirs.partitions():
             results.append(result := Comparison(topic=name, partition=number))
             if number in ours.leaders:
-                cursors = Cursor(source, theirs, number), Cursor(target, ours, number)
-                pairs.append((result, _Pair(cursors, is_compacted="compact" in policy)))
+                is_compacted = "compact" in policy
+                cursors = (
+                    Cursor(source, theirs, number, is_compacted=is_compacted, pace=pace),
+                    Cursor(target, ours, number, is_compacted=is_compacted),
+                )
+                pairs.append((result, _Pair(cursors, is_compacted=is_compacted)))
             else:
                 result.difference = "the copy lacks this partition"
     advance, slots = progress("comparing partitions", len(pairs)), asyncio.Semaphore(_AT_ONCE)

@@ -185,6 +185,10 @@ class Metadata(Peer):
         self.put_link = Unary(self, links.PutLink, link_pb.PutLinkRequest)
         self.list_links = Stream(self, links.ListLinks, link_pb.ListLinksRequest)
         self.delete_link = Unary(self, links.DeleteLink, link_pb.DeleteLinkRequest, once=True)
+        self.record_fences = Unary(self, links.RecordFences, link_pb.RecordFencesRequest)
+        self.list_copied_offsets = Stream(
+            self, links.ListCopiedOffsets, link_pb.ListCopiedOffsetsRequest
+        )
         self.promote_link = Unary(self, links.PromoteLink, link_pb.PromoteLinkRequest)
 
         topic = MetadataTopicServiceStub(self.channel)

@@ -1,5 +1,6 @@
 """Questions on the terminal. They go to standard error, so that standard output has only the result."""
 
+import asyncio
 import signal
 import sys
 from collections.abc import Iterator
@@ -52,6 +53,20 @@ def confirm_loss(text: str | None, *, yes: bool) -> None:
         confirm("Continue?", sentences([text]))
     else:
         print_error(f"warning: {text}")
+
+
+@contextmanager
+def cancelling_on_signals() -> Iterator[None]:
+    """Cancels the running task on SIGTERM and SIGHUP too, so that it can undo what it has begun."""
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    assert task is not None
+    with ExitStack() as stack:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) is signal.SIG_DFL:  # `nohup` ignores one
+                with suppress(ValueError):  # not the main thread
+                    signal.signal(number, lambda *_: loop.call_soon_threadsafe(task.cancel))
+                    stack.callback(signal.signal, number, signal.SIG_DFL)
+        yield
 
 
 @contextmanager

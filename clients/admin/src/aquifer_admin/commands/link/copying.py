@@ -1,0 +1,208 @@
+"""`aquifer link create`, `alter` and `status`."""
+
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from typing import Annotated
+
+import typer
+from aquifer_core.cluster_metadata._links import SKIPPABLE
+from aquifer_core.text.amounts import as_bytes, as_duration
+from aquifer_core.text.escaping import shortened
+from rich.console import RenderableType
+
+from aquifer_admin.commands.link.shared import (
+    LinkArgument,
+    LoginOption,
+    SourceOption,
+    app,
+    checklist_table,
+    not_copied,
+    topics_table,
+)
+from aquifer_admin.links.definition import LinkOptions, alter_link, create_link
+from aquifer_admin.links.status import LinkStatus, link_status, read_link, read_links
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.findings import finding_documents, finding_lines
+from aquifer_admin.terminal.render import Report, stacked, with_notices
+from aquifer_admin.terminal.units import bytes_per_second, duration_ms
+
+PatternOption = Annotated[
+    str | None,
+    typer.Option(
+        "--topics",
+        metavar="PATTERN",
+        help="A regular expression (RE2) for whole topic names. A new link takes all topics by default.",
+    ),
+]
+ExcludeOption = Annotated[
+    str | None,
+    typer.Option(
+        "--exclude", metavar="PATTERN", help="Leave out the topics that match this; '' for none."
+    ),
+]
+GroupsOption = Annotated[
+    str | None,
+    typer.Option(
+        "--groups",
+        metavar="PATTERN",
+        help="Copy the offsets of the groups that match this. A new link takes all groups by default.",
+    ),
+]
+RateOption = Annotated[
+    int | None,
+    typer.Option(
+        "--rate",
+        parser=bytes_per_second,
+        metavar="RATE",
+        help="Read at most this fast, such as 50MiB/s; 0, which a new link has by default, is no limit.",
+    ),
+]
+DelayOption = Annotated[
+    int | None,
+    typer.Option(
+        "--delay",
+        parser=duration_ms,
+        metavar="DURATION",
+        help="How long new records are gathered for one segment. By default 30s, rising to 10m with the number of busy partitions.",
+    ),
+]
+SkipOption = Annotated[
+    str | None,
+    typer.Option(
+        "--skip",
+        metavar="KIND[,...]",
+        help=f"Do not copy these: {', '.join(SKIPPABLE)}; or `none`.",
+    ),
+]
+SharedAccessOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--shared-access/--no-shared-access",
+        help="Also copy the ACLs and quotas that affect the clients of other topics here, such as one for every group.",
+    ),
+]
+
+
+@command(app, "create")
+async def create(
+    session: Session,
+    name: LinkArgument,
+    *,
+    source: SourceOption = None,
+    command_config: LoginOption = None,
+    topics: PatternOption = None,
+    exclude: ExcludeOption = None,
+    groups: GroupsOption = None,
+    rate: RateOption = None,
+    delay_ms: DelayOption = None,
+    skip: SkipOption = None,
+    shared_access: SharedAccessOption = None,
+) -> Report:
+    """Start copying topics with their offsets, configs, group offsets, ACLs and quotas. The copies are read-only until they are promoted.
+
+    The link only reads the source. Its login is stored encrypted.
+    """
+    await session.metadata.snapshot()  # refuses a read replica
+    await create_link(
+        session,
+        name,
+        LinkOptions(
+            source,
+            command_config,
+            topics,
+            exclude,
+            groups,
+            rate,
+            delay_ms,
+            _kinds(skip),
+            shared_access,
+        ),
+    )
+    found = await read_link(session.metadata, name, session.options.timeout_s)
+    notices = (
+        []
+        if found.HasField("report")
+        else ["No manager has reported on the link yet. If that lasts, see `aquifer status`."]
+    )
+    return with_notices(_report([link_status(found)]), notices)
+
+
+@command(app, "alter")
+async def alter(
+    session: Session,
+    name: LinkArgument,
+    *,
+    source: SourceOption = None,
+    command_config: LoginOption = None,
+    topics: PatternOption = None,
+    exclude: ExcludeOption = None,
+    groups: GroupsOption = None,
+    rate: RateOption = None,
+    delay_ms: DelayOption = None,
+    skip: SkipOption = None,
+    shared_access: SharedAccessOption = None,
+) -> Report:
+    """Change a link's options, or its login. Topics that it already copies stay."""
+    options = LinkOptions(
+        source, command_config, topics, exclude, groups, rate, delay_ms, _kinds(skip), shared_access
+    )
+    if all(value is None for value in options):
+        raise typer.BadParameter("give an option to change, such as --rate")
+    await alter_link(session, name, options)
+    # The findings are still those of the old definition.
+    return _report(
+        [replace(link_status(await read_link(session.metadata, name)), findings=(), checklist=None)]
+    )
+
+
+@command(app, "list", hidden=True)
+@command(app, "status")
+async def status(
+    session: Session,
+    name: Annotated[
+        str | None, typer.Argument(metavar="[LINK]", help="Default: all links.")
+    ] = None,
+) -> Report:
+    """Show how far each topic has got, what is not copied, and what stands in the way of a promotion; exit code 1 if a finding is an error."""
+    await session.metadata.snapshot()  # refuses a read replica
+    if name is None:
+        return _report(await read_links(session.metadata))
+    return _report([link_status(await read_link(session.metadata, name))])
+
+
+def _kinds(text: str | None) -> list[str] | None:
+    return (
+        None
+        if text is None
+        else [kind for kind in text.replace(",", " ").split() if kind != "none"]
+    )
+
+
+def _report(links: Sequence[LinkStatus]) -> Report:
+    parts: list[RenderableType] = []
+    for link in links:
+        parts.append(topics_table(link))
+        if link.name:
+            rate = link.max_bytes_per_second
+            scope = f" but not {shortened(link.excluded_topics)}" if link.excluded_topics else ""
+            scope += f", and the groups that match {shortened(link.groups)}" if link.groups else ""
+            scope += f", every {as_duration(link.delay_ms)}" if link.delay_ms else ""
+            parts.append(
+                f"It copies the topics that match {shortened(link.pattern)}{scope}{f', at up to {as_bytes(rate)}/s' if rate else ''}."
+                f" Its manager has read {as_bytes(link.broker_bytes)} from brokers and {as_bytes(link.bucket_bytes)} from the bucket."
+            )
+        parts += (f"Not copied: {what}." for what in not_copied(link))
+        parts += [] if link.checklist is None else [checklist_table(link.checklist)]
+        parts += finding_lines(link.findings)
+    has_error = any(finding.is_error for link in links for finding in link.findings)
+    return Report(
+        document={
+            "ok": not has_error,
+            "links": [
+                asdict(link) | {"findings": finding_documents(link.findings)} for link in links
+            ],
+        },
+        body=stacked(*parts or ["Links: none"]),
+        exit_code=int(has_error),
+    )

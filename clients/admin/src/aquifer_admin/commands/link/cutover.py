@@ -1,0 +1,289 @@
+"""`aquifer link promote`, `unfence` and `delete`."""
+
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import asdict
+from typing import Annotated, Final
+
+import typer
+from aquifer_core.cluster_metadata._links import ACCEPTABLE, named
+from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError, PreconditionError
+
+from aquifer_admin.commands.link.shared import (
+    LinkArgument,
+    LoginOption,
+    SourceOption,
+    TopicsArgument,
+    app,
+    checklist_table,
+    not_copied,
+    topics_table,
+)
+from aquifer_admin.links.definition import read_or_revive
+from aquifer_admin.links.fences import lift_all, unfenced
+from aquifer_admin.links.promotion import Promoter, Result, chosen_topics
+from aquifer_admin.links.source import connect_source, source_settings
+from aquifer_admin.links.status import LinkStatus, link_status, read_link
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal.command import command
+from aquifer_admin.terminal.prompts import YesOption, cancelling_on_signals, confirm, is_interactive
+from aquifer_admin.terminal.render import Report, print_aside, sentences, stacked, with_notices
+from aquifer_admin.terminal.units import seconds
+
+_SAY_WAITING_S: Final = 5.0
+_FORCE: Final = "Records that have not arrived are never copied. Promote anyway?"
+_INTERRUPTED: Final = 130
+_UNREAD: Final = "The source could not be read afterwards, so it is unknown whether it has later records; see `aquifer link status`."
+
+
+@command(app, "promote")
+async def promote_topics(
+    session: Session,
+    name: LinkArgument,
+    topics: TopicsArgument = None,
+    *,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Promote what has been copied, whatever is open and even without the source, and say what is missing.",
+        ),
+    ] = False,
+    fence: Annotated[
+        bool,
+        typer.Option(
+            "--fence", help="First deny writes to the topics at the source, with one ACL each."
+        ),
+    ] = False,
+    accept: Annotated[
+        str,
+        typer.Option(
+            "--accept",
+            metavar="KIND[,...]",
+            help=f"Do not wait for these kinds of item: {', '.join(ACCEPTABLE)}.",
+        ),
+    ] = "",
+    dry_run: Annotated[
+        bool,
+        typer.Option(
+            "--dry-run", help="Let the copies catch up, and show what would hold up the promotion."
+        ),
+    ] = False,
+    source: SourceOption = None,
+    command_config: LoginOption = None,
+    wait_s: Annotated[
+        float | None,
+        typer.Option(
+            "--wait",
+            parser=seconds,
+            metavar="DURATION",
+            help="Give up after this long. By default, after a minute in which the lag has not fallen.",
+        ),
+    ] = None,
+    yes: YesOption = False,
+) -> Report:
+    """Make topics writable here, once nothing on the checklist is open. That cannot be undone, so a terminal is asked.
+
+    The topics are promoted together or not at all. Exit code 1 says what stood in the way, or that the promotion is final and what it lacks.
+    """
+    accepted = accept.replace(",", " ").split()
+    for is_wrong, text in (
+        (
+            (source or command_config) and not fence,
+            "--source and --command-config are only for --fence",
+        ),
+        (set(accepted) - set(ACCEPTABLE), f"--accept takes {', '.join(ACCEPTABLE)}"),
+        (
+            dry_run and force,
+            "a forced promotion waits for nothing; omit --force to see what it would override",
+        ),
+    ):
+        if is_wrong:
+            raise typer.BadParameter(text)
+    metadata, timeout_s = session.metadata, session.options.timeout_s
+    if force and not yes and not is_interactive():
+        confirm(_FORCE)
+    first_s = timeout_s if wait_s is None else min(wait_s, timeout_s)
+    found = await (
+        read_or_revive(session, name, first_s) if force else read_link(metadata, name, first_s)
+    )
+    before = link_status(found)
+    names = chosen_topics(before, topics or ())
+    if found.HasField("report") and not (found.report.has_checklist or force):
+        raise InvalidRequestError(
+            f"the manager of link {name!r} is of an earlier release, which checks too little; finish the upgrade"
+        )
+    promoter = Promoter(
+        metadata,
+        before,
+        names,
+        accepted=accepted,
+        wait_s=wait_s,
+        timeout_s=timeout_s,
+        on_wait=_waiting(),
+    )
+    async with AsyncExitStack() as stack:
+        fenced = None
+        if fence:
+            settings = source_settings(found.link, source, command_config)
+            fenced = await stack.enter_async_context(
+                connect_source(session, settings, before.source_cluster_id)
+            )
+            await unfenced(fenced, names)
+        if dry_run:
+            return await _outcome(session, before, names, await promoter.dry_run(), is_dry_run=True)
+        has_copies = any(row.state == "copying" for row in before.topics if row.topic in names)
+        if force and not yes:
+            confirm(
+                _FORCE,
+                stacked(
+                    topics_table(before, names),
+                    *([checklist_table(before.checklist)] if before.checklist else ()),
+                ),
+            )
+        elif has_copies and is_interactive() and not yes:
+            if (ready := await promoter.await_readiness(will_fence=fence)).blockers:
+                return await _outcome(session, before, names, ready)
+            now = link_status(await read_link(metadata, name))
+            notes = (f"Not copied: {what}." for what in not_copied(now))
+            subject = stacked(
+                topics_table(now, names), *notes, checklist_table(ready.checklist or ())
+            )
+            confirm(f"Promote {counted(len(names), 'topic')}? That cannot be undone.", subject)
+        with cancelling_on_signals():
+            result = await promoter.promote(force=force, source=fenced)
+    return await _outcome(session, before, names, result)
+
+
+@command(app, "unfence")
+async def unfence(
+    session: Session,
+    name: LinkArgument,
+    *,
+    source: SourceOption = None,
+    command_config: LoginOption = None,
+) -> Report:
+    """Allow writes at the source again to the topics that have a fence and are not promoted."""
+    link = (await read_link(session.metadata, name)).link
+    settings = source_settings(link, source, command_config)
+    async with connect_source(session, settings, link.source_cluster_id) as theirs:
+        lifted = await lift_all(session.metadata, name, theirs)
+    text = (
+        "".join(named("Lifted the fence of", lifted)) or "No topic that is being copied has a fence"
+    )
+    return Report(document={"link": name, "unfenced_topics": lifted}, body=stacked(f"{text}."))
+
+
+@command(app, "delete")
+async def delete(
+    session: Session,
+    name: LinkArgument,
+    *,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force",
+            help="Also delete copies that the source may no longer have, and give up records that only the source may have.",
+        ),
+    ] = False,
+    yes: YesOption = False,
+) -> Report:
+    """Delete a link, and the copies that it has not promoted. Promoted topics and the source stay as they are."""
+    before = link_status(await read_link(session.metadata, name))
+    if (
+        (promoted := [row.topic for row in before.topics if row.state == "promoted"])
+        and before.source
+        and not force
+    ):
+        looking = Promoter(session.metadata, before, promoted, timeout_s=session.options.timeout_s)
+        # The metadata service refuses for what that look finds.
+        if (seen := await looking.look_at_source()).left_behind is None:
+            raise PreconditionError(
+                f"the source may have records that the promoted topics lack, and cannot be read ({seen.blockers[0].partition('; ')[0]}); if it is gone for good, add --force",
+                reason=ErrorReason.NOT_READY,
+            )
+    if (copies := [row.topic for row in before.topics if row.state == "copying"]) and not yes:
+        confirm(
+            f"Delete {counted(len(copies), 'topic')} with the link?", topics_table(before, copies)
+        )
+    deleted = list((await session.metadata.delete_link(name=name, force=force)).topics)
+    report = Report(
+        document={"link": name, "deleted_topics": deleted},
+        body=stacked(f"Deleted link {name}, and {counted(len(deleted), 'topic')} with it."),
+    )
+    left = [
+        f"{row.lag:,} of {row.topic}"
+        for row in before.topics
+        if row.state == "promoted" and row.lag
+    ]
+    notices = named("Only the source has these offsets", left) + named(
+        "Writes at the source may still be denied by an ACL for", before.fenced
+    )
+    return with_notices(report, [f"{text}." for text in notices])
+
+
+async def _outcome(
+    session: Session,
+    before: LinkStatus,
+    names: Sequence[str],
+    result: Result,
+    *,
+    is_dry_run: bool = False,
+) -> Report:
+    """Reports how a promotion has ended. That is known, so a later failure must not hide it."""
+    after, wanted, notices = before, set(names), []
+    try:
+        after = link_status(await read_link(session.metadata, before.name))
+        if not after.source and all(row.state == "promoted" for row in after.topics):
+            await session.metadata.delete_link(name=before.name)
+    except AquiferError as error:
+        notices.append(
+            f"The link could not be read again, so the table may be outdated: {error.message}."
+        )
+    is_final = result.outcome != "unchanged"
+    errors = [
+        f"the promotion is final, so keep the clients away from the source, but the topics take no writes yet: {blocker}"
+        if is_final
+        else f"{'not ready' if is_dry_run else 'not promoted'}: {blocker}"
+        for blocker in result.blockers
+    ]
+    errors += (
+        f"the promotion is final, but only the source has {what}; stop their producer, and copy those records yourself"
+        for what in result.left_behind or ()
+    )
+    notices += [_UNREAD] * (result.outcome == "promoted" and result.left_behind is None)
+    body = [topics_table(after, names), *(f"Not copied: {what}." for what in not_copied(after))]
+    if is_dry_run and result.checklist is not None:
+        body.append(checklist_table(result.checklist))
+    report = Report(
+        document={
+            "ok": not errors,
+            "link": before.name,
+            "outcome": result.outcome,
+            "topics": [asdict(row) for row in after.topics if row.topic in wanted],
+            "blockers": list(result.blockers),
+            "checklist": None if result.checklist is None else list(map(asdict, result.checklist)),
+            "left_behind": None if result.left_behind is None else list(result.left_behind),
+            "not_copied": not_copied(after),
+        },
+        body=stacked(*body),
+        exit_code=_INTERRUPTED if result.is_interrupted else int(bool(errors)),
+        errors=errors[len(result.blockers) :] if is_dry_run and result.checklist else errors,
+    )
+    return with_notices(report, notices)
+
+
+def _waiting() -> Callable[[Sequence[str]], None]:
+    """Returns a function that now and then tells a terminal what a promotion waits for."""
+    said_s = time.monotonic()
+
+    def say(blockers: Sequence[str]) -> None:
+        nonlocal said_s
+        if sys.stderr.isatty() and time.monotonic() - said_s >= _SAY_WAITING_S:
+            said_s = time.monotonic()
+            print_aside(sentences([f"Waiting: {blocker}" for blocker in blockers[:3]]))
+
+    return say
