@@ -2,7 +2,6 @@
 
 import pytest
 from fixtures.runner.starts import count_start
-from simulation.known_faults import KNOWN_FAULTS
 from simulation.report import needs_linux, simulate
 
 pytestmark = [needs_linux, pytest.mark.timeout(1500)]
@@ -17,12 +16,6 @@ def sample(tmp_path_factory):
 def test_the_rules_hold_in_500_operations(sample):
     assert not sample.violations(), "\n".join(sample.violations())
     assert sample.reached["operations"] >= 500
-
-
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the fault is not fixed yet")
-@pytest.mark.parametrize("fault", KNOWN_FAULTS)
-def test_a_known_fault_is_gone(sample, fault):
-    assert not sample.violations(fault)
 
 
 def test_a_seed_repeats_to_the_byte(sample, tmp_path):

@@ -123,7 +123,8 @@ class Life:
             # Without a finding, nobody would know of anything to wait for.
             is_noticed = await self.site.operator.fails_for(self, attempts=1)
             patience_s = checks.RECOVERY_S if is_noticed else 6 if hasattr(failure, "code") else 40
-            if world.now_s - began_s > patience_s:
+            # A fence becomes a finding once the request of a killed promotion has lapsed.
+            if world.now_s - began_s > patience_s + 10 * self.is_linked:
                 detail = f"{failure!r}; {self.home.last_errors.get(self.name)}; {self.outcome}"
                 self.report(Problem(rules.TRUTH, symptom, detail=detail))
                 self.is_over = True

@@ -174,7 +174,7 @@ def scenario(text):
 
 
 def _sample(chance):
-    """Yields CI's runs. They have every operation and event, and the steps of the enumeration that test the trash hardest or show a known fault."""
+    """Yields CI's runs. They have every operation and event, and the steps of the enumeration that test the trash and links hardest."""
     plain = [name for name, each in OPERATIONS.items() if not each.needs_link]
     scripts = [
         ("merged", "delete_records"),
@@ -198,6 +198,7 @@ def _sample(chance):
         ("promoted", "write_to_source", "delete_link"),
         ("linked", "delete_group", "promote_with_fence"),
         ("linked", "alter_link", "promote_by_force"),
+        ("linked", "rehearse_promotion", "unfence"),
         ("linked", None, None, "promote"),
     ]
     rounds, cases = [(), (), ("stop_storage",)], [("linked", "promote_with_fence")]

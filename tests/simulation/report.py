@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 import pytest
 
-from simulation.known_faults import known_as
-
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="the simulation needs Linux")
 
 
@@ -43,13 +41,12 @@ class Report:
     def never_reached(self):
         return [each for each in self.possible if each not in self.reached]
 
-    def violations(self, fault=None):
-        """Describes the violations that show a known fault, or by default those that show none."""
+    def violations(self):
+        """Describes the violations."""
         return [
-            f"{violation}\n  Seed {run['seed']}. To replay it: make simulate ARGS='{run['name']} --seed {run['seed']}'"
+            f"{Violation(*each)}\n  Seed {run['seed']}. To replay it: make simulate ARGS='{run['name']} --seed {run['seed']}'"
             for run in self.runs
             for each in run["violations"]
-            if known_as(violation := Violation(*each)) == fault
         ]
 
 

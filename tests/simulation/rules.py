@@ -10,7 +10,7 @@ RECORDS, GROUPS, TRUTH, ERASURE, STATUS = range(1, 6)
 NOT_RESTORED = "a deleted record cannot be restored"
 _PROMISE = re.compile(r"can bring (?:them|[\d,]+ of them) back for (?:(\d+)d)?(?:(\d+)h)?")
 _FINAL = re.compile(r"records? of \S+ now\. That cannot be undone")
-_ADMISSION = re.compile(r"may (have|still|be missing)")
+_ADMISSION = re.compile(r"may (have|still|be missing)|promotion is final")
 
 
 class Fetched(NamedTuple):

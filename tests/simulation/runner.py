@@ -20,7 +20,6 @@ import structlog
 from aquifer_admin import cli
 
 from simulation import plans, rounds
-from simulation.known_faults import KNOWN_FAULTS
 from simulation.machine import database, disks, network, rpc, terminal
 from simulation.machine.world import world
 from simulation.report import Report, Violation
@@ -125,11 +124,10 @@ def _results(chosen, arguments, folder):
 
 def _print(run):
     report = Report([run], [])
-    known = sum(bool(report.violations(each)) for each in KNOWN_FAULTS)
     cost = f"{run['simulated_s']} simulated seconds in {run['real_s']}"
     summary = f"{report.reached['operations']} operations, {cost}, digest {run['digest']}"
     print(
-        f"{run['name']}: {summary}, {known} known faults",
+        f"{run['name']}: {summary}",
         *report.violations(),
         sep="\n",
         flush=True,
@@ -175,5 +173,5 @@ def main():
             sep="\n  ",
         )
     took = f"{report.reached['operations']} operations took {time.monotonic() - began_s:.0f} s"
-    print(f"{took}; {len(report.violations())} violations show no known fault")
+    print(f"{took}; {len(report.violations())} violations were found")
     return bool(report.violations())

@@ -6,7 +6,7 @@ A test fails for one that is missing here, and the enumeration fails if it does 
 SIMULATED = """
 produce, consume, rebalance, scrub, topics create, topics delete, topics alter, trash restore, trash empty, partitions run-task,
 partitions pause, partitions resume, groups reset, transactions abort, transactions commit, brokers drain, brokers remove,
-link create, link alter, link promote, link delete, access confirm, metadata rebuild, metadata confirm,
+link create, link alter, link promote, link unfence, link delete, access confirm, metadata rebuild, metadata confirm,
 PRODUCE, OFFSET_COMMIT, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CREATE_TOPICS, DELETE_TOPICS, DELETE_RECORDS,
 INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, END_TXN, TXN_OFFSET_COMMIT, CREATE_ACLS, DELETE_GROUPS,
 ELECT_LEADERS, INCREMENTAL_ALTER_CONFIGS, ALTER_PARTITION_REASSIGNMENTS, OFFSET_DELETE
@@ -15,7 +15,7 @@ ELECT_LEADERS, INCREMENTAL_ALTER_CONFIGS, ALTER_PARTITION_REASSIGNMENTS, OFFSET_
 READ_ONLY = """
 status, console, why, cost, topics list, topics describe, trash list, segments list, segments describe, segments history,
 segments verify, segments warm, partitions list, partitions describe, partitions pauses, groups list, groups describe, brokers list,
-link status, link verify, kafka check, kafka segments, users list, acls list, acls explain, quotas list, keys usage,
+link status, link list, link verify, kafka check, kafka segments, users list, acls list, acls explain, quotas list, keys usage,
 FETCH, LIST_OFFSETS, METADATA, OFFSET_FETCH, FIND_COORDINATOR, DESCRIBE_GROUPS, LIST_GROUPS, SASL_HANDSHAKE, SASL_AUTHENTICATE,
 API_VERSIONS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_ACLS, DESCRIBE_CONFIGS, DESCRIBE_LOG_DIRS, DESCRIBE_DELEGATION_TOKEN,
 LIST_PARTITION_REASSIGNMENTS, DESCRIBE_CLIENT_QUOTAS, DESCRIBE_USER_SCRAM_CREDENTIALS, DESCRIBE_QUORUM, DESCRIBE_CLUSTER,

@@ -14,12 +14,12 @@ async def _promote(life, *options):
         return (life.log.is_live or not was_linked) and LINKED not in life.log.configs
 
     def move_clients(outcome):
-        if outcome.code == 0 and life.is_linked:
-            for record in life.log.records if "--force" in options else ():
-                if (
-                    record.token not in life.log.found
-                ):  # The command has said that it gives up the rest.
+        if (outcome.code == 0 or "promotion is final" in outcome.text) and life.is_linked:
+            has_left = "only the source has" in outcome.text and "--force" not in options
+            for record in life.log.records if has_left or "--force" in options else ():
+                if record.token not in life.log.found:  # The command has named the rest.
                     record.give_up()
+            life.is_stranded |= has_left
             life.move_clients()
 
     words = "link", "promote", life.name, "--wait=20s", *options
@@ -41,6 +41,20 @@ async def promote_with_fence(life):
 @operation("linked", needs_link=True)
 async def promote_by_force(life):
     return await _promote(life, "--force")
+
+
+@operation("linked", needs_link=True, is_interrupted=False)
+async def rehearse_promotion(life):
+    was_linked = life.log.is_live and LINKED in life.log.configs
+    outcome = await life.command("link", "promote", life.name, "--dry-run")
+    if was_linked and outcome.code == 0 and "copying" in outcome.text:
+        life.claim(lambda: LINKED in life.log.configs, str(outcome))
+    return outcome.code == 0
+
+
+@operation("linked", needs_link=True)
+async def unfence(life):
+    return (await life.command("link", "unfence", life.name)).code == 0
 
 
 @operation("linked", needs_link=True)

@@ -17,7 +17,7 @@ _COMMAND = re.compile(r"`aquifer ([^`]+)`")
 _PLACEHOLDER = re.compile(r"\b[A-Z_]{3,}\b(?![\w-])")
 _LIFE = re.compile(r"\bt\d+\b")
 _BETTER_REPLICA = re.compile(r"broker (\d+) still has offsets \S+ of (\S+)-(\d+) on its disk")
-_AT_THE_SOURCE = ("link_", "source_")
+_AT_THE_SOURCE = ("link_", "source_written")
 """Findings whose remedy is not a command."""
 
 
