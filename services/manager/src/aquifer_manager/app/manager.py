@@ -285,11 +285,15 @@ class Manager:
                 clock=clock,
                 telemetry=self._telemetry,
             )
-            links = await stack.enter_async_context(Links(link_parts))
-            await stack.enter_async_context(
-                self._loop("links", partial(_if_supported, links.claim), CLAIM_INTERVAL_S)
-            )
+            parts.scheduler.gives_way = (await self._start_links(stack, link_parts)).is_hurried
         await stack.enter_async_context(self.server)
+
+    async def _start_links(self, stack: AsyncExitStack, parts: LinkParts) -> Links:
+        links = await stack.enter_async_context(Links(parts))
+        await stack.enter_async_context(
+            self._loop("links", partial(_if_supported, links.claim), CLAIM_INTERVAL_S)
+        )
+        return links
 
     async def _check_clock(self, stack: AsyncExitStack) -> None:
         """Checks the clock against the metadata service's; nothing expires until that has told the time. Other metadata plugins tell none."""

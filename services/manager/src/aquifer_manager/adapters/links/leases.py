@@ -6,7 +6,7 @@ from typing import Final, Self
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
 from aquifer_core.errors import AquiferError
-from aquifer_core.ids import KafkaUuid
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.client.calls import call_unary
 
 from aquifer_manager.adapters.links.parts import LinkParts
@@ -43,6 +43,10 @@ class Links:
         """Renews the leases, and starts and stops links accordingly."""
         request = pb.ClaimLinksRequest(owner=self._owner)
         await self._run_only(set((await call_unary(self._service.ClaimLinks, request)).names))
+
+    def is_hurried(self, partition: TopicIdPartition) -> bool:
+        """Whether a promotion waits for a partition's topic, so that its writers may be stopped."""
+        return any(runner.is_hurried(partition.topic) for runner in self._runners.values())
 
     async def _run_only(self, names: set[str]) -> None:
         for name in self._runners.keys() - names:

@@ -197,7 +197,7 @@ class PartitionCopy:
 
     async def reload(self) -> SourceRange:
         """Reads the copy's bounds, and the transactions that are open at its end."""
-        self.adopt(extent := (await self._context.ranges.of([self.where]))[self.where])
+        self.adopt(extent := await self._context.extents.answer(self.where))
         if self._end is None or self._end.offset != extent.end_offset:
             self._end = None
             self._end = await self._stored_end(extent)
@@ -247,7 +247,7 @@ class PartitionCopy:
 
     async def _step(self, source: Source, seen: SourceLog, configs: LinkedConfigs) -> bool:
         context = self._context
-        self.adopt(extent := (await context.ranges.of([self.where]))[self.where])
+        self.adopt(extent := await context.extents.answer(self.where))
         if self._is_unchecked(seen, extent):
             divergence = await self._divergence(source, seen, extent, configs)
             self.has_diverged = bool(divergence)

@@ -1,6 +1,6 @@
 """What the links of a manager share, and what the parts of one link do."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import IO, Final
 
@@ -8,8 +8,11 @@ from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
 from aquifer_client._tiered_ranges import TieredRanges
 from aquifer_core.cluster_metadata._links import LinkPatterns
+from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.errors import ErrorReason
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
+from aquifer_core.runtime.gathered import RequestBatcher
 from aquifer_rpc.channel import Channel
 
 from aquifer_manager.domain.ports import Telemetry
@@ -46,6 +49,7 @@ class LinkContext:
 
     Attributes:
         link, patterns: The definition; empty until it has been read.
+        extents: Reads the bounds of a copy, in one request with those that others ask for meanwhile.
         enforces_acls: This cluster denies what no ACL allows.
         delay_ms: The time between two segments of a partition that has caught up.
         broker_bytes, bucket_bytes: What has been read from the source's brokers, and from its segments.
@@ -57,8 +61,15 @@ class LinkContext:
         self.clock: Final = parts.clock
         self.service: Final = LinkServiceStub(parts.channels[0])
         self.ranges: Final = TieredRanges(parts.channels[0])
+        self.extents: Final = RequestBatcher(
+            self._extents, most_at_once=1, most_together=1000, is_of_one=lambda _: False
+        )
         self.quota: Final = ByteQuota(None, reason=ErrorReason.COPY_QUOTA, clock=parts.clock)
         self.link, self.patterns = pb.Link(), LinkPatterns("")
         self.enforces_acls = False
         self.delay_ms = 0
         self.broker_bytes = self.bucket_bytes = 0
+
+    async def _extents(self, partitions: Sequence[TopicIdPartition]) -> list[SourceRange]:
+        found = await self.ranges.of(partitions)
+        return [found[partition] for partition in partitions]

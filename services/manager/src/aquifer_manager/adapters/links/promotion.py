@@ -1,5 +1,6 @@
 """Decides when the topics of a promotion are final, and seals them."""
 
+import math
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Final
@@ -25,8 +26,12 @@ logger = structlog.get_logger(__name__)
 _LAST_COPIES_MS: Final = 10_000
 """How long a forced promotion goes on copying from a source that responds."""
 _AT_ONCE: Final = 16
+_RELOADS: Final = 64
 _MAX_STRANDED: Final = 20
 _SEAL_S: Final = 60.0
+_LOOK_S: Final = 0.005
+"""While uploads are queued, the pause between two looks at the source is this for each of them."""
+_MAX_LOOK_S: Final = 10.0
 
 
 class Promotion:
@@ -46,11 +51,18 @@ class Promotion:
         self._context = context
         self._topics = topics
         self._since_ms = context.clock.now_ms()
+        self._advanced_s = -math.inf
 
     @property
     def chosen(self) -> list[TopicCopy]:
         """The requested topics that are still being copied."""
         return [copy for name, copy in self._topics.copying.items() if name in self.names]
+
+    def is_uploading(self, now_s: float) -> bool:
+        """Whether so many uploads are queued that another look at the source would only delay them."""
+        queued = sum(partition.is_busy for partition in _partitions(self.chosen))
+        pause_s = min(_MAX_LOOK_S, queued * _LOOK_S)
+        return not self.request.force and now_s - self._advanced_s < pause_s
 
     def release(self) -> None:
         """Lets the topics that were not sealed be copied further."""
@@ -68,6 +80,7 @@ class Promotion:
             at_ms: When the look began.
         """
         chosen, was_ripe, self.review = self.chosen, self.is_ripe, None
+        self._advanced_s = self._context.clock.monotonic_s()
         if gone := self.names.difference(self._topics.copying, self._topics.promoted):
             return [
                 Item(Check.LINK, f"the link has no copy of {min(gone)!r}", "name the other topics")
@@ -204,8 +217,8 @@ class Promotion:
 async def _unfinished(chosen: Sequence[TopicCopy]) -> list[Item]:
     """Names the copies that end inside a transaction although the source has none open, as after the loss of a marker there."""
     partitions = _partitions(chosen)
-    for start in range(0, len(partitions), _AT_ONCE):
-        await gather_all(partition.reload() for partition in partitions[start : start + _AT_ONCE])
+    for start in range(0, len(partitions), _RELOADS):
+        await gather_all(partition.reload() for partition in partitions[start : start + _RELOADS])
     return [
         Item(
             Check.TRANSACTIONS,

@@ -91,6 +91,10 @@ class LinkRunner:
         await self._loop.__aexit__()
         await self._disconnect()
 
+    def is_hurried(self, topic: str) -> bool:
+        """Whether a promotion or a dry run waits for a topic."""
+        return self._promotion is not None and topic in self._promotion.names
+
     async def _round(self) -> None:
         topics = self._topics
         try:
@@ -102,6 +106,10 @@ class LinkRunner:
         own_problem = await _failure(self._record())
         promotion, at_ms = self._promotion, self._context.clock.now_ms()
         is_due = self._context.clock.monotonic_s() >= self._look_due_s
+        if promotion and promotion.is_uploading(self._context.clock.monotonic_s()):
+            await asyncio.sleep(_HURRIED_ROUND_S)
+            self._loop.wake()
+            return
         if is_due or promotion:
             await topics.refresh_copies()
             self._source_problem = await _failure(self._look(promotion, is_due=is_due))

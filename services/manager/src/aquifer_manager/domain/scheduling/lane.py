@@ -39,6 +39,8 @@ _MAX_SWEEP_INTERVALS: Final = 120
 _SETTLING_SHARE: Final = 0.5
 """The share of the interval between a change and the run that it causes. A copy changes a log several times within seconds."""
 _MAX_STALE_ENTRIES: Final = 1000
+_POSTPONED_S: Final = 10.0
+_MAX_POSTPONED_MS: Final = 300_000
 
 TaskRunner = Callable[[TaskKey], Awaitable[TaskOutcome]]
 
@@ -90,11 +92,12 @@ class TaskLane:
         clock: Clock,
         gate: TaskGate | None = None,
         lent: Callable[[], int] = lambda: 0,
+        gives_way: Callable[[TopicIdPartition], bool] = lambda _: False,
     ) -> None:
         """Configures the lane; `run` starts it.
 
         `gate` blocks the runs that nobody requested. `lent` returns the slots that stalled runs have lent out, minus those
-        borrowed; call `wake` when it changes.
+        borrowed; call `wake` when it changes. `gives_way` postpones the runs that nobody requested, for some minutes at most.
         """
         self.name = name
         self._runner = runner
@@ -108,6 +111,7 @@ class TaskLane:
         self._heap: list[tuple[float, int, TaskEntry]] = []
         self._tickets = count()
         self._lent = lent
+        self._gives_way = gives_way
         self._running = 0
         self._wake = asyncio.Event()
         self._stopping = False
@@ -272,13 +276,21 @@ class TaskLane:
                     continue
                 entry.ticket = -1
                 self._end_idle(entry)
-                if entry.is_asked_for or not self._is_paused(entry):
+                if not entry.is_asked_for and self._is_postponed(entry, now_s):
+                    self._schedule(entry, _POSTPONED_S)
+                elif entry.is_asked_for or not self._is_paused(entry):
                     return entry
             await self._sleep(self._heap[0][0] - now_s if self._heap else None)
         return None
 
     def _is_paused(self, entry: TaskEntry) -> bool:
         return self._gate is not None and self._gate.is_paused(entry.key.topic_id_partition)
+
+    def _is_postponed(self, entry: TaskEntry, now_s: float) -> bool:
+        return (
+            self._gives_way(entry.key.topic_id_partition)
+            and entry.without_success_ms(now_s) < _MAX_POSTPONED_MS
+        )
 
     def _is_slot_free(self) -> bool:
         return self._running - self._lent() < self._settings.size

@@ -29,7 +29,11 @@ _PAUSABLE: Final = frozenset({TaskType.COPY, TaskType.EXPIRATION, TaskType.REWRI
 
 
 class Scheduler:
-    """Runs one lane per task type while its context is open. On exit, runs in progress get the grace period to end."""
+    """Runs one lane per task type while its context is open. On exit, runs in progress get the grace period to end.
+
+    Attributes:
+        gives_way: Whether a partition's copying, rewriting and expiration wait for more urgent work on it.
+    """
 
     def __init__(
         self,
@@ -50,6 +54,7 @@ class Scheduler:
             on_asked: called with partitions whose tasks are triggered by a change.
             gate: blocks copying, rewriting and expiration of paused partitions.
         """
+        self.gives_way: Callable[[TopicIdPartition], bool] = lambda _: False
         self._on_asked = on_asked
         lent = lent or {}
         self._clock = clock
@@ -62,6 +67,7 @@ class Scheduler:
                 clock=clock,
                 gate=gate if kind in _PAUSABLE else None,
                 lent=lent.get(kind, lambda: 0),
+                gives_way=partial(self._gives_way, kind),
             )
             for kind, runner in runners.items()
         }
@@ -177,6 +183,9 @@ class Scheduler:
     def resumed(self, partitions: Iterable[TopicIdPartition]) -> None:
         """Triggers the tasks that became due while their partitions were paused."""
         self.due_now(TaskKey(tip, kind) for tip in partitions for kind in _PAUSABLE)
+
+    def _gives_way(self, kind: TaskType, tip: TopicIdPartition) -> bool:
+        return kind in _PAUSABLE and self.gives_way(tip)
 
     def _wall_offset_ms(self) -> int:
         return expiry_time_ms(self._clock) - round(self._clock.monotonic_s() * 1000)
