@@ -24,8 +24,7 @@ def test_the_rules_hold_in_the_whole_enumeration(tmp_path, capfd):
     assert not [
         e for e in scope.names_in(scope.SIMULATED) if not any(u.startswith(f"{e} ") for u in used)
     ]
-    # A life that meets a known fault can end before its last step.
-    assert not [each for each in report.never_reached if " after " not in each]
+    assert not report.never_reached
 
 
 def test_the_rules_hold_in_random_histories(tmp_path, capfd):

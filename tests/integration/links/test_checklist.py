@@ -170,3 +170,19 @@ async def test_a_change_that_is_based_on_an_outdated_link_is_refused(linked_pair
     assert (await target.json("aquifer link list"))["links"][0]["excluded_topics"] == "secret"
     second = await target.run(f"aquifer link create second --source {pair.source.bootstrap} --json")
     assert "link 'old' already copies" in str(second.document)
+
+
+async def test_other_commands_say_that_a_topic_is_a_copy(linked_pair, tmp_path):
+    await copied(linked_pair)
+    target, lines = linked_pair.target, tmp_path / "lines"
+    lines.write_text("refused\n")
+
+    done = await target.run(f"aquifer produce t {lines}")
+
+    said = " ".join(done.err.split())
+    assert (done.code, "aquifer link promote" in said, "missing" in said) == (1, True, False), said
+
+    async def is_explained():
+        return "what its source keeps" in str(await target.json("aquifer why t"))
+
+    await eventually(is_explained)

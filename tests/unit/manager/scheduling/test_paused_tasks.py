@@ -260,3 +260,18 @@ async def test_a_plugin_without_pauses_leaves_them_in_memory_and_says_so() -> No
         assert not await manager.pauses.resume([TIP])
         await clock.advance(1)
         assert len(manager.runs) == 2
+
+
+async def test_a_task_gives_way_for_some_minutes_and_not_to_an_operator() -> None:
+    clock, deletion = SteppedClock(), TaskKey(TIP, TaskType.PARTITION_DELETION)
+    manager = OneManager(FlakyMetadata(), clock, KEY, deletion)
+    manager.scheduler.gives_way = lambda tip: tip == TIP
+    async with manager.scheduler:
+        await clock.advance(200)
+        assert set(manager.runs) == {deletion}
+        await clock.advance(120)
+        assert manager.runs.count(KEY) == 1
+        await manager.scheduler.run_now(KEY)
+        manager.scheduler.gives_way = lambda _: False
+        await clock.advance(31)
+        assert manager.runs.count(KEY) == 3

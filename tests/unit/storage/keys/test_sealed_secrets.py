@@ -27,6 +27,6 @@ async def test_it_opens_for_the_same_link_and_brokers_only(tmp_path):
             await unseal(ring, data, purpose)
 
 
-async def test_without_a_key_ring_nothing_is_stored():
-    with pytest.raises(PreconditionError, match="KEY_RING_FILE"):
+async def test_without_a_key_nothing_is_stored():
+    with pytest.raises(PreconditionError, match="LOGIN_KEY_FILE"):
         await seal(None, b"hunter2", PURPOSE)

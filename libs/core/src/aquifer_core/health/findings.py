@@ -85,7 +85,7 @@ class FindingCode(StrEnum):
     LINK_BEHIND = "link_behind", "warning", "A linked topic is over five minutes behind its source. See `aquifer link status`."
     LINK_TOO_LATE = "link_too_late", "warning", "Records have expired at a link's source in the last day before they were copied. Raise the link's rate, or the source's retention."
     LINK_RESTARTED = "link_restarted", "warning", "A link had missed a tombstone, and has begun its copy of a compacted topic again. Raise the link's rate, or the topic's `delete.retention.ms` at the source."
-    SOURCE_FENCED = "source_fenced", "error", "An interrupted promotion may have left writes denied at the source. Repeat it, or run `aquifer link unfence`."
+    SOURCE_FENCED = "source_fenced", "error", "An interrupted promotion may have left writes denied at the source. Repeat it, or run `aquifer link unfence LINK`."
     SOURCE_WRITTEN = "source_written", "error", "The source has records that a promoted topic lacks. Move the producer, copy those records, and delete the link with `--force`."
     # fmt: on
 
