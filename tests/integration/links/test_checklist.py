@@ -2,6 +2,7 @@
 
 import pytest
 from aquifer_core.errors import AquiferError
+from aquifer_manager.adapters.links import groups
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import (
     AclBinding,
@@ -68,11 +69,32 @@ async def test_a_comma_in_the_pattern_leaves_no_group_behind_unnoticed(linked_pa
     assert [await offsets.offset(group, "t") for group in ("dunning", "ledger")] == [1, -1]
 
 
-async def test_a_group_with_members_at_the_source_holds_up_the_promotion(linked_pair):
+async def test_a_consumer_that_only_commits_holds_up_the_promotion(linked_pair, monkeypatch):
     pair = linked_pair
+    monkeypatch.setattr(groups, "QUIET_MS", 3_600_000)
     await copied(pair)
     await pair.theirs().commit("payer", 1)
-    member = Consumer({"bootstrap.servers": pair.source.bootstrap, "group.id": "payer"})
+    await pair.target.json(f"{PROMOTE} --dry-run")
+    await pair.theirs().commit("payer", 2)
+    await assert_open(pair, "members", "just committed")
+
+    monkeypatch.setattr(groups, "QUIET_MS", 100)
+    await pair.target.json(PROMOTE)
+    assert await WireProducer(pair.ours().port, "").offset("payer", "t") == 2
+
+
+@pytest.mark.parametrize(
+    ("protocol", "has_offset"), [("classic", True), ("classic", False), ("consumer", False)]
+)
+async def test_a_group_with_members_at_the_source_holds_up_the_promotion(
+    linked_pair, protocol, has_offset
+):
+    pair = linked_pair
+    await copied(pair)
+    if has_offset:
+        await pair.theirs().commit("payer", 1)
+    own = {"group.protocol": protocol, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+    member = Consumer({"bootstrap.servers": pair.source.bootstrap, "group.id": "payer"} | own)
     try:
         member.subscribe(["t"])
         await in_thread(poll_messages, member, 1)

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
-from aquifer_admin.links import fences, promotion
+from aquifer_admin.links import fences
 from aquifer_core.errors import AquiferError, UnavailableError
 from aquifer_manager.adapters.links.runner import LinkRunner
 from fixtures.clients.wire_transactions import WireProducer, read_committed
@@ -61,8 +61,8 @@ async def test_a_link_is_deleted_only_after_a_look_at_its_source(linked_pair, aw
     await target.json(PROMOTE)
     await (pair.source.stop(1) if away == "source" else target.stop("manager"))
 
-    with pytest.raises(AquiferError, match="cannot be read"):
-        await target.json("aquifer link delete old --timeout 3s")
+    refused = await target.run("aquifer link delete old --timeout 5s")
+    assert (refused.code, "cannot be read" in " ".join(refused.err.split())) == (1, True), refused
     await target.json("aquifer link delete old --force")
 
 
@@ -86,8 +86,12 @@ async def test_the_fence_of_an_interrupted_promotion_goes_or_is_an_error(
     async def interrupt(*_):
         raise asyncio.CancelledError
 
+    async def fence_and_interrupt(*arguments, fence=fences.fence):
+        await fence(*arguments)
+        await interrupt()
+
     with monkeypatch.context() as patch:
-        patch.setattr(promotion.Promoter, "_poll", interrupt)
+        patch.setattr(fences, "fence", fence_and_interrupt)
         if is_killed:
             patch.setattr(fences, "lift", interrupt)
         with suppress(asyncio.CancelledError):
@@ -100,6 +104,29 @@ async def test_the_fence_of_an_interrupted_promotion_goes_or_is_an_error(
         await target.follow(finding["remedy"])
     await target.until_errors()
     assert await acls() == before
+
+
+async def test_a_second_promotion_leaves_the_fence_of_the_first(linked_pair):
+    pair, target = linked_pair, linked_pair.target
+    theirs = f"--bootstrap {pair.source.bootstrap}"
+    await copied(pair)
+    await target.run(f"aquifer acls create --principal User:alice --topic t --producer {theirs}")
+    producer = WireProducer(pair.theirs().port, "writer")
+    assert await producer.init() is ErrorCode.none
+    await producer.send("t", b"open")
+
+    async def has_fence():
+        acls = (await target.json(f"aquifer acls list {theirs}"))["acls"]
+        return any(acl["permission"] == "deny" for acl in acls)
+
+    first = asyncio.create_task(target.json(f"{PROMOTE} --fence --wait 200s"))
+    await eventually(has_fence)
+    with pytest.raises(AquiferError, match="another promotion"):
+        await target.json(f"{PROMOTE} --fence --wait 1s")
+    await producer.end(commit=True)
+
+    assert ((await first)["outcome"], await has_fence()) == ("promoted", True)
+    assert (await target.json(f"{PROMOTE} --dry-run"))["outcome"] == "promoted"
 
 
 async def test_a_copy_that_returns_from_the_trash_is_promoted_without_its_source(linked_pair):

@@ -23,10 +23,12 @@ from fixtures.clients.kafka_security import (
     upsertion,
 )
 from fixtures.clients.key_stores import PASSWORD, key_store, trust_store
+from fixtures.clients.wire_transactions import WireProducer
 from fixtures.polling import eventually
 from fixtures.stack.browser import browser_page, check_forms
 from fixtures.stack.console import MARKUP, running_console
 from fixtures.tls_authority import Authority
+from kio.schema.errors import ErrorCode
 
 pytestmark = pytest.mark.wide
 
@@ -72,11 +74,28 @@ async def grant_right_after_right(pair, admin, create):
     await pair.target.json("aquifer link alter old --topics .*")
     link = await until_causes(pair, "source may hide", "--skip acls", "--skip quotas")
     assert any("may not describe" in note for note in link["not_copied"])
+    await pair.target.json("aquifer link alter old --skip acls,quotas")
+    found = await pair.target.json(
+        f"aquifer link verify old {create[create.index('--command-config') :]}", 1
+    )
+    assert any("may hide groups" in row["difference"] for row in found["groups"]), found
+    await pair.target.json("aquifer link alter old --skip ''")
 
     await grant(*ON_TOPIC, *ON_CLUSTER, "describe group billing")
     await until_causes(pair, "onerror=alert")
     await pair.until_blocked("", "grant the link's user Describe on them")
     await pair.target.until_errors("link_blocked")
+
+
+async def promote_after_first_offset(pair):
+    """Kafka lists no first offset of a group while its transaction is open."""
+    producer = WireProducer(pair.theirs().port, "writer")
+    assert await producer.init() is ErrorCode.none
+    await producer.send_offset("new", "t", 1)
+    await pair.until_blocked("--accept groups", "UNSTABLE_OFFSET_COMMIT")
+    await producer.end(commit=True)
+    await pair.target.json("aquifer link promote old --accept groups")
+    assert await WireProducer(pair.ours().port, "").offset("new", "t") == 1
 
 
 async def test_every_missing_right_is_named_and_holds_up_the_promotion(linked_pair, tmp_path):
@@ -94,9 +113,17 @@ async def test_every_missing_right_is_named_and_holds_up_the_promotion(linked_pa
     assert [row["link"] for row in (await pair.target.json("aquifer topics list"))["topics"]] == [
         "old"
     ]
+    with pytest.raises(AquiferError, match=r"may not create ACLs.*nothing was promoted$"):
+        await pair.target.json(f"aquifer link promote old --fence --command-config {file}")
+    await until_causes(pair)
     await pair.target.json("aquifer link promote old")
     [topic] = (await pair.target.json("aquifer topics list"))["topics"]
     assert "link" not in topic
+
+    await User(pair.theirs().port).set_acls(*(acl("alice", right) for right in ON_CLUSTER))
+    await pair.until_status(lambda link: link["findings"] and link["topics"][0]["lag"] is None)
+    with pytest.raises(AquiferError, match="cannot be read"):
+        await pair.target.json("aquifer link delete old")
 
 
 @pytest.mark.timeout(600)
@@ -177,7 +204,11 @@ async def test_with_a_secured_apache_kafka(linked_pair, kafka_installation, tmp_
             "t-0 has offset 1 here, and 2 at the source",
         ]
         await target.start()
-        await target.json("aquifer link promote old")
+        await target.json("aquifer link alter old --groups billing|new")
+        await admin.set_acls(
+            *(acl("alice", right) for right in (*ON_TOPIC, *ON_CLUSTER, "describe group *"))
+        )
+        await promote_after_first_offset(pair)
 
     stored = [
         *(await target.back_up()).values(),

@@ -93,7 +93,9 @@ async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promoti
 
     async def copied(*, is_last=False):
         source.fetched, context.sent = [], []
-        await groups.read(source, {"t": "id"}, is_last=is_last, everything=False)
+        await groups.read(
+            source, {"t": "id"}, promoting={"t": 1} if is_last else {}, everything=False
+        )
         await groups.store({"t": "id"}, (), everything=False)
         return [row.group_id for request in context.sent for row in request.offsets]
 
@@ -107,7 +109,7 @@ async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promoti
 
     source.topics["g8"] = "t"
     assert await copied(is_last=True) == ["g8"]
-    assert len(source.fetched) == len(source.topics)
+    assert set(source.fetched) == set(source.topics)
 
 
 async def test_acls_fit_their_messages_and_one_change_sends_one_of_them(context):

@@ -333,7 +333,7 @@ def _undescribed(group_id: str, listed: Any) -> Group | AquiferError:
 
 
 def _group(kind: str, described: Any) -> Group:
-    from aquifer_admin.kafka.assignments import assigned_partitions  # noqa: PLC0415
+    from aquifer_client._kafka.assignments import assigned_partitions  # noqa: PLC0415
 
     def held(member: Any) -> Iterable[PartitionKey]:
         if kind != "classic":

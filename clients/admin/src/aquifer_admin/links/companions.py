@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from aquifer_client._kafka.brokers import Address
+from aquifer_client._kafka.probes import hides_groups
 from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS, equivalent_configs
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
@@ -79,8 +80,8 @@ class GroupComparison:
         self._wanted: dict[str, dict[PartitionKey, int]] = {}
         self._unread: list[Mismatch] = []
 
-    async def read_source(self, source: KafkaCluster) -> None:
-        """Reads the offsets that the copy must reach."""
+    async def read_source(self, source: KafkaCluster, pattern: str = "") -> None:
+        """Reads the offsets that the copy must reach. `pattern` is that of the link's groups."""
         ids = await list_group_ids(source)
         for start in range(0, len(ids), _AT_ONCE):
             some = ids[start : start + _AT_ONCE]
@@ -98,6 +99,9 @@ class GroupComparison:
                     text = f"it cannot be read at the source: {offsets.message}"
                     self._unread.append(Mismatch(subject=group_id, difference=text))
         self.count = len(self._wanted) + len(self._unread)
+        if await hides_groups(source.ask_any, pattern):
+            text = "the source may hide groups from this login; grant it Describe on the cluster"
+            self._unread.append(Mismatch(subject=pattern or ".*", difference=text))
 
     async def compare(self, source: KafkaCluster, target: KafkaCluster) -> list[Mismatch]:
         """Names the groups that differ. One that is behind here has until the timeout to follow."""

@@ -10,19 +10,24 @@ from typing import Final, Literal
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core.cluster_metadata._links import ACCEPTABLE, Check, unfence_command
-from aquifer_core.errors import AquiferError, ConcurrentUpdateError, InvalidRequestError
+from aquifer_core.errors import (
+    AquiferError,
+    ConcurrentUpdateError,
+    InvalidRequestError,
+    PermissionDeniedError,
+)
 from aquifer_core.text.escaping import shell_arguments, shortened
 
 from aquifer_admin.kafka.cluster import KafkaCluster
 from aquifer_admin.kafka.failures import extended
 from aquifer_admin.links import fences
-from aquifer_admin.links.status import POLL_S, LinkStatus, OpenItem, items_from_pb
+from aquifer_admin.links.status import POLL_S, LinkStatus, OpenItem, items_from_pb, read_link
 from aquifer_admin.services.metadata import Metadata
 
 PATIENCE_S: Final = 60.0
 """Without `--wait`, a promotion gives up once the lag has not fallen for this long."""
 _SETTLING_S: Final = 5.0
-"""A dry run waits this long for the source to be quiet, because its producers may just have stopped."""
+"""A dry run waits this long for the source to be quiet, because its clients may just have stopped."""
 _NEEDS_OPERATOR: Final = frozenset(ACCEPTABLE) - {Check.MEMBERS}
 
 _State = pb.PromoteLinkResponse
@@ -98,7 +103,8 @@ class Promoter:
         def is_over(state: _State) -> bool:
             items = state.review.items
             has_hope = any(
-                item.is_passing or (item.kind == Check.RECORDS and self._now_s() < settled_s)
+                item.is_passing
+                or (item.kind in (Check.RECORDS, Check.MEMBERS) and self._now_s() < settled_s)
                 for item in items
             )
             return state.HasField("review") and not (items if self._wait_s else has_hope)
@@ -132,17 +138,19 @@ class Promoter:
         Args:
             source: Given if writes to the topics are to be denied there. Those that are not promoted take writes again in the end.
         """
-        name, request = (
-            self._status.name,
-            pb.Promotion(topics=self._topics, force=force, accepted=self._accepted),
+        name, chosen_id = self._status.name, uuid.uuid4().hex
+        request = pb.Promotion(
+            id=chosen_id, topics=self._topics, force=force, accepted=self._accepted
         )
-        request.id = uuid.uuid4().hex
-        new = await fences.unfenced(source, self._topics) if source else []
+        # Fences change only under this request, so that no command lifts one on which another relies.
+        holding = pb.Promotion(id=chosen_id, topics=self._topics, is_holding=True)
         self._state, is_interrupted = _State(), False
         failure: AquiferError | None = None
+        own: set[str] = set()
         try:
             if source:
-                await fences.fence(self._metadata, name, source, new)
+                await self._poll(holding, lambda _: True, self._wait_s)
+                await self._fence(source, own)
             await self._poll(
                 request, lambda state: state.done or self._is_stuck(state), self._wait_s
             )
@@ -155,33 +163,51 @@ class Promoter:
         except AquiferError as error:
             failure = error
         last = state = self._state
+        is_holding = bool(own) and len(state.promoted) < len(self._topics)
         try:
-            last = await self._metadata.promote_link(name=name, promotion=request, withdraw=True)
+            last = await self._metadata.promote_link(
+                name=name, promotion=holding if is_holding else request, withdraw=not is_holding
+            )
         except AquiferError as error:
             if len(state.promoted) < len(self._topics):  # Otherwise it lapses.
-                left = " and writes to the source may still be denied" if source else ""
+                left = " and writes to the source may still be denied" if own else ""
                 raise extended(
                     failure or error, f"the topics may have been promoted{left}; repeat the command"
                 ) from error
+        if source and is_holding:
+            try:
+                await self._lift(source, own - {topic.name for topic in last.promoted})
+            finally:
+                await self._withdraw(holding)
         if len(last.promoted) == len(self._topics):
             return _final(state if state.done else last, is_forced=force)
-        if source:
-            await self._lift(source, new, last)
         if failure is not None:
             raise extended(failure, "nothing was promoted") from failure
         blockers = ["the command was interrupted"] if is_interrupted else state.blockers
         return replace(_reviewed(state), blockers=list(blockers), is_interrupted=is_interrupted)
 
+    async def _fence(self, source: KafkaCluster, own: set[str]) -> None:
+        """Denies writes at the source. `own` gets the topics whose fences are to go without a promotion, also those that an earlier command has left."""
+        name, new = self._status.name, await fences.unfenced(source, self._topics)
+        earlier = set((await read_link(self._metadata, name)).fenced).intersection(self._topics)
+        own.update(new, earlier)
+        try:
+            await fences.fence(self._metadata, name, source, new)
+        except PermissionDeniedError:
+            if len(await fences.unfenced(source, new)) == len(
+                new
+            ):  # Nor could this login lift one.
+                await self._metadata.record_fences(name=name, lifted=new)
+                own.clear()
+            raise
+
     def _is_stuck(self, state: _State) -> bool:
         """Whether to give up early, while the clients are stopped, because waiting cannot help."""
         return not self._wait_s and any(item.kind in _NEEDS_OPERATOR for item in state.review.items)
 
-    async def _lift(self, source: KafkaCluster, new: Collection[str], last: _State) -> None:
-        """Lifts this command's fences, and those that an earlier one has left on the same topics."""
-        own = {*new, *set(self._status.fenced).intersection(self._topics)}
+    async def _lift(self, source: KafkaCluster, topics: Collection[str]) -> None:
         try:
-            topics = sorted(own - {topic.name for topic in last.promoted})
-            await fences.lift(self._metadata, self._status.name, source, topics)
+            await fences.lift(self._metadata, self._status.name, source, sorted(topics))
         except AquiferError as error:
             unfence = unfence_command(self._status.name, needs_login=bool(self._status.key_id))
             raise extended(
@@ -196,10 +222,13 @@ class Promoter:
         try:
             return _reviewed(await self._poll(request, is_over, wait_s))
         finally:
-            with suppress(AquiferError):  # It lapses anyway.
-                await self._metadata.promote_link(
-                    name=self._status.name, promotion=request, withdraw=True
-                )
+            await self._withdraw(request)
+
+    async def _withdraw(self, request: pb.Promotion) -> None:
+        with suppress(AquiferError):  # It lapses anyway.
+            await self._metadata.promote_link(
+                name=self._status.name, promotion=request, withdraw=True
+            )
 
     async def _poll(
         self, request: pb.Promotion, is_over: Callable[[_State], bool], wait_s: float | None
@@ -217,7 +246,9 @@ class Promoter:
             except ConcurrentUpdateError as error:
                 if self._now_s() >= deadline_s:
                     raise
-                state = _State(blockers=[error.message])
+                self._on_wait([error.message])
+                await asyncio.sleep(POLL_S)
+                continue
             if wait_s is None and 0 < state.lag < lowest_lag:
                 deadline_s, lowest_lag = self._now_s() + PATIENCE_S, state.lag
             if is_over(state) or self._now_s() >= deadline_s:

@@ -143,7 +143,7 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
     link, report = found.link, found.report
     findings = list(map(finding_from_pb, found.findings))
     copies = {topic.topic_id for topic in found.topics if not topic.sealed}
-    is_down = any(finding.code == FindingCode.LINK_DOWN for finding in findings)
+    is_down = any((one.code, one.subject) == (FindingCode.LINK_DOWN, link.name) for one in findings)
     is_checked = (
         report.has_checklist and copies and copies <= {row.topic_id for row in report.topics}
     )
@@ -201,10 +201,11 @@ def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
                 topic=promoted.name,
                 state="promoting" if promoted.name in sealed else "promoted",
                 copied_offsets=promoted.copied_offsets,
-                lag=row.lag if row.seen_ms else None,
+                lag=row.lag if row.seen_ms and (row.lag or not row.problem) else None,
                 behind_ms=None,
                 notes=[
                     *promoted.losses,
+                    *filter(None, [row.problem]),
                     *[f"only the source has {row.left_behind}"] * bool(row.left_behind),
                 ],
             )

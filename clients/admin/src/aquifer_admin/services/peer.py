@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import Any, TypeVar
 
 import grpc.aio
-from aquifer_core.errors import AquiferError, ErrorReason
+from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
@@ -133,6 +133,8 @@ class Peer:
         """The same error with service, address and remedy in its text."""
         text = cause(error)
         remedy = self._remedies().get(error.reason)
+        if error.reason is ErrorReason.NOT_READY and isinstance(error, PreconditionError):
+            remedy = None  # The service runs, and has said what stands in the way.
         if error.reason is ErrorReason.PEER_UNAVAILABLE and _HANDSHAKE_FAILED.search(error.message):
             remedy = "if it is running, check --tls-ca, --tls-certificate and --tls-key"
         where = f"{self.name} at {self.address}"

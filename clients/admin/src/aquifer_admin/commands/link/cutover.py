@@ -243,7 +243,24 @@ async def _outcome(
         notices.append(
             f"The link could not be read again, so the table may be outdated: {error.message}."
         )
-    is_final = result.outcome != "unchanged"
+    is_final, outcome = result.outcome != "unchanged", result.outcome
+    earlier = {
+        row.topic: row.state
+        for row in after.topics
+        if row.topic in wanted and row.state != "copying"
+    }
+    if earlier and not is_final:
+        texts = named(
+            "The promotion of these topics is already final, so keep their clients away from the source",
+            earlier,
+        )
+        notices += [f"{text}." for text in texts]
+        if len(earlier) == len(wanted):
+            outcome = "final" if "promoting" in earlier.values() else "promoted"
+    if is_final and not before.source:
+        notices.append(
+            "The ACLs and quotas that the link had copied went with it; create those that the clients need."
+        )
     errors = [
         f"the promotion is final, so keep the clients away from the source, but the topics take no writes yet: {blocker}"
         if is_final
@@ -262,7 +279,7 @@ async def _outcome(
         document={
             "ok": not errors,
             "link": before.name,
-            "outcome": result.outcome,
+            "outcome": outcome,
             "topics": [asdict(row) for row in after.topics if row.topic in wanted],
             "blockers": list(result.blockers),
             "checklist": None if result.checklist is None else list(map(asdict, result.checklist)),

@@ -117,7 +117,7 @@ async def verify(
                 "it leads to another cluster than --metadata", param_hint="--target"
             )
         if GROUPS not in link.skipped:
-            await groups.read_source(theirs)
+            await groups.read_source(theirs, link.groups)
         with stages() as progress:
             results = await compare_topics(
                 theirs,

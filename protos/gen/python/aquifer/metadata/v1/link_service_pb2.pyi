@@ -521,10 +521,13 @@ class Promotion(_message.Message):
     FORCE_FIELD_NUMBER: _builtins.int
     ACCEPTED_FIELD_NUMBER: _builtins.int
     REVIEWED_TOPICS_FIELD_NUMBER: _builtins.int
+    IS_HOLDING_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Chosen by the caller, and the same in each repetition."""
     force: _builtins.bool
     """Promote whatever has been copied, even without the source."""
+    is_holding: _builtins.bool
+    """Only keep other promotions out, and seal nothing. The caller changes fences meanwhile."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names."""
@@ -545,10 +548,11 @@ class Promotion(_message.Message):
         force: _builtins.bool = ...,
         accepted: _abc.Iterable[_builtins.str] | None = ...,
         reviewed_topics: _abc.Iterable[_builtins.str] | None = ...,
+        is_holding: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "force", b"force", "id", b"id", "reviewed_topics", b"reviewed_topics", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "force", b"force", "id", b"id", "is_holding", b"is_holding", "reviewed_topics", b"reviewed_topics", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -173,9 +173,7 @@ class Topics:
         for copy in copies:
             if copy.source is not None:
                 copy.observe(logs, at_ms)
-        for name in promoted:
-            if name not in found:  # It gets no further record, but those that it had stay missing.
-                self._watched[name].seen_ms = at_ms
+        await self._watch_unlisted(source, [name for name in promoted if name not in found], at_ms)
         for topic in watched:
             listed = [logs[partition] for partition in topic.partitions]
             self._watch(topic, [log for log in listed if isinstance(log, SourceLog)], at_ms)
@@ -305,6 +303,17 @@ class Topics:
         self._recopies[name] = (count + 1, now_s + _RECOPIES.delay_s(count + 1))
         logger.warning("linked_topic_outdated", link=self._context.run.name, topic=name)
         return True
+
+    async def _watch_unlisted(self, source: Source, names: Sequence[str], at_ms: int) -> None:
+        absent = await source.absent(names)
+        for name in names:
+            row = self._watched[name]
+            if name in absent:  # It gets no further record, but those that it had stay missing.
+                row.seen_ms, row.problem = at_ms, ""
+            else:
+                row.problem = (
+                    "the source does not describe it; grant the link's user Describe on it"
+                )
 
     def _watch(self, topic: SourceTopic, logs: Sequence[SourceLog], at_ms: int) -> None:
         """Compares a promoted topic's source with what was copied. A producer can also create the topic there again."""

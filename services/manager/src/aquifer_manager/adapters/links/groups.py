@@ -1,41 +1,39 @@
 """Copies the offsets of the source's groups."""
 
 from collections.abc import Collection, Mapping
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_client._kafka.brokers import Address
+from aquifer_client._kafka.probes import hides_groups
 from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.cluster_metadata._links import GROUPS, named
-from aquifer_core.errors import UnavailableError
 from aquifer_core.runtime._streams import closing
 from aquifer_core.text.escaping import shortened
 from aquifer_rpc.client.calls import call_stream, call_unary
 
-from aquifer_manager.adapters.links.hidden import hides_groups, is_denied
+from aquifer_manager.adapters.links.group_reading import (
+    GroupOffset,
+    GroupReading,
+    OffsetKey,
+    confirm_gone,
+)
 from aquifer_manager.adapters.links.parts import LinkContext
-from aquifer_manager.adapters.links.source import Source, refusal
-from aquifer_manager.domain.links.checklist import Item, active_groups, left_out_groups
+from aquifer_manager.adapters.links.source import Source
+from aquifer_manager.adapters.links.topic import QUIET_MS
+from aquifer_manager.domain.links.checklist import (
+    Item,
+    active_groups,
+    committing_groups,
+    left_out_groups,
+)
 
-_GROUPS_PER_REQUEST: Final = 100
 _OFFSETS_PER_REQUEST: Final = 500
 """Fits a message even with the longest group ids and metadata that Kafka allows by default."""
 _OTHER_GROUPS: Final = 1_000
 """How many of the groups without an offset in a linked topic are read each time, in turns."""
-_WITHOUT_MEMBERS: Final = ("empty", "dead")
 _LISTING_S: Final = 120.0
-
-_Key = tuple[str, str, int]
-"""Group, topic and partition."""
-
-
-class _Offset(NamedTuple):
-    offset: int
-    leader_epoch: int
-    metadata: str
-
-
-_GONE: Final = _Offset(-1, -1, "")
+_GONE: Final = GroupOffset(-1, -1, "")
 
 
 class GroupOffsets:
@@ -47,6 +45,7 @@ class GroupOffsets:
     """
 
     def __init__(self, context: LinkContext) -> None:
+        self._moved_ms: dict[tuple[str, str], int] = {}
         self.count, self.matches_none = 0, False
         self._context = context
         self._others: set[str] = set()
@@ -54,13 +53,13 @@ class GroupOffsets:
         self._may_be_hidden = False
         self._turn = 0
         self._read_for = context.patterns
-        self._read: dict[_Key, _Offset] = {}
-        self._stored: dict[_Key, _Offset] | None = None
+        self._read: dict[OffsetKey, GroupOffset] = {}
+        self._stored: dict[OffsetKey, GroupOffset] | None = None
         self._unsettled: dict[str, str] = {}
         self._unstored: dict[str, str] = {}
         self._left_out: set[tuple[str, str]] = set()
         self._with_members: set[tuple[str, str]] = set()
-        self._gone: set[_Key] = set()
+        self._gone: set[OffsetKey] = set()
         self._shares: set[str] = set()
         self._active: set[str] = set()
         self._advanced: set[str] = set()
@@ -91,67 +90,50 @@ class GroupOffsets:
         """The open items of the checklist for some topics."""
         if GROUPS in self._context.link.skipped:
             return []
-        left_out, active = (
+        left_out, active, moved = (
             {group for group, topic in pairs if topic in topics}
-            for pairs in (self._left_out, self._with_members)
+            for pairs in (self._left_out, self._with_members, self._moved_ms)
         )
-        return [*left_out_groups(self._context.run.name, left_out), *active_groups(active)]
+        return [
+            *left_out_groups(self._context.run.name, left_out),
+            *active_groups(active),
+            *committing_groups(moved - active),
+        ]
 
     def unsettled(self, topic: str) -> str:
         """Says why a group's offset in a topic could not be read or stored, as when a transaction is about to change it; usually empty."""
         return self._unsettled.get(topic) or self._unstored.get(topic, "")
 
     async def read(
-        self, source: Source, copying: Mapping[str, str], *, is_last: bool, everything: bool
+        self,
+        source: Source,
+        copying: Mapping[str, str],
+        *,
+        promoting: Mapping[str, int],
+        everything: bool,
     ) -> None:
         """Reads the offsets in the topics that are being copied, which are given as ids by name.
 
-        Unless it is the last reading, it leaves out some groups that had none. With `everything`, it asks which offsets are stored here.
+        The last reading gets the numbers of partitions of the topics that it is `promoting`. Others leave out some groups that had no offset.
+        With `everything`, it asks which offsets are stored here.
         """
         patterns = self._context.patterns
         turns = len(self._others) // _OTHER_GROUPS + 1
         self._turn += 1
         resting = {name for name in self._others if (hash(name) + self._turn) % turns}
-        if is_last or patterns is not self._read_for:
+        if promoting or patterns is not self._read_for:
             resting = set()
-        listed: set[str] = set()
-        denied = self._denied & resting
-        sizes: list[int] = []
-        offsets: dict[_Key, _Offset] = {}
-        unsettled: dict[str, str] = {}
-        shares: set[str] = set()
-        with_members: set[str] = set()
-
-        async def of_broker(address: Address) -> None:
-            listing = await source.ask(address, "list_groups")
-            if listing.error_code:
-                raise refusal("ListGroups", listing.error_code)
-            shares.update(row.group_id for row in listing.groups if row.protocol_type == "share")
-            rows = [row for row in listing.groups if row.protocol_type != "share"]
-            with_members.update(
-                row.group_id for row in rows if row.group_state.lower() not in _WITHOUT_MEMBERS
-            )
-            names = [row.group_id for row in rows]
-            listed.update(names)
-            names = [name for name in names if name not in resting]
-            for start in range(0, len(names), _GROUPS_PER_REQUEST):
-                for group in await _fetch(
-                    source, address, names[start : start + _GROUPS_PER_REQUEST]
-                ):
-                    sizes.append(1 + sum(len(topic.partitions) for topic in group.topics))
-                    if is_denied(group):
-                        denied.add(group.group_id)
-                    else:
-                        _take_offsets(
-                            group,
-                            copying,
-                            offsets,
-                            unsettled if patterns.has_group(group.group_id) else {},
-                        )
-            await source.confirm(address)
-
-        self._may_be_hidden = await hides_groups(source, self._context.link.groups)
-        await gather_all(map(of_broker, source.brokers.values()))
+        found, at_ms = (
+            GroupReading(source, copying, patterns.has_group),
+            self._context.clock.now_ms(),
+        )
+        self._may_be_hidden = await hides_groups(
+            partial(source.ask, None), self._context.link.groups
+        )
+        await gather_all(
+            found.add(address, resting, promoting) for address in source.brokers.values()
+        )
+        listed, offsets, unsettled = found.listed, found.offsets, found.unsettled
         wanted = {name for name in listed if patterns.has_group(name)}
         read = {key: value for key, value in offsets.items() if key[0] in wanted}
         known = await self._copied(copying) if everything or self._stored is None else self._stored
@@ -160,19 +142,23 @@ class GroupOffsets:
             for key in {*known, *self._gone} - read.keys()
             if key[1] in copying and key[1] not in unsettled and patterns.has_group(key[0])
         }
-        await _confirm_gone(source, missing)
+        await confirm_gone(source, missing)
         self._gone = missing
+        self._note_moves(read, at_ms)
         self._read, self._unsettled, self._shares = (
             read,
             unsettled,
-            set(filter(patterns.has_group, shares)),
+            set(filter(patterns.has_group, found.shares)),
         )
         self._left_out = {key[:2] for key in offsets if key[0] not in wanted}
-        self._with_members = {key[:2] for key in read if key[0] in with_members}
+        self._with_members = found.assigned | {
+            key[:2] for key in read if key[0] in found.with_members
+        }
         self.matches_none = bool(listed) and not (wanted or self._shares)
         # A group whose only offsets are unsettled is read again too.
         self._others = (resting if unsettled else listed) & listed - {key[0] for key in offsets}
-        self._denied, self._read_for, self.count = denied & wanted, patterns, sum(sizes)
+        self._denied = (found.denied | (self._denied & resting)) & wanted
+        self._read_for, self.count = patterns, found.size
 
     async def store(
         self, copying: Mapping[str, str], doubtful: Collection[str], *, everything: bool
@@ -222,7 +208,18 @@ class GroupOffsets:
             if topic_id in waiting
         }
 
-    async def _copied(self, copying: Mapping[str, str]) -> set[_Key]:
+    def _note_moves(self, read: Mapping[OffsetKey, GroupOffset], at_ms: int) -> None:
+        """Remembers recent commits, which are all that shows a consumer that assigns its partitions itself."""
+        moved = {
+            key[:2]: at_ms
+            for key, value in read.items()
+            if self._read.get(key, value).offset != value.offset
+        }
+        self._moved_ms = {
+            pair: ms for pair, ms in (self._moved_ms | moved).items() if at_ms - ms < QUIET_MS
+        }
+
+    async def _copied(self, copying: Mapping[str, str]) -> set[OffsetKey]:
         names = {topic_id: name for name, topic_id in copying.items()}
         request = pb.ListCopiedOffsetsRequest(name=self._context.run.name)
         async with closing(
@@ -234,58 +231,3 @@ class GroupOffsets:
                 for row in page.offsets
                 if row.topic_id in names
             }
-
-
-async def _fetch(source: Source, address: Address, names: Collection[str]) -> Any:
-    groups = [{"group_id": name, "topics": None} for name in names]
-    return (await source.ask(address, "offset_fetch", groups=groups, require_stable=True)).groups
-
-
-async def _confirm_gone(source: Source, missing: Collection[_Key]) -> None:
-    """Makes sure that their coordinators lack some offsets. A listing is no proof, because it omits the groups of a broker that is away.
-
-    Raises:
-        UnavailableError: No broker answers for one of the groups, or one has such an offset after all.
-    """
-    pending, topics = sorted({key[0] for key in missing}), {key[1] for key in missing}
-    offsets: dict[_Key, _Offset] = {}
-    unsettled: dict[str, str] = {}
-    for address in source.brokers.values():
-        answered = set()
-        for start in range(0, len(pending), _GROUPS_PER_REQUEST):
-            for group in await _fetch(
-                source, address, pending[start : start + _GROUPS_PER_REQUEST]
-            ):
-                if not group.error_code or group.error_code.name == "group_id_not_found":
-                    _take_offsets(group, topics, offsets, unsettled)
-                    answered.add(group.group_id)
-                elif is_denied(group):
-                    raise refusal(
-                        f"OffsetFetch of group {shortened(group.group_id)!r}", group.error_code
-                    )
-        if answered:
-            await source.confirm(address)
-        pending = [name for name in pending if name not in answered]
-    if pending := pending or [key[0] for key in missing if key in offsets or key[1] in unsettled]:
-        raise UnavailableError(
-            f"the source has not listed the offsets of group {shortened(pending[0])!r}"
-        )
-
-
-def _take_offsets(
-    group: Any,
-    topics: Collection[str],
-    offsets: dict[_Key, _Offset],
-    unsettled: dict[str, str],
-) -> None:
-    if group.error_code and group.error_code.name != "group_id_not_found":
-        raise refusal(f"OffsetFetch of group {shortened(group.group_id)!r}", group.error_code)
-    for topic in group.topics:
-        for row in topic.partitions if topic.name in topics else ():
-            if row.error_code:
-                subject = f"OffsetFetch of group {shortened(group.group_id)!r}"
-                unsettled[topic.name] = refusal(subject, row.error_code).message
-            elif row.committed_offset >= 0:
-                offsets[group.group_id, topic.name, row.partition_index] = _Offset(
-                    row.committed_offset, row.committed_leader_epoch, row.metadata or ""
-                )

@@ -1,24 +1,20 @@
-"""Finds out what the source hides from a link's user. Kafka's listings omit that silently, but a request by name is refused."""
+"""Finds the topics that the source hides from a link's user, and whether it needs ACLs."""
 
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_client._kafka.probes import SAMPLE, is_denied, samples
 from aquifer_core.cluster_metadata._links import covers
-from aquifer_core.cluster_metadata.access import CLUSTER_NAME, Acl, ResourceType
+from aquifer_core.cluster_metadata.access import Acl, ResourceType
 from aquifer_core.cluster_metadata.metadata_topic import DEFAULT_NAME
-from aquifer_core.errors import InvalidRequestError, PermissionDeniedError
-from aquifer_core.text._patterns import alternatives
+from aquifer_core.errors import PermissionDeniedError
 
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import Source
 
-_SAMPLE: Final = "aquifer-link-probe"
-"""Completes the start of a pattern to a name that no ACL has."""
 _ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
-_MAX_NAMES: Final = 1_000
-_ANY: Final = 1
 
 
 class HiddenTopics:
@@ -39,7 +35,7 @@ class HiddenTopics:
     async def look(self, source: Source) -> None:
         """Asks for the pattern's names. The source logs each refusal, so call it rarely."""
         context = self._context
-        asked = _samples(context.link.topics)
+        asked = samples(context.link.topics)
         topics = [
             {"name": name, "topic_id": None}
             for name in asked
@@ -78,29 +74,6 @@ class HiddenTopics:
         ]
 
 
-async def hides_groups(source: Source, pattern: str) -> bool:
-    """Whether ListGroups may omit groups that match a pattern. It omits none for a user who may describe the cluster."""
-    groups = [{"group_id": name, "topics": ()} for name in _samples(pattern or ".*")]
-    response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)
-    if not any(map(is_denied, response.groups)):
-        return False
-    # Second, because Kafka logs this refusal as an error.
-    with suppress(InvalidRequestError):  # The source has no such request, and so no ACLs.
-        response = await source.ask(
-            None,
-            "describe_acls",
-            resource_type_filter=ResourceType.CLUSTER.value,
-            resource_name_filter=CLUSTER_NAME,
-            pattern_type_filter=_ANY,
-            principal_filter=f"User:{_SAMPLE}",
-            host_filter=None,
-            operation=_ANY,
-            permission_type=_ANY,
-        )
-        return bool(response.error_code.name == "cluster_authorization_failed")
-    return False
-
-
 async def may_allow_everyone(source: Source, acls: Collection[Acl]) -> bool:
     """Whether the source may let any client use a resource without an ACL.
 
@@ -110,9 +83,9 @@ async def may_allow_everyone(source: Source, acls: Collection[Acl]) -> bool:
         value = (await source.broker_config(_ALLOW_EVERYONE)).get(_ALLOW_EVERYONE, "false")
         if value is not None:
             return value.strip().lower() == "true"
-    guarded = {acl.resource_type for acl in acls if covers(acl, _SAMPLE)}
+    guarded = {acl.resource_type for acl in acls if covers(acl, SAMPLE)}
     if ResourceType.TOPIC not in guarded:
-        topics = [{"name": _SAMPLE, "topic_id": None}]
+        topics = [{"name": SAMPLE, "topic_id": None}]
         response = await source.ask(
             None,
             "metadata",
@@ -124,22 +97,7 @@ async def may_allow_everyone(source: Source, acls: Collection[Acl]) -> bool:
             topic.error_code.name != "topic_authorization_failed" for topic in response.topics
         )
     if ResourceType.GROUP not in guarded:
-        groups = [{"group_id": _SAMPLE, "topics": ()}]
+        groups = [{"group_id": SAMPLE, "topics": ()}]
         response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)
         return not any(map(is_denied, response.groups))
     return ResourceType.TRANSACTIONAL_ID not in guarded
-
-
-def is_denied(group: Any) -> bool:
-    """Whether a group of an OffsetFetch response is one that the user may not describe."""
-    return bool(group.error_code.name == "group_authorization_failed")
-
-
-def _samples(pattern: str) -> dict[str, bool]:
-    """Returns a name for each alternative of a pattern, and whether the pattern has that name itself."""
-    parts = list(alternatives(pattern))[:_MAX_NAMES]
-    return {
-        part.start if part.is_name else part.start + _SAMPLE: part.is_name
-        for part in parts
-        if part.start or not part.is_name
-    }

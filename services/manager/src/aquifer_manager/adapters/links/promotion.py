@@ -115,9 +115,11 @@ class Promotion:
         """The items for the promoted topics that a source which responds has not described."""
         rows = self._topics.watched(self.names) if source and not self.chosen else ()
         names = [row.name for row in rows if row.seen_ms < at_ms]
-        return list(
-            map(Item.of_failure, named("the source does not describe all partitions of", names))
-        )
+        texts = named("the source does not describe all partitions of", names)
+        return [
+            Item(Check.LINK, text, "check its brokers, and the rights of the link's user")
+            for text in texts
+        ]
 
     async def _look_again(self, source: Source, chosen: Sequence[TopicCopy]) -> list[Item]:
         """Returns what stands in the way now. The other checks take time, in which the source and the copy's bounds may have changed."""

@@ -118,7 +118,7 @@ class LinkRunner:
             items = await self._advance(promotion, at_ms)
             blockers = blockers if blockers and not promotion.chosen else list(map(str, items))
         if is_due or promotion:
-            self._start_copies(promotion)
+            self._start_copies()
         if is_due or promotion or self._context.clock.monotonic_s() >= self._report_due_s:
             self._report = self._reported(own_problem, blockers)
         if promotion or topics.has_news:
@@ -149,12 +149,15 @@ class LinkRunner:
             ):
                 self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
         self._version, self._report = state.version, None
-        requested = state.promotion if state.HasField("promotion") else None
+        is_requested = state.HasField("promotion") and not state.promotion.is_holding
+        requested = state.promotion if is_requested else None
         if self._promotion and self._promotion.request != requested:
             self._promotion.release()
             self._promotion = None
         if requested and not self._promotion:
             self._promotion = Promotion(context, self._topics, requested)
+            # The time for which the groups must be quiet begins with that of the logs.
+            self._look_due_s = self._details_due_s = -math.inf
 
     async def _record(self) -> None:
         """Has the bucket record new and sealed topics, before the former get a segment and the latter a write."""
@@ -183,10 +186,12 @@ class LinkRunner:
         with_groups = with_details and bool(topics.copying) and GROUPS not in context.link.skipped
         everything = is_last or now_s >= self._everything_due_s
         ids = {name: copy.topic_id for name, copy in topics.copying.items()}
+        last = promotion.chosen if promotion and is_last else ()
+        promoting = {copy.name: len(copy.partitions) for copy in last}
         if with_details:
             self._groups_problem = (
                 await _failure(
-                    self._groups.read(source, ids, is_last=is_last, everything=everything)
+                    self._groups.read(source, ids, promoting=promoting, everything=everything)
                 )
                 if with_groups
                 else ""
@@ -253,7 +258,7 @@ class LinkRunner:
             *self._expiring.items(copies),
         ]
 
-    def _start_copies(self, promotion: Promotion | None) -> None:
+    def _start_copies(self) -> None:
         context, copies = self._context, self._topics.copying.values()
         context.delay_ms = (
             context.link.delay_ms
@@ -262,17 +267,12 @@ class LinkRunner:
                 sum(bool(one.lag) for copy in copies for one in copy.partitions)
             )
         )
-        for topic in copies if self._source else ():
-            if topic.is_recorded and topic.source is not None:
-                is_hurried, delay_s = (
-                    promotion is not None and topic.name in promotion.names,
-                    topic.delay_s,
-                )
-                for partition in topic.partitions:
-                    if topic.configs is not None and partition.is_due(
-                        delay_s, is_hurried=is_hurried
-                    ):
-                        self._start_copy(topic, partition)
+        for copy in copies if self._source else ():
+            if copy.is_recorded and copy.source is not None and copy.configs is not None:
+                is_hurried, delay_s = self.is_hurried(copy.name), copy.delay_s
+                for partition in copy.partitions:
+                    if partition.is_due(delay_s, is_hurried=is_hurried):
+                        self._start_copy(copy, partition)
 
     def _start_copy(self, topic: TopicCopy, partition: PartitionCopy) -> None:
         copiers = self._copiers

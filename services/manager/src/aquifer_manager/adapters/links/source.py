@@ -35,6 +35,7 @@ _READING: Final = frozenset(
         *("metadata", "list_offsets", "offset_for_leader_epoch", "fetch", "describe_configs"),
         *("describe_producers", "list_groups", "offset_fetch", "describe_acls"),
         *("describe_client_quotas", "describe_user_scram_credentials"),
+        *("describe_groups", "consumer_group_describe"),
     }
 )
 _TOPIC_RESOURCE: Final = 2
@@ -163,6 +164,11 @@ class Source:
             for topic in response.topics
             if topic.partitions
         }
+
+    async def absent(self, names: Collection[str]) -> set[str]:
+        """Returns those topics that the source says it lacks. A listing also omits those that the link's user may not describe."""
+        topics = (await self._metadata(names)).topics if names else ()
+        return {row.name for row in topics if row.error_code.name == "unknown_topic_or_partition"}
 
     async def configs(self, names: Sequence[str]) -> dict[str, LinkedConfigs | AquiferError]:
         """Reads the effective configs of topics."""

@@ -23,7 +23,7 @@ from aquifer_manager.domain.links.checklist import (
 from aquifer_manager.domain.links.configs import LinkedConfigs
 
 QUIET_MS: Final = 3_000
-"""How long the source's end offsets must stay the same before a promotion."""
+"""How long the source's end offsets and group offsets must stay the same before a promotion."""
 
 _MAX_TEXT: Final = 400
 

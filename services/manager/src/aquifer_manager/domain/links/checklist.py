@@ -78,6 +78,12 @@ def active_groups(groups: Collection[str]) -> list[Item]:
     )
 
 
+def committing_groups(groups: Collection[str]) -> list[Item]:
+    """The item for groups whose consumers may be running without having joined them."""
+    what = "these groups have just committed offsets at the source"
+    return _items(Check.MEMBERS, what, groups, "stop their consumers")
+
+
 def withheld_acls(link: str, first: Sequence[Acl], count: int) -> list[Item]:
     """The item for the ACLs that the link has not applied, for the sake of other topics."""
     if not count:

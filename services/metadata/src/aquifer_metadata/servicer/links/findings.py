@@ -109,6 +109,9 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
                 + f": {topic.left_behind}" * bool(topic.left_behind),
                 f"move their producer here and copy those records yourself; `aquifer link delete {shell_arguments(link.name, options='--force')}` ends this finding",
             )
+        if topic.topic_id in promoted and topic.problem:
+            cause = f"link {link.name} cannot watch {name} for later records: {topic.problem}"
+            yield replace(FindingCode.LINK_DOWN.found(name, cause, ""), severity=Severity.WARNING)
         if topic.topic_id and topic.topic_id not in copying:
             continue
         behind_ms = now_ms - topic.complete_ms

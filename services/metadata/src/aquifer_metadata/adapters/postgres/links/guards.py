@@ -106,8 +106,8 @@ def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
         row = watched.get(promoted.topic_id)
         if row is not None and row.lag:
             return f"only the source has {row.left_behind or f'{row.lag:,} offsets of {row.name}'}; copy those records yourself, and add --force"
-        if row is None or not row.seen_ms or report.problem:
-            cause = report.problem or "no manager has looked lately"
+        if row is None or not row.seen_ms or report.problem or row.problem:
+            cause = report.problem or (row and row.problem) or "no manager has looked lately"
             return f"the source may have records that {promoted.name} lacks, and cannot be read ({cause}); if it is gone for good, add --force"
     return ""
 

@@ -339,7 +339,12 @@ class SqlLinkStore:
         async def work(changes: ClusterTransaction, stored: pb.StoredLink) -> None:
             await _lock_run(changes.connection, run.name)
             pending = await rows.load_promotion(changes.connection, run.name)
-            if pending is None or pending.id != promotion_id or not pending.topics:
+            if (
+                pending is None
+                or pending.id != promotion_id
+                or pending.is_holding
+                or not pending.topics
+            ):
                 raise ConcurrentUpdateError("the promotion is no longer requested")
             await logs.seal_topics(changes, stored, topics)
             if missing := set(pending.topics) - {topic.name for topic in stored.promoted}:

@@ -1,0 +1,56 @@
+"""Finds the topics that the members of a source's groups read, whether or not they have committed an offset."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from aquifer_client._kafka.brokers import Address
+from aquifer_core.text.escaping import shortened
+
+from aquifer_manager.adapters.links.source import Source, refusal
+
+_GROUPS_PER_REQUEST: Final = 100
+_NO_FAILURES: Final = (
+    "group_id_not_found",
+    "group_authorization_failed",  # OffsetFetch reports that.
+    "topic_authorization_failed",  # The group reads a topic that the link cannot copy.
+)
+
+
+async def assigned_topics(
+    source: Source, coordinator: Address, listed: Sequence[Any]
+) -> set[tuple[str, str]]:
+    """Returns pairs of a group and a topic. `listed` has rows of the coordinator's response to ListGroups."""
+    found: set[tuple[str, str]] = set()
+    by_request: dict[str, list[str]] = {"describe_groups": [], "consumer_group_describe": []}
+    for row in listed:
+        if getattr(row, "group_type", "").lower() == "consumer":
+            by_request["consumer_group_describe"].append(row.group_id)
+        elif row.protocol_type == "consumer":
+            by_request["describe_groups"].append(row.group_id)
+    for request, names in by_request.items():
+        is_classic = request == "describe_groups"
+        for start in range(0, len(names), _GROUPS_PER_REQUEST):
+            some = {
+                "groups" if is_classic else "group_ids": names[start : start + _GROUPS_PER_REQUEST]
+            }
+            response = await source.ask(
+                coordinator, request, include_authorized_operations=False, **some
+            )
+            for group in response.groups:
+                code = group.error_code
+                if code and code.name not in _NO_FAILURES:
+                    raise refusal(f"DescribeGroups of {shortened(group.group_id)!r}", code)
+                for member in group.members:
+                    topics = _topics(member, is_classic=is_classic)
+                    found.update((group.group_id, topic) for topic in topics)
+    return found
+
+
+def _topics(member: Any, *, is_classic: bool) -> set[str]:
+    if not is_classic:
+        assigned = (topic.topic_name for topic in member.assignment.topic_partitions)
+        return {*member.subscribed_topic_names, *assigned}
+    # Imported on use: kio would slow down the start of every manager.
+    from aquifer_client._kafka.assignments import assigned_partitions  # noqa: PLC0415
+
+    return {topic for topic, _ in assigned_partitions(member.member_assignment)}
