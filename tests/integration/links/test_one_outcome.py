@@ -115,10 +115,15 @@ async def test_a_second_promotion_leaves_the_fence_of_the_first(linked_pair):
     assert await producer.init() is ErrorCode.none
     await producer.send("t", b"open")
 
-    async def has_fence():
-        acls = (await target.json(f"aquifer acls list {theirs}"))["acls"]
-        return any(acl["permission"] == "deny" for acl in acls)
+    async def permissions():
+        return {
+            acl["permission"] for acl in (await target.json(f"aquifer acls list {theirs}"))["acls"]
+        }
 
+    async def has_fence():
+        return "deny" in await permissions()
+
+    await eventually(permissions)
     first = asyncio.create_task(target.json(f"{PROMOTE} --fence --wait 200s"))
     await eventually(has_fence)
     with pytest.raises(AquiferError, match="another promotion"):

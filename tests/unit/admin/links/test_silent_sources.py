@@ -6,8 +6,8 @@ from types import SimpleNamespace as Row
 import pytest
 from aquifer_admin.kafka.cluster import Topic
 from aquifer_admin.links.batches import Cursor
-from aquifer_client._kafka.shape import readable_response
 from aquifer_core.errors import InvalidRequestError, UnavailableError
+from aquifer_core.formats._message_shape import readable_response
 from aquifer_core.formats.batches.records import Record, encode_batch
 from aquifer_manager.adapters.links.reader import SourceReader
 from aquifer_manager.adapters.links.source import Login, Source, SourceLog, SourcePartition
@@ -100,10 +100,10 @@ async def test_a_slow_read_from_a_bucket_gets_its_time_and_is_no_gap():
 def test_unknown_fields_and_codes_are_read_and_a_false_length_is_refused():
     throttle, code, no_groups, tagged = bytes(4), (9999).to_bytes(2), b"\x01", b"\x01\x90\x4e\x02ab"
 
-    data = readable_response(ListGroupsResponse, throttle + code + no_groups + tagged, 0)
+    data = readable_response(ListGroupsResponse, throttle + code + no_groups + tagged, 0, {0})
 
     assert (
         entity_reader(ListGroupsResponse)(data, 0)[0].error_code is ErrorCode.unknown_server_error
     )
     with pytest.raises(InvalidRequestError, match="declares"):
-        readable_response(ListGroupsResponse, bytes(6) + b"\xff\xff\xff\xff\x07\x00", 0)
+        readable_response(ListGroupsResponse, bytes(6) + b"\xff\xff\xff\xff\x07\x00", 0, {0})

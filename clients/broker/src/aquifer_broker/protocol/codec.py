@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from aquifer_client._kafka.shape import ArrayTooLongError, TooManyElementsError, Walk, request_walk
 from aquifer_core.bounds.bound import Bound
 from aquifer_core.bounds.requests import (
     COSTLY_REQUEST_ELEMENTS,
@@ -14,6 +13,12 @@ from aquifer_core.bounds.requests import (
     REQUEST_FIELD_BYTES,
 )
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.formats._message_shape import (
+    ArrayTooLongError,
+    TooManyElementsError,
+    Walk,
+    request_walk,
+)
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader
 from kio.serial.errors import SerialError

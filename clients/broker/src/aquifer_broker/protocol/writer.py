@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
-from aquifer_client._kafka.shape import without_none
 from aquifer_core.bounds.bound import Bound
+from aquifer_core.formats._message_shape import without_none
 from aquifer_core.ids import KafkaUuid
 
 from aquifer_broker.protocol.entities import (

@@ -2,11 +2,10 @@
 
 import struct
 
+from aquifer_core.formats._message_shape import ArrayTooLongError, array_check
 from kio.schema.consumer_protocol_assignment.v0.data import ConsumerProtocolAssignment
 from kio.serial import entity_reader
 from kio.serial.errors import SerialError
-
-from aquifer_client._kafka.shape import ArrayTooLongError, array_check
 
 _check = array_check(ConsumerProtocolAssignment)
 

@@ -29,8 +29,10 @@ from aquifer_core.errors import (
     UnauthenticatedError,
     UnavailableError,
 )
+from aquifer_core.formats._message_shape import readable_response
 from aquifer_core.text.escaping import shortened
 from kio.index import load_request_schema, load_response_from_request
+from kio.schema.errors import ErrorCode
 from kio.schema.index import api_key_map
 from kio.serial import entity_reader, entity_writer
 from kio.serial.errors import SerialError
@@ -42,13 +44,13 @@ from aquifer_client._kafka.brokers import (
     UnsupportedError,
     address_text,
 )
-from aquifer_client._kafka.shape import readable_response
 
 # It would be printed for every connection, and only a user who set SASL_PLAINTEXT can get it.
 logging.getLogger("aiokafka.conn").addFilter(lambda record: "in the clear" not in str(record.msg))
 
 _CLOSED: Final = (ConnectionResetError, errors.KafkaConnectionError)
 _API_KEYS: Final = {name: key for key, name in api_key_map.items()}
+_ERROR_CODES: Final = frozenset(map(int, ErrorCode))
 _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
     "alter_client_quotas": (1,),
     "alter_share_group_offsets": (0,),
@@ -264,7 +266,7 @@ class _Request:
         schema, position = load_response_from_request(self._schema), body.tell()
         try:
             # Unlike `read`, `getvalue` does not copy the response.
-            data = readable_response(schema, body.getvalue(), position)
+            data = readable_response(schema, body.getvalue(), position, _ERROR_CODES)
             return entity_reader(schema)(data, position)[0]
         except (InvalidRequestError, LookupError, ValueError, struct.error, SerialError) as error:
             return UnavailableError(

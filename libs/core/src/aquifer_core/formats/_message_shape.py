@@ -9,12 +9,11 @@ import functools
 import struct
 import types
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from aquifer_core.bounds.requests import REQUEST_ELEMENTS
 from aquifer_core.errors import InvalidRequestError
-from kio.schema.errors import ErrorCode
 
 _Edit = tuple[int, int, bytes]
 """Start and end of some bytes, and their replacement."""
@@ -33,8 +32,7 @@ _FIXED_BYTES: Final[Mapping[str, int]] = {
     "timedelta_i64": 8,
     "datetime_i64": 8,
 }
-_ERROR_CODES: Final = frozenset(map(int, ErrorCode))
-_UNKNOWN_ERROR: Final = struct.pack(">h", ErrorCode.unknown_server_error)
+_UNKNOWN_ERROR: Final = struct.pack(">h", -1)
 _INT16: Final = struct.Struct(">h").unpack_from
 _INT32: Final = struct.Struct(">i").unpack_from
 
@@ -55,14 +53,16 @@ class Walk:
     """What one pass over a message has found.
 
     Attributes:
+        error_codes: those that the reader knows; if empty, all pass.
         elements: items of arrays, and tagged fields.
         data_bytes: in fields of the types records and bytes.
         edits: remove the unknown tagged fields, and replace the unknown error codes.
     """
 
-    __slots__ = ("_max_elements", "data_bytes", "edits", "elements")
+    __slots__ = ("_max_elements", "data_bytes", "edits", "elements", "error_codes")
 
-    def __init__(self, max_elements: int) -> None:
+    def __init__(self, max_elements: int, error_codes: Collection[int] = ()) -> None:
+        self.error_codes = error_codes
         self._max_elements = max_elements
         self.elements = 0
         self.data_bytes = 0
@@ -117,9 +117,11 @@ def request_walk(schema: type[Any]) -> Callable[[memoryview, int], Walk]:
     return walk_request
 
 
-def readable_response(schema: Any, body: bytes, position: int) -> bytes:
+def readable_response(
+    schema: Any, body: bytes, position: int, error_codes: Collection[int]
+) -> bytes:
     """Returns a response as the reader accepts it, with its fields still from `position` on. It raises as `request_walk`."""
-    walk, view = Walk(len(body)), memoryview(body)
+    walk, view = Walk(len(body), error_codes), memoryview(body)
     if _response(schema)(view, position, walk) > len(body):
         raise IndexError("the response ends too early")
     return _edited(view, 0, len(body), walk.edits) if walk.edits else body
@@ -278,7 +280,7 @@ def _sequence(shapes: Sequence[_Shape]) -> _Shape:
 
 
 def _skip_error_code(buffer: memoryview, position: int, walk: Walk) -> int:
-    if _INT16(buffer, position)[0] not in _ERROR_CODES:
+    if walk.error_codes and _INT16(buffer, position)[0] not in walk.error_codes:
         walk.edits.append((position, position + 2, _UNKNOWN_ERROR))
     return position + 2
 
