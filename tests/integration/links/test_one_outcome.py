@@ -23,6 +23,13 @@ async def copied(pair):
     await pair.until_copied(1)
 
 
+async def has_fence(pair):
+    listed = await pair.target.run(f"aquifer acls list --bootstrap {pair.source.bootstrap} --json")
+    permissions = {acl["permission"] for acl in listed.document["acls"]}
+    assert "allow" in permissions
+    return "deny" in permissions
+
+
 async def test_a_sealed_topic_is_reported_as_final_and_later_records_are_named(
     linked_pair, monkeypatch
 ):
@@ -74,11 +81,6 @@ async def test_the_fence_of_an_interrupted_promotion_goes_or_is_an_error(
     theirs = f"--bootstrap {pair.source.bootstrap}"
     await copied(pair)
     await target.run(f"aquifer acls create --principal User:alice --topic t --producer {theirs}")
-
-    async def acls():
-        return (await target.json(f"aquifer acls list {theirs}"))["acls"]
-
-    before = await eventually(acls)
     producer = WireProducer(pair.theirs().port, "writer")
     assert await producer.init() is ErrorCode.none
     await producer.send("t", b"open")
@@ -98,12 +100,13 @@ async def test_the_fence_of_an_interrupted_promotion_goes_or_is_an_error(
             assert (await target.json(f"{PROMOTE} --fence", 130))["outcome"] == "unchanged"
 
     if is_killed:
+        assert await has_fence(pair)
         [finding] = await target.until_errors("source_fenced")
         with pytest.raises(AquiferError, match="link unfence old"):
             await target.json("aquifer link delete old --yes")
         await target.follow(finding["remedy"])
     await target.until_errors()
-    assert await acls() == before
+    assert not await has_fence(pair)
 
 
 async def test_a_second_promotion_leaves_the_fence_of_the_first(linked_pair):
@@ -115,22 +118,13 @@ async def test_a_second_promotion_leaves_the_fence_of_the_first(linked_pair):
     assert await producer.init() is ErrorCode.none
     await producer.send("t", b"open")
 
-    async def permissions():
-        return {
-            acl["permission"] for acl in (await target.json(f"aquifer acls list {theirs}"))["acls"]
-        }
-
-    async def has_fence():
-        return "deny" in await permissions()
-
-    await eventually(permissions)
     first = asyncio.create_task(target.json(f"{PROMOTE} --fence --wait 200s"))
-    await eventually(has_fence)
+    await eventually(lambda: has_fence(pair))
     with pytest.raises(AquiferError, match="another promotion"):
         await target.json(f"{PROMOTE} --fence --wait 1s")
     await producer.end(commit=True)
 
-    assert ((await first)["outcome"], await has_fence()) == ("promoted", True)
+    assert ((await first)["outcome"], await has_fence(pair)) == ("promoted", True)
     assert (await target.json(f"{PROMOTE} --dry-run"))["outcome"] == "promoted"
 
 
