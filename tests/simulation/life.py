@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import json
 import re
 import time
 import traceback
@@ -118,7 +119,7 @@ class Life:
     async def insist(self, attempt, symptom):
         began_s = world.now_s
         while failure := await attempt(3 if self.site.is_impaired else 10):
-            if self.site.is_impaired:
+            if self.site.is_impaired or await self._is_fenced_for_good(failure):
                 return
             # Without a finding, nobody would know of anything to wait for.
             is_noticed = await self.site.operator.fails_for(self, attempts=1)
@@ -130,6 +131,14 @@ class Life:
                 self.is_over = True
                 return
             await asyncio.sleep(3)
+
+    async def _is_fenced_for_good(self, failure):
+        """Whether the source refuses because a promotion became final after its command was killed."""
+        if not (self.is_linked and "TOPIC_AUTHORIZATION_FAILED" in repr(failure)):
+            return False
+        outcome = await self.site.aquifer("link", "status", self.name, "--json")
+        [link] = json.loads(outcome.out)["links"]
+        return [row["state"] for row in link["topics"]] == ["promoted"]
 
     def allow_deletion(self, log, records, since_s=None):
         """Notes that a user's wish may delete records, and returns those that were safe until now.
