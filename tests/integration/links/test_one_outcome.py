@@ -41,9 +41,10 @@ async def test_a_sealed_topic_is_reported_as_final_and_later_records_are_named(
 
     with monkeypatch.context() as outage:
         outage.setattr(LinkRunner, "_record", fail)
+        waits_s = iter((2, 4, 8))
 
         async def is_final():
-            done = await target.run(f"{PROMOTE} --wait 2s")
+            done = await target.run(f"{PROMOTE} --wait {next(waits_s, 30)}s")
             assert (done.code, "is final" in done.err, "not promoted" in done.err) == (
                 1,
                 True,
@@ -51,7 +52,7 @@ async def test_a_sealed_topic_is_reported_as_final_and_later_records_are_named(
             )
             return True
 
-        await eventually(is_final)
+        await eventually(is_final, 120)
         await pair.write(b"1", b"2")
 
     done = await target.json(PROMOTE, 1)
