@@ -109,13 +109,16 @@ def test_the_default_release_is_secure_and_pods_get_only_their_own_token():
 
 def test_existing_secrets_replace_the_generated_ones():
     manifests = render(
-        security={"existingSecret": "a"}, tls={"existingSecret": "b", "clientAuth": True}
+        security={"existingSecret": "a"},
+        tls={"existingSecret": "b", "clientAuth": True},
+        links={"existingSecret": "c"},
     )
     assert not [key for key in manifests if key[0] == "Secret"]
     pod = first_pod(manifests, "storage")
     assert {each["secret"]["secretName"] for each in pod.spec["volumes"] if "secret" in each} == {
         "a",
         "b",
+        "c",
     }
     assert "AQUIFER_STORAGE_GRPC__TLS__CLIENT_CA_FILE" in variables(pod)
 

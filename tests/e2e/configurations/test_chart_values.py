@@ -93,6 +93,7 @@ RELEASES = {
         "s3": {"endpoint": _S3, "accessKey": ACCESS_KEY, "secretKey": SECRET_KEY},
         "zones": {"names": ["a"], "source": "pod"},
         "security": {"existingSecret": "tokens"},
+        "links": {"existingSecret": "logins"},
         "external": _NETWORKS
         | {"type": "LoadBalancer", "annotations": {"storage": _NOTE, "metadata": _NOTE}},
         "externalClients": _NETWORKS
