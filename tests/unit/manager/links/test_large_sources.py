@@ -24,6 +24,7 @@ class LargeSource:
     def __init__(self):
         self.brokers = {1: ("broker", 9092)}
         self.topics, self.principals, self.fetched, self.acl_listings = {}, [], [], 0
+        self.named = []
 
     async def ask(self, _address, request, groups=(), principal_filter=None, **_):
         if request == "list_groups":
@@ -35,6 +36,12 @@ class LargeSource:
         if request == "offset_fetch":
             groups = [group for group in groups if group["group_id"] in self.topics]
             self.fetched += [group["group_id"] for group in groups]
+            self.named += [
+                (group["group_id"], number)
+                for group in groups
+                for topic in group["topics"] or ()
+                for number in topic["partition_indexes"]
+            ]
             return Row(groups=[self._group(group["group_id"]) for group in groups])
         self.acl_listings += request == "describe_acls" and principal_filter is None
         acls = [
@@ -110,6 +117,23 @@ async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promoti
     source.topics["g8"] = "t"
     assert await copied(is_last=True) == ["g8"]
     assert set(source.fetched) == set(source.topics)
+
+
+@pytest.mark.parametrize(("others", "unasked"), [(49, []), (51, ["g49", "g50"])])
+async def test_every_missing_offset_is_asked_for_or_holds_up_the_promotion(
+    context, others, unasked
+):
+    source, groups = LargeSource(), of_groups.GroupOffsets(context)
+    source.topics = {f"g{number:02}": "other" for number in range(others)} | {"ours": "t"}
+
+    await groups.read(source, {"t": "id"}, promoting={"t": 2_000}, everything=False)
+
+    complete = {
+        (name, number) for name in source.topics.keys() - unasked for number in range(2_000)
+    }
+    assert complete - set(source.named) == {("ours", 0)}
+    named = [(item.kind, item.text.partition(": ")[2]) for item in groups.items({"t"})]
+    assert named == [("groups", ", ".join(unasked))] * bool(unasked)
 
 
 async def test_acls_fit_their_messages_and_one_change_sends_one_of_them(context):

@@ -1,7 +1,8 @@
 """Reads the offsets and the members of the source's groups."""
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from itertools import islice
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from aquifer_client._kafka.brokers import Address
@@ -14,8 +15,9 @@ from aquifer_manager.adapters.links.source import Source, refusal
 
 _GROUPS_PER_REQUEST: Final = 100
 _WITHOUT_MEMBERS: Final = ("empty", "dead")
-_MAX_FIRST_OFFSETS: Final = 10_000
-"""For how many offsets that do not exist yet a reading asks each broker."""
+_FIRST_OFFSETS_PER_REQUEST: Final = 10_000
+_FIRST_OFFSET_REQUESTS: Final = 10
+"""Bounds the time for which a promotion asks each broker about offsets that do not exist yet."""
 
 OffsetKey = tuple[str, str, int]
 """Group, topic and partition."""
@@ -35,6 +37,7 @@ class GroupReading:
     Attributes:
         unsettled: Says why an offset in a topic could not be read.
         assigned: Pairs of a wanted group and a topic that its members read.
+        unasked: Groups that lack more offsets than the reading has asked for.
         size: The number of groups and offsets in the responses.
     """
 
@@ -48,6 +51,7 @@ class GroupReading:
         self.assigned: Final[set[tuple[str, str]]] = set()
         self.offsets: Final[dict[OffsetKey, GroupOffset]] = {}
         self.unsettled: Final[dict[str, str]] = {}
+        self.unasked: Final[set[str]] = set()
         self.size = 0
         self._source = source
         self._topics = topics
@@ -74,8 +78,11 @@ class GroupReading:
         wanted = [row for row in active if self._is_wanted(row.group_id)]
         pairs = await assigned_topics(source, address, wanted)
         self.assigned.update(pair for pair in pairs if pair[1] in self._topics)
-        consumers = [row.group_id for row in rows if row.protocol_type in ("", "consumer")]
-        await self._ask_for_first_offsets(address, consumers, promoting)
+        consumers = {row.group_id for row in rows if row.protocol_type in ("", "consumer")}
+        elsewhere = {pair[0] for pair in pairs} - {
+            pair[0] for pair in pairs if pair[1] in promoting
+        }
+        await self._ask_for_first_offsets(address, consumers - elsewhere, promoting)
         await source.confirm(address)
 
     def _take(self, groups: Sequence[Any]) -> None:
@@ -91,39 +98,46 @@ class GroupReading:
                 _take_offsets(group, self._topics, self.offsets, unsettled)
 
     async def _ask_for_first_offsets(
-        self, address: Address, names: Sequence[str], promoting: Mapping[str, int]
+        self, address: Address, names: Collection[str], promoting: Mapping[str, int]
     ) -> None:
         """Names partitions without an offset, because Kafka otherwise omits a first one that an open transaction is about to commit."""
-        asked: dict[str, dict[str, list[int]]] = {}
-        for name, topic, number in islice(self._lacking(names, promoting), _MAX_FIRST_OFFSETS):
-            asked.setdefault(name, {}).setdefault(topic, []).append(number)
-        groups = [
-            {
-                "group_id": name,
-                "topics": [
-                    {"name": topic, "partition_indexes": tuple(numbers)}
-                    for topic, numbers in topics.items()
-                ],
-            }
-            for name, topics in asked.items()
-        ]
-        for start in range(0, len(groups), _GROUPS_PER_REQUEST):
-            some = groups[start : start + _GROUPS_PER_REQUEST]
-            response = await self._source.ask(
-                address, "offset_fetch", groups=some, require_stable=True
-            )
-            self._take(response.groups)
-
-    def _lacking(self, names: Sequence[str], promoting: Mapping[str, int]) -> Iterator[OffsetKey]:
-        """Yields the offsets that wanted groups lack. Groups that have offsets only in other topics come last."""
         if not promoting:
             return
+        # Groups that have offsets only in other topics are the least likely, and come last.
         others = self._with_offsets - {key[0] for key in self.offsets if key[1] in promoting}
-        for name in sorted(names, key=lambda name: (name in others, name in self._with_offsets)):
-            if self._is_wanted(name) and name not in self.denied:
-                for topic, count in promoting.items():
-                    keys = ((name, topic, number) for number in range(count))
-                    yield from (key for key in keys if key not in self.offsets)
+        order = sorted(
+            (name for name in names if self._is_wanted(name) and name not in self.denied),
+            key=lambda name: (name in others, name in self._with_offsets, name),
+        )
+        lacking = self._lacking(order, promoting)
+        for _ in range(_FIRST_OFFSET_REQUESTS):
+            if groups := _by_group(islice(lacking, _FIRST_OFFSETS_PER_REQUEST)):
+                response = await self._source.ask(
+                    address, "offset_fetch", groups=groups, require_stable=True
+                )
+                self._take(response.groups)
+        if key := next(lacking, None):
+            self.unasked.update(order[order.index(key[0]) :])
+
+    def _lacking(self, names: Sequence[str], counts: Mapping[str, int]) -> Iterator[OffsetKey]:
+        for name in names:
+            for topic, count in counts.items():
+                keys = ((name, topic, number) for number in range(count))
+                yield from (key for key in keys if key not in self.offsets)
+
+
+def _by_group(keys: Iterable[OffsetKey]) -> list[dict[str, Any]]:
+    """Returns the groups of an OffsetFetch request for offsets that are sorted by group and topic."""
+    return [
+        {
+            "group_id": name,
+            "topics": [
+                {"name": topic, "partition_indexes": tuple(key[2] for key in of_topic)}
+                for topic, of_topic in groupby(of_group, itemgetter(1))
+            ],
+        }
+        for name, of_group in groupby(keys, itemgetter(0))
+    ]
 
 
 async def _fetch(source: Source, address: Address, names: Collection[str]) -> Any:
@@ -132,7 +146,9 @@ async def _fetch(source: Source, address: Address, names: Collection[str]) -> An
 
 
 async def confirm_gone(source: Source, missing: Collection[OffsetKey]) -> None:
-    """Makes sure that their coordinators lack some offsets. A listing is no proof, because it omits the groups of a broker that is away.
+    """Confirms with the groups' coordinators that the `missing` offsets are gone.
+
+    A listing is no proof, because it omits the groups of a broker that is away.
 
     Raises:
         UnavailableError: No broker answers for one of the groups, or one has such an offset after all.

@@ -26,6 +26,7 @@ from aquifer_manager.domain.links.checklist import (
     active_groups,
     committing_groups,
     left_out_groups,
+    unasked_groups,
 )
 
 _OFFSETS_PER_REQUEST: Final = 500
@@ -59,6 +60,7 @@ class GroupOffsets:
         self._unstored: dict[str, str] = {}
         self._left_out: set[tuple[str, str]] = set()
         self._with_members: set[tuple[str, str]] = set()
+        self._unasked: set[str] = set()
         self._gone: set[OffsetKey] = set()
         self._shares: set[str] = set()
         self._active: set[str] = set()
@@ -96,6 +98,7 @@ class GroupOffsets:
         )
         return [
             *left_out_groups(self._context.run.name, left_out),
+            *unasked_groups(self._unasked),
             *active_groups(active),
             *committing_groups(moved - active),
         ]
@@ -143,7 +146,7 @@ class GroupOffsets:
             if key[1] in copying and key[1] not in unsettled and patterns.has_group(key[0])
         }
         await confirm_gone(source, missing)
-        self._gone = missing
+        self._gone, self._unasked = missing, found.unasked
         self._note_moves(read, at_ms)
         self._read, self._unsettled, self._shares = (
             read,

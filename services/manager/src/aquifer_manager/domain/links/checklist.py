@@ -71,6 +71,12 @@ def left_out_groups(link: str, groups: Collection[str]) -> list[Item]:
     )
 
 
+def unasked_groups(groups: Collection[str]) -> list[Item]:
+    """The item for groups whose first offsets an open transaction may hide, because there are too many to ask for."""
+    what = "there are too many groups and partitions to ask whether these groups are about to commit a first offset"
+    return _items(Check.GROUPS, what, groups, "promote fewer topics at a time")
+
+
 def active_groups(groups: Collection[str]) -> list[Item]:
     """The item for groups that would process the same records on both sides."""
     return _items(

@@ -97,7 +97,8 @@ class TaskLane:
         """Configures the lane; `run` starts it.
 
         `gate` blocks the runs that nobody requested. `lent` returns the slots that stalled runs have lent out, minus those
-        borrowed; call `wake` when it changes. `gives_way` postpones the runs that nobody requested, for some minutes at most.
+        borrowed; call `wake` when it changes. While `gives_way` is true of a partition, its
+        periodic runs wait, for up to five minutes.
         """
         self.name = name
         self._runner = runner
