@@ -98,6 +98,25 @@ async def test_a_transaction_that_the_log_start_cuts_keeps_its_outcome(cluster, 
 
 
 @pytest.mark.wide
+@pytest.mark.parametrize("topic", TIERED)
+async def test_a_transaction_that_aborted_before_the_log_start_stays_hidden(cluster, topic):
+    await cluster.create(topic)
+    await cluster.produce(topic, [b"plain"])
+    producer = WireProducer(cluster.nodes[1].port("PLAINTEXT"), "ended", 1)
+    assert not await producer.init()
+    await producer.send(topic, b"aborted")
+    assert not await producer.end(commit=False)
+    await cluster.side(topic).until_offset(LATEST, 3, isolation=1)
+    await cluster.produce(topic, [b"deleted", b"live"])
+    await cluster.delete_records(topic, 4)
+
+    await cluster.json(f"aquifer trash restore {topic} --as back")
+
+    await cluster.side("back").until_offset(LATEST, 4, isolation=1)
+    assert await read_committed(bootstrap(cluster.nodes[1]), "back") == [b"plain", b"deleted"]
+
+
+@pytest.mark.wide
 async def test_records_inside_a_segment_leave_the_trash_when_their_time_is_up(
     tmp_path, metadata_dsn
 ):

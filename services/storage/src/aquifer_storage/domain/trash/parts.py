@@ -94,7 +94,7 @@ async def _copy(
     indexes = IndexBuilder(source.start_offset, _INDEX_INTERVAL_BYTES)
     if (log := await _cut(storage, source, end_offset, indexes)) is None:
         return None
-    aborted = decode_entries(await _index(storage, source, IndexType.TRANSACTION) or b"")
+    aborted = list(decode_entries(await _index(storage, source, IndexType.TRANSACTION) or b""))
     snapshot = await _index(storage, source, IndexType.PRODUCER_SNAPSHOT)
     if end_offset < source.end_offset:
         later = open_at_end(snapshot, source.end_offset) if snapshot else OpenAtEnd()
