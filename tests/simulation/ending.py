@@ -3,6 +3,7 @@
 import asyncio
 
 from aquifer_core.config.topic import is_coordinated
+from aquifer_core.health.findings import FindingCode
 
 from simulation import checks, rules
 from simulation.checks import check_results
@@ -24,6 +25,7 @@ async def finish(site):
     await site.until_healthy()
     confirmed = await site.insist("metadata", "confirm", "--apply", patience_s=10)
     await asyncio.sleep(6 * ("resumed" in confirmed.text))  # The bound counts from those deletions.
+    await _await_retries(site)
     disks.skip(_ERASURE_BOUND_S)
     await _await_erasure(site)
     await for_each(site.lives, checks.verify)
@@ -34,6 +36,14 @@ async def finish(site):
     for name, error in site.cluster.failures:
         if "database" not in str(error):  # A process exits rather than use an outdated one.
             site.report(Problem(rules.TRUTH, "a process fails", detail=f"{name}: {error!r}"))
+
+
+async def _await_retries(site):
+    """Waits out the back-off of tasks that an outage has failed. A skip fires no timer, and would delay their retries by hours."""
+    for _ in range(5):
+        if FindingCode.TIERING_FAILING.value not in (await site.aquifer("status", "--json")).out:
+            return
+        await asyncio.sleep(8)
 
 
 async def _end_activity(life):
