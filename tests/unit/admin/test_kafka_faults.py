@@ -5,7 +5,7 @@ from aquifer.metadata.v1.kafka_cluster_service_pb2 import ListKafkaBrokersRespon
 from aquifer_admin.apache.managers import ENABLE, METADATA_MANAGER, OUR_METADATA_MANAGER
 from aquifer_admin.apache.model import ApacheCluster, ApacheTopic
 from aquifer_admin.cluster.retention import retention_of
-from aquifer_admin.health.kafka_faults import fault_findings
+from aquifer_admin.health.kafka_faults import FAULTS, fault_findings
 from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid
 from aquifer_standalone.kafka.installation import VERSIONS
@@ -14,11 +14,19 @@ TIERED = {"remote.storage.enable": "true"}
 SIZED = TIERED | {"retention.bytes": "1000000"}
 DISABLED = {"remote.log.delete.on.disable": "true"}
 SNAPSHOT = "discarded-producer-snapshot"
+WORKING = {fault.key: "" for fault in FAULTS if fault.is_shielded}
 LEVELS = {"3.9": 21, "4.0": 25, "4.3": 30, "4.4": 33, "later": 40, "unknown": None}
 
 
 def findings(
-    configs, version="", series="unknown", manager=OUR_METADATA_MANAGER, replicas=(1, 2), **options
+    configs,
+    version="",
+    series="unknown",
+    manager=OUR_METADATA_MANAGER,
+    replicas=(1, 2),
+    *,
+    shields=None,
+    **options,
 ):
     """Two equal brokers and one topic. An empty version is that of a released jar."""
     partitions = (PartitionInfo(partition=0, replicas=replicas, isr=replicas, leader=replicas[0]),)
@@ -29,7 +37,9 @@ def findings(
         cluster_id="a",
         brokers=[BrokerInfo(broker_id=number, incarnation="") for number in (1, 2)],
         reports=[
-            ListKafkaBrokersResponse(report={"broker_id": number, "kafka_version": version})
+            ListKafkaBrokersResponse(
+                report={"broker_id": number, "kafka_version": version, "shield_problems": shields}
+            )
             for number in (1, 2)
         ],
         topics=[
@@ -112,3 +122,17 @@ def test_the_check_also_names_what_an_unknown_patch_release_may_have():
 def test_only_brokers_with_a_replica_are_named():
     finding, _ = findings(SIZED, series="4.0", replicas=(2,))
     assert finding.cause.startswith("broker 2 runs ")
+
+
+def test_a_shield_that_lacks_something_fails_the_status_and_names_it():
+    shields = WORKING | {SNAPSHOT: "NoSuchMethodException: buildProducerSnapshotFile"}
+    [finding] = findings(SIZED, "4.6.0", "later", shields=shields)
+    assert named([finding]) == {SNAPSHOT: True}
+    assert "does not work in this Kafka (NoSuchMethodException: buildProducer" in finding.remedy
+
+
+def test_on_a_later_release_only_a_tested_shield_counts():
+    assert findings(SIZED, "4.5.0", "later", shields=WORKING) == []
+    found = findings(SIZED, "4.5.0", "later")
+    assert named(found) == {"outdated-copied-offset": False, SNAPSHOT: False}
+    assert all("does not test its shields" in finding.remedy for finding in found)

@@ -14,6 +14,9 @@ from aquifer_admin.output.values import counted
 
 _OLDEST: Final[Version] = ()
 _UPGRADE_JAR: Final = "upgrade the plugin's jar, which prevents it"
+_TEST_SHIELDS: Final = "upgrade the plugin's jar, because this one does not test its shields"
+_FIRST_UNTRIED: Final[Version] = (4, 5)
+"""The shields of 0.5.0, which has no such test, are known to work before this release of Kafka."""
 _AGE_OF_UNIX_TIME_MS: Final = 1_700_000_000_000
 
 
@@ -142,16 +145,31 @@ FAULTS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Setup:
-    """A broker's release, and how it gets the shield; None if it has it."""
+    """A broker's release and shields.
+
+    Attributes:
+        to_shield: how the broker gets shields that can be trusted; None if it has them.
+        broken: pairs of a fault's key and what the plugin's test of that shield has missed.
+    """
 
     release: Release
     to_shield: str | None
+    broken: frozenset[tuple[str, str]] = frozenset()
 
     def is_exposed_to(self, fault: Fault) -> bool:
         """Whether the broker is known to lack the fault's shield. Beside another metadata manager, nothing reports the jar's release."""
+        if fault.key in dict(self.broken):
+            return True
         if fault.is_shielded_by_storage:
-            return self.to_shield == _UPGRADE_JAR
+            return self.to_shield in (_UPGRADE_JAR, _TEST_SHIELDS)
         return bool(self.to_shield) or not fault.is_shielded
+
+    def remedy(self, fault: Fault) -> str:
+        """Says how to get the fault's shield, and what else helps."""
+        if problem := dict(self.broken).get(fault.key):
+            broken = f"the plugin's shield does not work in this Kafka ({problem})"
+            return f"{broken}, so install a jar that supports it; or {fault.remedy}"
+        return f"{self.to_shield}; or {fault.remedy}" if fault.is_shielded else fault.remedy
 
 
 def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> Iterator[Finding]:
@@ -192,13 +210,21 @@ def _setups(cluster: ApacheCluster) -> dict[int, _Setup]:
         version, to_shield = report.kafka_version if report else "", None
         if configs is not None and not is_tiering_on(configs):
             continue
+        problems = dict(report.shield_problems) if report else {}
         if configs is not None and has_other_metadata_manager(configs):
             # A report is from before the change of managers, and Kafka may have been replaced since.
-            version, to_shield = "", "use Aquifer's metadata manager, which prevents it"
+            version, problems, to_shield = (
+                "",
+                {},
+                "use Aquifer's metadata manager, which prevents it",
+            )
         elif report and not version:
             to_shield = _UPGRADE_JAR
         release = release_of(version, cluster.metadata_levels.get(broker_id))
-        setups[broker_id] = _Setup(release=release, to_shield=to_shield)
+        if version and not problems and release.last >= _FIRST_UNTRIED:
+            to_shield = _TEST_SHIELDS
+        broken = frozenset((key, text) for key, text in problems.items() if text)
+        setups[broker_id] = _Setup(release=release, to_shield=to_shield, broken=broken)
     return setups
 
 
@@ -214,9 +240,10 @@ def _finding(
         f"{fault.key} in cluster {cluster_id}",
         f"{who} {setup.release.text}, which {has} the fault {fault.key} (releases: {fault.releases_text}): {fault.danger};"
         f" this concerns topic {min(topics)}{others}",
-        f"{setup.to_shield}; or {fault.remedy}" if fault.is_shielded else fault.remedy,
+        setup.remedy(fault),
     )
-    return found if fault.is_urgent and is_certain else replace(found, severity=Severity.WARNING)
+    is_error = is_certain and (fault.is_urgent or fault.key in dict(setup.broken))
+    return found if is_error else replace(found, severity=Severity.WARNING)
 
 
 def _range_text(start: Version, end: Version) -> str:

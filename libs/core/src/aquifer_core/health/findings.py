@@ -74,7 +74,7 @@ class FindingCode(StrEnum):
     BROKER_CANNOT_TIER = "broker_cannot_tier", "error", "A broker of Apache Kafka has tiering off, or other managers than the rest. Stop it before it leads. A warning if it has no tiered replica."
     WATCH_FAILING = "watch_failing", "error", "A broker of Apache Kafka cannot follow its segment metadata, so its copies stall. The finding has the cause."
     KAFKA_SETTING = "kafka_setting", "error", "`aquifer kafka check` found a setting that stops tiering. The finding has the line to add. A warning if it only harms."
-    KAFKA_FAULT = "kafka_fault", "error", "A broker's release of Apache Kafka has a known fault that applies to a topic. The finding has the remedy. A warning unless ordinary operation loses records."
+    KAFKA_FAULT = "kafka_fault", "error", "A broker's release of Apache Kafka has a known fault that applies to a topic. The finding has the remedy. A warning unless ordinary operation loses records, or the plugin's shield does not work in that release."
     SEGMENTS_LEFT = "segments_left", "warning", "Apache Kafka has deleted a topic or disabled its tiering, and its segments remain. The finding has the command that removes them."
     SEGMENTS_DELETED_EARLY = "segments_deleted_early", "warning", "Apache Kafka has deleted segments well within their retention time in the last day. Unless that was meant, look in the trash."
     SOURCE_UNAVAILABLE = "source_unavailable", "error", "A read replica cannot follow or read its source, or its brokers have stopped reporting. The finding has the cause."

@@ -53,6 +53,26 @@ class KafkaBrokerReport(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ShieldProblemsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     BROKER_ID_FIELD_NUMBER: _builtins.int
     STOPPED_FIELD_NUMBER: _builtins.int
@@ -63,6 +83,7 @@ class KafkaBrokerReport(_message.Message):
     WATCH_ERROR_FIELD_NUMBER: _builtins.int
     WATCH_FAILING_MS_FIELD_NUMBER: _builtins.int
     KAFKA_VERSION_FIELD_NUMBER: _builtins.int
+    SHIELD_PROBLEMS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Kafka's cluster id."""
     broker_id: _builtins.int
@@ -85,6 +106,10 @@ class KafkaBrokerReport(_message.Message):
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedTopic]:
         """The tiered topics of which it has a replica."""
 
+    @_builtins.property
+    def shield_problems(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """What each shield lacks in this Kafka, by the key of its fault; empty for one that works. A plugin before 0.6.0 has no entries."""
+
     def __init__(
         self,
         *,
@@ -98,10 +123,11 @@ class KafkaBrokerReport(_message.Message):
         watch_error: _builtins.str = ...,
         watch_failing_ms: _builtins.int = ...,
         kafka_version: _builtins.str = ...,
+        shield_problems: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "stopped", b"stopped", "topics", b"topics", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

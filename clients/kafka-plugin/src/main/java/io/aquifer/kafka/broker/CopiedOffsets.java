@@ -31,7 +31,7 @@ public final class CopiedOffsets {
             if (log.isEmpty()) {
                 return -1;
             }
-            long offset = offsetField(log.get()).getLong(log.get());
+            long offset = offsetField(log.get().getClass()).getLong(log.get());
             // At the end of a move to another log directory, the new log takes the folder's name before the partition uses it.
             List<Path> folders = logDirs.folders(partition).toList();
             Path own = ((File) log.get().getClass().getMethod("dir").invoke(log.get())).toPath();
@@ -57,7 +57,7 @@ public final class CopiedOffsets {
         try {
             Optional<Object> log = KafkaMetrics.liveLog(partition, false);
             if (log.isPresent()) {
-                offsetField(log.get()).setLong(log.get(), -1);
+                offsetField(log.get().getClass()).setLong(log.get(), -1);
             }
         } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
             warn(error);
@@ -72,10 +72,11 @@ public final class CopiedOffsets {
         }
     }
 
-    private static Field offsetField(Object log) throws NoSuchFieldException {
+    /** The field of a class of logs. */
+    static Field offsetField(Class<?> log) throws NoSuchFieldException {
         // The log is written in Scala until 4.0.
-        String prefix = log.getClass().getName().startsWith("kafka.") ? "_" : "";
-        Field field = log.getClass().getDeclaredField(prefix + "highestOffsetInRemoteStorage");
+        String prefix = log.getName().startsWith("kafka.") ? "_" : "";
+        Field field = log.getDeclaredField(prefix + "highestOffsetInRemoteStorage");
         field.setAccessible(true);
         return field;
     }

@@ -8,6 +8,14 @@ import java.util.Optional;
  * may wait, and nothing is deleted that it did not name.
  */
 public final class KafkaCaller {
+    /** {@link Shields} tests that Kafka has these names. */
+    static final String EXPIRATION_TASK = "RLMExpirationTask";
+    static final String DELETING_METHOD = "deleteRemoteLogPartition";
+    static final String REPLICA_MANAGER = ".ReplicaManager";
+    static final String RESTORING_CLASS = "TierStateMachine";
+    static final String RESTORING_METHOD = "buildProducerSnapshotFile";
+    static final String MOVING_THREAD = "ReplicaAlterLogDirsThread";
+
     private static final int FRAMES = 32;
     private static final String MANAGER = ".RemoteLogManager";
 
@@ -26,13 +34,13 @@ public final class KafkaCaller {
 
     /** Whether this thread fills the future logs of replicas that move to another log directory. */
     static boolean isMovingToAnotherDisk() {
-        return Thread.currentThread().getName().contains("ReplicaAlterLogDirsThread");
+        return Thread.currentThread().getName().contains(MOVING_THREAD);
     }
 
     /** Whether the call is a step of {@code TierStateMachine.buildProducerSnapshotFile}. */
     static boolean isRestoringProducers() {
         return StackWalker.getInstance().walk(all -> all.limit(FRAMES).anyMatch(frame ->
-                frame.getClassName().endsWith("TierStateMachine") && frame.getMethodName().equals("buildProducerSnapshotFile")));
+                frame.getClassName().endsWith(RESTORING_CLASS) && frame.getMethodName().equals(RESTORING_METHOD)));
     }
 
     /** Whether clients or other partitions wait while this thread does. */
@@ -42,7 +50,7 @@ public final class KafkaCaller {
 
     /** Whether the call is a step of the task that applies retention to remote segments. */
     public static boolean isExpiration() {
-        return StackWalker.getInstance().walk(all -> all.limit(FRAMES).anyMatch(frame -> frame.getClassName().endsWith("RLMExpirationTask")));
+        return StackWalker.getInstance().walk(all -> all.limit(FRAMES).anyMatch(frame -> frame.getClassName().endsWith(EXPIRATION_TASK)));
     }
 
     /** Whether Kafka is looking for the segment that has a timestamp. */
@@ -54,10 +62,10 @@ public final class KafkaCaller {
     /** Present if the call is a step of {@code RemoteLogManager.deleteRemoteLogPartition}. */
     public static Optional<Deletion> deletion() {
         List<StackWalker.StackFrame> frames = StackWalker.getInstance().walk(all -> all.limit(FRAMES)
-                .dropWhile(each -> !(each.getClassName().endsWith(MANAGER) && each.getMethodName().equals("deleteRemoteLogPartition")))
+                .dropWhile(each -> !(each.getClassName().endsWith(MANAGER) && each.getMethodName().equals(DELETING_METHOD)))
                 .toList());
         // The other caller of the manager is the handler of topic configs.
         return frames.stream().filter(each -> !each.getClassName().endsWith(MANAGER)).findFirst().map(caller ->
-                caller.getClassName().endsWith(".ReplicaManager") ? Deletion.TOPIC_DELETED : Deletion.TIERING_DISABLED);
+                caller.getClassName().endsWith(REPLICA_MANAGER) ? Deletion.TOPIC_DELETED : Deletion.TIERING_DISABLED);
     }
 }

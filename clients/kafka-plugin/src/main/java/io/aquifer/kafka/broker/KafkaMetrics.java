@@ -15,6 +15,8 @@ import org.slf4j.LoggerFactory;
  * {@code metrics.jmx.exclude} can hide them from JMX. Outside a broker there are none.
  */
 public final class KafkaMetrics {
+    /** The gauge through which a partition's log is found. */
+    static final String PARTITION_GAUGE = "ReplicasCount";
     private static final long RUNNING = 3;
     private static final long UNKNOWN = 127;
     private static final Optional<Registry> REGISTRY = Registry.find();
@@ -40,7 +42,7 @@ public final class KafkaMetrics {
 
     /** The {@code UnifiedLog} that a partition uses now, or else the future one in another log directory. */
     static Optional<Object> liveLog(TopicPartition partition, boolean isFuture) {
-        return namesOf("kafka.cluster:type=Partition,name=ReplicasCount", partition)
+        return namesOf("kafka.cluster:type=Partition,name=" + PARTITION_GAUGE, partition)
                 .flatMap(name -> REGISTRY.map(all -> all.metric(name)).stream()).findFirst().flatMap(gauge -> LiveLogs.behind(gauge, isFuture));
     }
 
@@ -52,6 +54,11 @@ public final class KafkaMetrics {
     /** The failed runs of a topic's copy tasks, including those that never reached a plugin. */
     public static long copyErrors(String topic) {
         return value("kafka.server:type=BrokerTopicMetrics,name=RemoteCopyErrorsPerSec,topic=" + topic).orElse(0);
+    }
+
+    /** Whether the registry was found. */
+    static boolean isReadable() {
+        return REGISTRY.isPresent();
     }
 
     /** The JMX names that contain a text. */

@@ -19,6 +19,7 @@ final class LiveLogs {
     private static final Pattern CAPTURED = Pattern.compile("(arg|val|this)\\$.*|\\$outer");
     private static final int MAX_DEPTH = 4;
     private static final LogThrottle WARNINGS = new LogThrottle();
+    private static volatile String mismatch = "";
 
     private LiveLogs() {
     }
@@ -48,6 +49,16 @@ final class LiveLogs {
         }
     }
 
+    /** Why a log could not be reached, if the cause lasts as long as this release of Kafka; otherwise empty. */
+    static String mismatch() {
+        return mismatch;
+    }
+
+    /** An error of reflection in a few words. */
+    static String describe(Throwable error) {
+        return error.getClass().getSimpleName() + ": " + error.getMessage();
+    }
+
     private static Optional<Object> partitionIn(Object holder, int depth) throws IllegalAccessException {
         if (holder == null || holder.getClass().getSimpleName().equals("Partition")) {
             return Optional.ofNullable(holder);
@@ -70,6 +81,9 @@ final class LiveLogs {
     }
 
     private static void warn(Throwable error) {
+        if (!(error instanceof InvocationTargetException)) {
+            mismatch = describe(error);
+        }
         if (WARNINGS.tryAcquire()) {
             LoggerFactory.getLogger(LiveLogs.class).warn("The broker's logs cannot be read ({}), so reports may have the offsets of a removed"
                     + " replica, a partition may exceed retention.bytes, and a new replica may forget its producers; use a supported Kafka release", error.toString());

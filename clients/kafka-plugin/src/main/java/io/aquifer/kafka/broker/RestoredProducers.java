@@ -1,6 +1,7 @@
 package io.aquifer.kafka.broker;
 
 import io.aquifer.kafka.telemetry.LogThrottle;
+import java.lang.reflect.Method;
 import java.util.Optional;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.slf4j.LoggerFactory;
@@ -13,6 +14,7 @@ import org.slf4j.LoggerFactory;
  * as a leader it would show the aborted records and accept duplicates. Deleting the empty snapshot first leaves nothing to delete.
  */
 public final class RestoredProducers {
+    static final String STATE_MANAGER = "producerStateManager";
     private static final LogThrottle WARNINGS = new LogThrottle();
 
     private RestoredProducers() {
@@ -27,8 +29,8 @@ public final class RestoredProducers {
         try {
             Optional<Object> found = KafkaMetrics.liveLog(segment.topicIdPartition().topicPartition(), KafkaCaller.isMovingToAnotherDisk());
             if (found.isPresent() && LiveLogs.value(found.get(), "LogEndOffset").orElse(-1) == nextOffset) {
-                Object producers = found.get().getClass().getMethod("producerStateManager").invoke(found.get());
-                producers.getClass().getMethod("deleteSnapshotsBefore", long.class).invoke(producers, nextOffset + 1);
+                Object producers = found.get().getClass().getMethod(STATE_MANAGER).invoke(found.get());
+                deleting(producers.getClass()).invoke(producers, nextOffset + 1);
             }
         } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
             if (WARNINGS.tryAcquire()) {
@@ -36,5 +38,10 @@ public final class RestoredProducers {
                         + " records when it leads; use a supported Kafka release", segment.topicIdPartition(), error);
             }
         }
+    }
+
+    /** The method with which a manager of producers' state deletes snapshots. */
+    static Method deleting(Class<?> stateManager) throws NoSuchMethodException {
+        return stateManager.getMethod("deleteSnapshotsBefore", long.class);
     }
 }

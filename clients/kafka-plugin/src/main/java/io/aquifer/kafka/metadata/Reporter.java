@@ -14,6 +14,7 @@ import io.aquifer.kafka.background.Worker;
 import io.aquifer.kafka.broker.KafkaMetrics;
 import io.aquifer.kafka.broker.KafkaRelease;
 import io.aquifer.kafka.broker.LogDirs;
+import io.aquifer.kafka.broker.Shields;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.RpcException;
@@ -45,6 +46,7 @@ final class Reporter implements AutoCloseable {
     private static final int REST_FACTOR = 20;
     private static final int MAX_ERROR_TEXTS = 100;
     private static final KafkaRelease RELEASE = KafkaRelease.running();
+    private static final Shields SHIELDS = new Shields(TopicIdPartition.class.getClassLoader());
 
     /** What a report is made from. */
     record Sources(
@@ -165,6 +167,7 @@ final class Reporter implements AutoCloseable {
                 .setBrokerId(settings.brokerNumber().orElseThrow())
                 .setReadsOnlyOwnSegments(storage.filter(each -> !each.hasPrevious()).isPresent())
                 .setKafkaVersion(RELEASE.name())
+                .putAllShieldProblems(SHIELDS.problems())
                 .setPendingDeletions(sources.deletions.count())
                 .setDeletionError(sources.deletions.count() == 0 ? "" : sources.deletions.lastError());
         sources.views.failure().ifPresent(failure -> report.setWatchError(failure.text()).setWatchFailingMs(
