@@ -67,6 +67,10 @@ class Readiness:
         self._probers = {name: Prober(probe, probe_deadline_s) for name, probe in probes.items()}
         self._names: tuple[str, ...] = ()
 
+    def is_serving(self) -> bool:
+        """Returns the overall status."""
+        return self.ready and self._is_process_ready()
+
     async def begin(self, service_names: Iterable[str]) -> None:
         """Announces the services as NOT_SERVING."""
         self._names = tuple(service_names)
@@ -98,8 +102,7 @@ class Readiness:
         await self._announce_overall()
 
     async def _announce_overall(self) -> None:
-        ready = self.ready and self._is_process_ready()
-        await self.servicer.set("", _SERVING if ready else _NOT_SERVING)
+        await self.servicer.set("", _SERVING if self.is_serving() else _NOT_SERVING)
 
     async def _ask(self, name: str) -> bool:
         verdict = await self._probers[name].check()

@@ -23,6 +23,7 @@ from aquifer_rpc.server.guard import CallGuard
 from aquifer_rpc.server.health import Readiness
 from aquifer_rpc.server.methods import Decoder, ServedMethods
 from aquifer_rpc.server.probing import Probe, Stall
+from aquifer_rpc.server.readiness_port import reporting_readiness
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_rpc.tls.credentials import server_credentials
 from aquifer_rpc.tls.files import TlsFiles, server_files
@@ -131,6 +132,8 @@ class GrpcServer:
         self.port = self._bind(server)
         await self._readiness.begin(names)
         await self._readiness.probe()
+        # Before the server starts, which a failure here would leave running.
+        await self._stack.enter_async_context(reporting_readiness(self._readiness.is_serving))
         await server.start()
         self._server = server
         await self._stack.enter_async_context(
