@@ -1,7 +1,8 @@
 # The Python images. Build context: the root of the repository. docker build --target storage .
 # After a change, run deploy/docker/split_dockerfile.py.
+# Every program runs under an init, because Linux drops a signal to process 1 until that has a handler.
 
-FROM python:3.11.14-slim-bookworm AS build
+FROM python:3.11.17-slim-trixie AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR /src
 COPY constraints.txt ./
@@ -12,8 +13,10 @@ COPY protos/pyproject.toml protos/
 COPY libs/core/pyproject.toml libs/core/
 COPY libs/rpc/pyproject.toml libs/rpc/
 
-FROM python:3.11.14-slim-bookworm AS runtime
+FROM python:3.11.17-slim-trixie AS runtime
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
+COPY deploy/docker/aquifer-ready /usr/local/bin/
+RUN chmod 755 /usr/local/bin/aquifer-ready
 ENV PATH=/venv/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER 10001:10001
 WORKDIR /var/lib/aquifer
@@ -30,9 +33,10 @@ FROM runtime AS storage
 COPY --from=storage-build /venv /venv
 RUN mkdir keys
 ENV AQUIFER_STORAGE_GRPC__LISTEN=0.0.0.0:7100
+ENV AQUIFER_READINESS_LISTEN=127.0.0.1:7199
 EXPOSE 7100
-HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7100"]
-ENTRYPOINT ["aquifer-storage"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["aquifer-ready"]
+ENTRYPOINT ["dumb-init", "--single-child", "aquifer-storage"]
 
 FROM build AS metadata-build
 COPY services/metadata/pyproject.toml services/metadata/
@@ -45,9 +49,10 @@ RUN sh deploy/docker/install.sh members
 FROM runtime AS metadata
 COPY --from=metadata-build /venv /venv
 ENV AQUIFER_METADATA_GRPC__LISTEN=0.0.0.0:7200
+ENV AQUIFER_READINESS_LISTEN=127.0.0.1:7299
 EXPOSE 7200
-HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7200"]
-ENTRYPOINT ["aquifer-metadata"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["aquifer-ready"]
+ENTRYPOINT ["dumb-init", "--single-child", "aquifer-metadata"]
 
 FROM build AS manager-build
 COPY clients/python/pyproject.toml clients/python/
@@ -65,9 +70,10 @@ RUN mkdir data
 VOLUME /var/lib/aquifer/data
 ENV AQUIFER_MANAGER_DATA_DIR=/var/lib/aquifer/data
 ENV AQUIFER_MANAGER_GRPC__LISTEN=0.0.0.0:7300
+ENV AQUIFER_READINESS_LISTEN=127.0.0.1:7399
 EXPOSE 7300
-HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7300"]
-ENTRYPOINT ["aquifer-manager"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["aquifer-ready"]
+ENTRYPOINT ["dumb-init", "--single-child", "aquifer-manager"]
 
 FROM build AS coordinator-build
 COPY clients/python/pyproject.toml clients/python/
@@ -82,9 +88,10 @@ RUN sh deploy/docker/install.sh members
 FROM runtime AS coordinator
 COPY --from=coordinator-build /venv /venv
 ENV AQUIFER_COORDINATOR_GRPC__LISTEN=0.0.0.0:7800
+ENV AQUIFER_READINESS_LISTEN=127.0.0.1:7899
 EXPOSE 7800
-HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7800"]
-ENTRYPOINT ["aquifer-coordinator"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["aquifer-ready"]
+ENTRYPOINT ["dumb-init", "--single-child", "aquifer-coordinator"]
 
 FROM build AS broker-build
 COPY clients/python/pyproject.toml clients/python/
@@ -100,10 +107,11 @@ FROM runtime AS broker
 COPY --from=broker-build /venv /venv
 RUN mkdir data
 VOLUME /var/lib/aquifer/data
+ENV AQUIFER_READINESS_LISTEN=127.0.0.1:7499
 EXPOSE 9092 7400
-HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7400"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["aquifer-ready"]
 # The configuration is mounted: it names this node and its neighbours.
-ENTRYPOINT ["aquifer-broker"]
+ENTRYPOINT ["dumb-init", "--single-child", "aquifer-broker"]
 CMD ["/etc/aquifer/server.properties"]
 
 FROM build AS admin-build
@@ -119,7 +127,8 @@ RUN sh deploy/docker/install.sh members
 FROM runtime AS admin
 COPY --from=admin-build /venv /venv
 HEALTHCHECK NONE
-ENTRYPOINT ["aquifer"]
+# Without --single-child, the command owns the terminal, and gets each Ctrl-C once.
+ENTRYPOINT ["dumb-init", "aquifer"]
 CMD ["--help"]
 
 # The last stage is the default, and no image is right for every purpose.

@@ -33,4 +33,4 @@ services:
         target: /etc/aquifer/client.properties
         read_only: true
 
-volumes: {postgres: {}, minio: {}}
+volumes: {postgres: {}, minio: {}, storage-keys: {}}

@@ -31,7 +31,7 @@ x-broker: &broker
   pull_policy: never
   healthcheck:
     <<: *health
-    test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7400"]
+    test: [CMD, aquifer-ready]
   # The manager, the coordinator and the store may start later: local traffic does not wait for them.
   depends_on:
     metadata:
@@ -40,7 +40,8 @@ x-broker: &broker
 services:
   postgres: &postgres
     <<: *process
-    image: postgres:18.1-bookworm
+    # Another Debian has another C library, whose collation may not match the indexes in the volume.
+    image: postgres:18.6-bookworm
     environment:
       POSTGRES_USER: aquifer
       POSTGRES_DB: aquifer
@@ -93,7 +94,7 @@ services:
       - "${AQUIFER_SERVICES_BIND:-${AQUIFER_BIND:-127.0.0.1}}:7100:7100"
     healthcheck:
       <<: *health
-      test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7100"]
+      test: [CMD, aquifer-ready]
     depends_on:
       minio:
         condition: service_healthy
@@ -116,7 +117,7 @@ services:
       - "${AQUIFER_SERVICES_BIND:-${AQUIFER_BIND:-127.0.0.1}}:7200:7200"
     healthcheck:
       <<: *health
-      test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7200"]
+      test: [CMD, aquifer-ready]
     depends_on:
       postgres:
         condition: service_healthy
@@ -142,7 +143,7 @@ services:
       - "${AQUIFER_BIND:-127.0.0.1}:7300:7300"
     healthcheck:
       <<: *health
-      test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7300"]
+      test: [CMD, aquifer-ready]
     depends_on:
       storage:
         condition: service_healthy
@@ -167,7 +168,7 @@ services:
       AQUIFER_COORDINATOR_LOG__FORMAT: json
     healthcheck:
       <<: *health
-      test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7800"]
+      test: [CMD, aquifer-ready]
     depends_on:
       storage:
         condition: service_healthy
@@ -228,6 +229,7 @@ services:
       - --override=advertised.listeners=INTERNAL://stateless:19092,REPLICATION://stateless:19192,EXTERNAL://${AQUIFER_HOST:-localhost}:9392
       - --override=aquifer.broker.log.service.advertised=stateless:7400
     volumes:
+      - stateless:/var/lib/aquifer/data
       - *broker-properties
     # One port for each worker.
     ports:
@@ -237,7 +239,7 @@ services:
       broker-1:
         condition: service_healthy
 
-  # `docker compose --profile kafka up --build kafka storage metadata`: Apache Kafka on the same services (deploy/kafka/README.md).
+  # `docker compose --profile kafka up --build --wait kafka storage metadata`: Apache Kafka on the same services (deploy/kafka/README.md).
   kafka:
     <<: *process
     image: aquifer/kafka:${AQUIFER_VERSION:-dev}
@@ -282,6 +284,7 @@ services:
       - --override=advertised.listeners=INTERNAL://replica-1:19092,REPLICATION://replica-1:19093,EXTERNAL://${AQUIFER_HOST:-localhost}:9292
       - --override=aquifer.broker.log.service.advertised=replica-1:7400
     volumes:
+      - replica-1:/var/lib/aquifer/data
       - *broker-properties
     ports:
       - "${AQUIFER_BIND:-127.0.0.1}:9292:9092"
@@ -308,7 +311,7 @@ services:
       - "${AQUIFER_BIND:-127.0.0.1}:7250:7200"
     healthcheck:
       <<: *health
-      test: [CMD, python, -m, aquifer_rpc.health_check, "127.0.0.1:7200"]
+      test: [CMD, aquifer-ready]
     depends_on:
       replica-postgres:
         condition: service_healthy
@@ -323,12 +326,13 @@ services:
   # It waits for nothing, because it is most useful while a service is down.
   console:
     <<: *process
-    # The admin image under a tag of its own, so that each of the two services can build it.
     image: aquifer/console:${AQUIFER_VERSION:-dev}
     pull_policy: never
     build:
       context: .
       target: admin
+      # `up --build` leaves out `admin`, which would otherwise keep its old image after an upgrade.
+      tags: ["aquifer/admin:${AQUIFER_VERSION:-dev}"]
     command: [console]
     environment:
       AQUIFER_ADMIN_METADATA: metadata:7200
@@ -342,7 +346,7 @@ services:
       - "${AQUIFER_BIND:-127.0.0.1}:7900:7900"
     healthcheck:
       <<: *health
-      test: [CMD, python, -c, "import urllib.request as http; http.urlopen('http://127.0.0.1:7900/healthz')"]
+      test: [CMD, aquifer-ready, "127.0.0.1:7900"]
 
   # `docker compose run --rm admin status`
   admin:
@@ -418,4 +422,4 @@ services:
       jaeger:
         condition: service_healthy
 
-volumes: {postgres: {}, minio: {}, storage-keys: {}, manager: {}, broker-1: {}, broker-2: {}, broker-3: {}, kafka: {}, replica-postgres: {}, prometheus: {}}
+volumes: {postgres: {}, minio: {}, storage-keys: {}, manager: {}, broker-1: {}, broker-2: {}, broker-3: {}, stateless: {}, kafka: {}, replica-1: {}, replica-postgres: {}, prometheus: {}}

@@ -9,10 +9,12 @@ import tomllib
 from pathlib import Path
 
 _OURS = "aquifer-"
+_INIT = "dumb-init==1.2.5.post1"
+"""Process 1 of every image. It has no wheel for macOS, so it is not in constraints.txt."""
 
 
 def third_party(members: list[Path]) -> list[str]:
-    """Requirements of members and of their extras that no member satisfies, sorted.
+    """Requirements of members and of their extras that no member satisfies, and the init, sorted.
 
     Raises:
         ValueError: a member needs another member that is not given.
@@ -26,7 +28,7 @@ def third_party(members: list[Path]) -> list[str]:
     missing = {re.split(r"[ \[<>=!~;]", text)[0] for text in ours} - names
     if missing:
         raise ValueError(f"give the folders of {', '.join(sorted(missing))} too")
-    return sorted(needed - ours)
+    return sorted(needed - ours | {_INIT})
 
 
 if __name__ == "__main__":

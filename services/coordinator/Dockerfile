@@ -1,5 +1,5 @@
 # Generated from the root Dockerfile by deploy/docker/split_dockerfile.py. Do not edit.
-FROM python:3.11.14-slim-bookworm AS build
+FROM python:3.11.17-slim-trixie AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR /src
 COPY constraints.txt ./
@@ -17,14 +17,17 @@ COPY libs libs
 COPY clients/python clients/python
 COPY services/coordinator services/coordinator
 RUN sh deploy/docker/install.sh members
-FROM python:3.11.14-slim-bookworm AS runtime
+FROM python:3.11.17-slim-trixie AS runtime
 RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/aquifer aquifer
+COPY deploy/docker/aquifer-ready /usr/local/bin/
+RUN chmod 755 /usr/local/bin/aquifer-ready
 ENV PATH=/venv/bin:$PATH PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER 10001:10001
 WORKDIR /var/lib/aquifer
 FROM runtime AS coordinator
 COPY --from=coordinator-build /venv /venv
 ENV AQUIFER_COORDINATOR_GRPC__LISTEN=0.0.0.0:7800
+ENV AQUIFER_READINESS_LISTEN=127.0.0.1:7899
 EXPOSE 7800
-HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["python", "-m", "aquifer_rpc.health_check", "127.0.0.1:7800"]
-ENTRYPOINT ["aquifer-coordinator"]
+HEALTHCHECK --interval=30s --timeout=5s --start-period=120s CMD ["aquifer-ready"]
+ENTRYPOINT ["dumb-init", "--single-child", "aquifer-coordinator"]

@@ -77,16 +77,19 @@ def test_every_service_that_stays_has_a_health_check(name: str) -> None:
 
 
 @every_service
-def test_a_health_check_of_ours_asks_the_port_that_is_listened_on(name: str) -> None:
-    test = SERVICES[name].get("healthcheck", {}).get("test", [])
-    if "aquifer_rpc.health_check" not in test:
-        return
-    port = test[-1].rpartition(":")[2]
-    if name in _NODES:
-        assert _broker_config(name).values["aquifer.broker.log.service.listener"].endswith(port)
-    else:
-        listen = SERVICES[name]["environment"][f"{_SETTINGS[name][1]}GRPC__LISTEN"]
-        assert listen == f"0.0.0.0:{port}"
+def test_no_health_check_starts_python(name: str) -> None:
+    assert "python" not in SERVICES[name].get("healthcheck", {}).get("test", [])
+
+
+@pytest.mark.parametrize("name", ["docker-compose.yml", "docker-compose.services.yml"])
+def test_a_file_declares_exactly_the_volumes_of_its_services(name: str) -> None:
+    file = yaml.safe_load((ROOT / name).read_text())
+    mounts = [mount for each in file["services"] for mount in SERVICES[each].get("volumes", ())]
+    assert {mount.partition(":")[0] for mount in mounts if mount[0] != "."} == set(file["volumes"])
+
+
+def test_building_the_console_also_renews_the_command() -> None:
+    assert SERVICES["console"]["build"]["tags"] == [SERVICES["admin"]["image"]]
 
 
 @every_service
@@ -225,7 +228,7 @@ def test_every_built_image_is_the_target_of_its_name(name: str) -> None:
     if build is not None and "dockerfile" not in build:
         target = SERVICES[name]["image"].removeprefix("aquifer/").partition(":")[0]
         target = {"console": "admin"}.get(target, target)
-        assert build == {"context": ".", "target": target}
+        assert (build["context"], build["target"]) == (".", target)
         assert f" AS {target}\n" in (ROOT / "Dockerfile").read_text()
 
 
@@ -339,7 +342,7 @@ def test_the_console_gets_kafkas_address_and_client_file_on_request() -> None:
 @pytest.mark.parametrize("name", [name for name in SERVICES if "build" in SERVICES[name]])
 def test_the_classic_builder_can_build_every_image(name: str) -> None:
     """Compose falls back to it without buildx. It ignores other keys, and refuses BuildKit's syntax."""
-    assert SERVICES[name]["build"].keys() <= {"context", "dockerfile", "target", "args"}
+    assert SERVICES[name]["build"].keys() <= {"context", "dockerfile", "target", "args", "tags"}
     text = _dockerfile(SERVICES[name]).read_text()
     assert not re.search(r"^# *syntax=|^RUN --|^(COPY|ADD) --(?!from|chown)|<<", text, re.M)
 

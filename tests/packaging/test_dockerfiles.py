@@ -6,6 +6,7 @@ import runpy
 import subprocess
 
 import pytest
+from fixtures.deployment.helm import without_init
 from fixtures.deployment.members import ROOT, closure, members
 
 _FOLDERS = {
@@ -75,7 +76,10 @@ def test_an_image_holds_its_member_and_what_that_needs(target):
     assert manifests == {f"{folder}/pyproject.toml" for folder in needed}
     sources = tuple(f"{each}/" for each in copied)
     assert {m.folder for m in members().values() if f"{m.folder}/".startswith(sources)} == needed
-    assert _values(target, "COPY") == [f"--from={target}-build /venv /venv"]
+    assert _values(target, "COPY") == [
+        "deploy/docker/aquifer-ready /usr/local/bin/",
+        f"--from={target}-build /venv /venv",
+    ]
 
 
 @every_target
@@ -93,7 +97,7 @@ def test_all_images_install_third_party_packages_before_copying_sources(target):
 def test_the_process_is_the_members_command_and_not_root(target):
     assert _values(target, "USER") == ["10001:10001"]
     [entry_point] = _values(target, "ENTRYPOINT")
-    assert json.loads(entry_point)[0] in _member_of(target).scripts
+    assert without_init(json.loads(entry_point))[0] in _member_of(target).scripts
 
 
 @every_target
@@ -103,9 +107,9 @@ def test_every_server_has_a_health_check(target):
         assert check == "NONE"
         return
     command = json.loads(check[check.index("CMD") + 3 :])
-    assert command[:3] == ["python", "-m", "aquifer_rpc.health_check"]
-    port = command[3].rpartition(":")[2]
-    assert port in _values(target, "EXPOSE")[0].split()
+    assert command == ["aquifer-ready"]
+    grpc_port = int(_values(target, "EXPOSE")[0].split()[-1])
+    assert f"AQUIFER_READINESS_LISTEN=127.0.0.1:{grpc_port + 99}" in _values(target, "ENV")
 
 
 @every_target

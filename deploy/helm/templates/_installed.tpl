@@ -44,22 +44,42 @@ A newer chart's appVersion would otherwise upgrade them all, against the order i
 {{- define "aquifer.imageTag" -}}
 {{- $root := first . -}}
 {{- $tag := (include "aquifer.values" . | fromJson).imageTag | default $root.Values.image.tag -}}
+{{ $tag | default (include "aquifer.heldImage" . | fromJson).tag | default $root.Chart.AppVersion }}
+{{- end }}
+
+{{/* While any component has an `imageTag`: the `tag` that this one runs, and whether its pods have a `readinessPort`, as JSON. */}}
+{{- define "aquifer.heldImage" -}}
+{{- $root := first . -}}
+{{- $held := dict -}}
 {{- $isStepwise := false -}}
 {{- range list "storage" "metadata" "manager" "coordinator" "broker" "statelessBroker" "console" -}}
 {{- if (get $root.Values . | default dict).imageTag }}{{ $isStepwise = true }}{{ end -}}
 {{- end -}}
-{{- if and $isStepwise (not $tag) -}}
+{{- if $isStepwise -}}
 {{- $program := include "aquifer.program" . -}}
 {{- $workloads := list (include "aquifer.zoneOf" . | empty | ternary (last .) $program) -}}
 {{- /* A new kind of broker joins the others on their tag. */ -}}
 {{- if eq $program "broker" }}{{ $workloads = concat $workloads (list "stateless" "named" "broker") }}{{ end -}}
 {{- range $workloads -}}
 {{- range include "aquifer.installed" (list $root .) | fromJson | dig "spec" "template" "spec" "containers" list -}}
-{{- if and (eq .name $program) (not $tag) }}{{ $tag = regexFind `:[^/]+$` .image | trimPrefix ":" }}{{ end -}}
+{{- if and (eq .name $program) (not $held) -}}
+{{- $held = dict "tag" (regexFind `:[^/]+$` .image | trimPrefix ":") "readinessPort" (hasKey (.readinessProbe | default dict) "httpGet") -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
-{{ $tag | default $root.Chart.AppVersion }}
+{{- end -}}
+{{ toJson $held }}
+{{- end }}
+
+{{/*
+Not empty if the component's image is older than 0.6.0. Such an image has no init and no readiness port, and refuses newer variables.
+A tag that is not a version counts as old while an upgrade holds it on pods without that port.
+*/}}
+{{- define "aquifer.hasOldImage" -}}
+{{- $tag := include "aquifer.imageTag" . -}}
+{{- $held := include "aquifer.heldImage" . | fromJson -}}
+{{- if regexMatch `^v?0\.[1-5]\.\d+\b` $tag }}true
+{{- else if and (eq $tag ($held.tag | default "")) (not $held.readinessPort) }}true{{ end -}}
 {{- end }}
 
 {{/* A quantity in bytes: the API server returns 1024Mi as 1Gi. */}}

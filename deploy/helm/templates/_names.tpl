@@ -45,6 +45,10 @@ labels:
 {{ get (dict "storage" 7100 "metadata" 7200 "manager" 7300 "coordinator" 7800 "broker" 7400 "bootstrap" 9092 "console" 7900) (include "aquifer.program" .) }}
 {{- end }}
 
+{{- define "aquifer.readinessPort" -}}
+{{ include "aquifer.port" . | add 99 }}
+{{- end }}
+
 {{- define "aquifer.host" -}}
 {{ include "aquifer.name" . }}.{{ (first .).Release.Namespace }}.svc.{{ (first .).Values.clusterDomain }}
 {{- end }}

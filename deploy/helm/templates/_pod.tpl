@@ -27,6 +27,14 @@ securityContext:
 {{- end }}
 {{- end }}
 
+{{/* The first words of a `command`, which replaces the image's entry point and so its init. */}}
+{{- define "aquifer.init" -}}
+{{- if not (include "aquifer.hasOldImage" .) -}}
+- dumb-init
+- --single-child
+{{- end -}}
+{{- end }}
+
 {{/* The chart's settings, overridden by the component's `env`. Takes (list $ SETTINGS COMPONENT). */}}
 {{- define "aquifer.env" -}}
 {{- $variables := dict -}}
@@ -77,7 +85,9 @@ readinessProbe:
   # Before 1.34, a StatefulSet with parallel pods ignores minReadySeconds.
   initialDelaySeconds: {{ (include "aquifer.values" . | fromJson).minReadySeconds | int }}
   {{- end }}
-  {{- if (first .).Values.security.enabled }}
+  {{- if not (include "aquifer.hasOldImage" .) }}
+  httpGet: {path: /healthz, port: readiness}
+  {{- else if (first .).Values.security.enabled }}
   # The kubelet's gRPC probe does not support TLS.
   exec:
     command:

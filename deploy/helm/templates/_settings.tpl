@@ -39,12 +39,14 @@ GRPC__TLS__KEY_FILE: /etc/aquifer/tls/tls.key
 {{- if $root.Values.tls.clientAuth }}
 GRPC__TLS__CLIENT_CA_FILE: /etc/aquifer/tls/ca.crt
 {{- end }}
+{{- if and (eq (include "aquifer.program" .) "storage") (not (include "aquifer.hasOldImage" .)) }}
+ENCRYPTION__LOGIN_KEY_FILE: /etc/aquifer/login/login.key
+{{- end }}
 {{ include (printf "aquifer.settings.%s" (include "aquifer.program" .)) $root }}
 {{- end }}
 
 {{- define "aquifer.settings.storage" -}}
 {{ include (print "aquifer.settings." (include "aquifer.store" .)) . }}
-ENCRYPTION__LOGIN_KEY_FILE: /etc/aquifer/login/login.key
 METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
 {{- end }}

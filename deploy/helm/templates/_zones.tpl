@@ -22,6 +22,7 @@
 - name: zone
   {{- include "aquifer.container" . | nindent 2 }}
   command:
+    {{- include "aquifer.init" . | nindent 4 }}
     - python
     - -c
     - | {{- (first .).Files.Get "files/node_zone.py" | trim | nindent 6 }}

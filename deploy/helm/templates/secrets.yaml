@@ -43,6 +43,7 @@ data:
 apiVersion: v1
 kind: Secret
 metadata: {{- include "aquifer.metadata" (list . "login-key") | nindent 2 }}
+  annotations: {helm.sh/resource-policy: keep}
 data:
   login.key: {{ get $installed "login.key" | default (randBytes 32 | b64enc) | quote }}
 {{- end }}

@@ -20,7 +20,7 @@
 {{- end }}
 {{- end }}
 
-{{- /* Upgrades keep generated values by reading the installed Secrets. */}}
+{{- /* Generated Secrets outlive the release, as its volumes do. An upgrade or a new installation reads them. */}}
 {{- if and $security.enabled (not .Values.tls.existingSecret) }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace (include "aquifer.tlsSecret" .)).data }}
 {{- $external := .Values.externalClients | default dict }}
@@ -53,6 +53,7 @@ apiVersion: v1
 kind: Secret
 type: kubernetes.io/tls
 metadata: {{- include "aquifer.metadata" (list . "tls") | nindent 2 }}
+  annotations: {helm.sh/resource-policy: keep}
 data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 
@@ -82,5 +83,6 @@ data: {{- toYaml $data | nindent 2 }}
 apiVersion: v1
 kind: Secret
 metadata: {{- include "aquifer.metadata" (list . "credentials") | nindent 2 }}
+  annotations: {helm.sh/resource-policy: keep}
 data: {{- toYaml $data | nindent 2 }}
 {{- end }}

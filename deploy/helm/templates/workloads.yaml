@@ -7,6 +7,7 @@
 {{- $program := include "aquifer.program" $component }}
 {{- $stateful := eq (include "aquifer.kind" $component) "StatefulSet" }}
 {{- $broker := eq $program "broker" }}
+{{- $readinessPort := and (not (include "aquifer.hasOldImage" $component)) (include "aquifer.readinessPort" $component) }}
 {{- $stateless := include "aquifer.isStateless" $component }}
 {{- $replicas := include "aquifer.replicas" $component | fromJson }}
 {{- $external := ternary ($.Values.externalClients | default dict) dict $broker }}
@@ -103,7 +104,10 @@ spec:
         # A stateless broker gets partitions as soon as it starts, while DNS caches still hold the last pod's address.
         - name: dns-wait
           {{- include "aquifer.container" $component | nindent 10 }}
-          command: [sleep, {{ quote . }}]
+          command:
+            {{- include "aquifer.init" $component | nindent 12 }}
+            - sleep
+            - {{ quote . }}
         {{- end }}
       {{- end }}
       containers:
@@ -115,6 +119,9 @@ spec:
             preStop: {exec: {command: [sleep, {{ quote . }}]}}
           {{- end }}
           ports:
+          {{- with $readinessPort }}
+            - {name: readiness, containerPort: {{ . }}}
+          {{- end }}
           {{- if not $broker }}
             - {name: grpc, containerPort: {{ include "aquifer.port" $component }}}
           {{- else }}
@@ -126,6 +133,7 @@ spec:
           {{- end }}
           {{- if or (eq $name "stateless") $zones }}
           command:
+            {{- include "aquifer.init" $component | nindent 12 }}
             - bash
             - -c
             - |
@@ -136,6 +144,9 @@ spec:
           args: {{- $arguments | nindent 12 }}
           {{- end }}
           env:
+            {{- with $readinessPort }}
+            - {name: AQUIFER_READINESS_LISTEN, value: "0.0.0.0:{{ . }}"}
+            {{- end }}
             {{- if and $broker $stateful }}
             - name: POD_INDEX
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
