@@ -61,9 +61,12 @@ clean: ## Remove build output and caches
 java: ## Build the plugin for Apache Kafka (needs a JDK 17 and Maven)
 	@if command -v mvn > /dev/null && command -v javac > /dev/null; then mvn -q -B -f clients/kafka-plugin/pom.xml package -DskipTests; \
 	else echo 'The plugin for Apache Kafka is left out: it needs a JDK 17 and Maven (mvn)'; fi
-dist: setup ## Build the wheel, the plugin and the Helm chart into dist/, with checksums (needs a JDK 17, Maven and helm)
+dist: setup ## Build the wheel, the plugin and, with helm, the chart into dist/, with checksums (needs a JDK 17 and Maven)
 	@rm -rf dist
 	@PATH="$$PATH:$(CURDIR)/build/tools/bin" $(BIN)/python deploy/dist.py dist
+release: setup ## The same with the chart and the images (also needs helm and docker)
+	@rm -rf dist
+	@PATH="$$PATH:$(CURDIR)/build/tools/bin" $(BIN)/python deploy/dist.py dist --complete
 
 ##@ Check
 fmt: setup ## Format the code
@@ -105,8 +108,9 @@ test-e2e: setup ## End-to-end tests with real processes and Kafka clients
 	$(RUN) $(BIN)/pytest tests/e2e $(ARGS)
 test-chaos: setup ## Kills, outages and corruption
 	$(RUN) $(BIN)/pytest tests/chaos $(ARGS)
-test-images: setup ## Build the Python images with docker or buildah and tier a topic with them
-	$(RUN) $(BIN)/pytest tests/images --timeout 3600 -rfEs $(ARGS)
+test-containers: setup ## Follow the manual with Docker Compose, and on a Kubernetes cluster of one node; run it before a release
+	$(RUN) $(BIN)/pytest tests/containers -p no:randomly --timeout 3600 -rfEs --durations 0 --durations-min 10 $(ARGS)
+test-images: test-containers
 soak: setup ## The simulation's enumeration, long runs under load, and the rolling upgrade
 	$(RUN) $(BIN)/pytest tests/soak --timeout 3600 -rfEs $(ARGS)
 simulate: setup ## Run the simulation (ARGS='sample', 'enumeration', or what a failure prints)
@@ -133,4 +137,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
-.PHONY: help setup lock clean java dist fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-images soak simulate fuzz bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java dist release fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-containers test-images soak simulate fuzz bench demo demo-kafka demo-diskless up down status

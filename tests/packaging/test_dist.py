@@ -7,6 +7,7 @@ import pytest
 from aquifer_core import __version__
 from fixtures.deployment.helm import render
 from fixtures.deployment.members import ROOT
+from fixtures.programs import require_program
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -36,7 +37,7 @@ def test_the_packaged_chart_renders_like_its_source(release):
 
 def test_missing_tools_are_named_in_one_line_and_nothing_is_built(tmp_path):
     ended = subprocess.run(
-        [sys.executable, ROOT / "deploy/dist.py", tmp_path / "dist"],
+        [sys.executable, ROOT / "deploy/dist.py", tmp_path / "dist", "--complete"],
         env={"PATH": str(tmp_path)},
         capture_output=True,
         text=True,
@@ -45,5 +46,16 @@ def test_missing_tools_are_named_in_one_line_and_nothing_is_built(tmp_path):
     )
     [line] = ended.stderr.splitlines()
     assert ended.returncode == 1
-    assert all(f"({name})" in line for name in ("javac", "mvn", "helm"))
+    assert all(f"({name})" in line for name in ("javac", "mvn", "helm", "docker"))
     assert not list(tmp_path.iterdir())
+
+
+def test_the_wheel_and_the_jar_need_no_helm(kafka_plugin, tmp_path):
+    for name in ("javac", "mvn"):
+        (tmp_path / name).symlink_to(require_program(name))
+    argv = [sys.executable, ROOT / "deploy/dist.py", tmp_path / "dist"]
+    ended = subprocess.run(
+        argv, env={"PATH": str(tmp_path)}, capture_output=True, text=True, timeout=600, check=True
+    )
+    assert "The Helm chart is left out" in ended.stderr
+    assert {each.suffix for each in (tmp_path / "dist").iterdir()} == {".whl", ".jar", ".txt", ""}
