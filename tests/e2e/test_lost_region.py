@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from aquifer_standalone.programs import run_program
-from fixtures.deployment.lost_region import block
+from fixtures.deployment.manual import block
 from fixtures.deployment.reader import free_port_offset
 from fixtures.polling import eventually
 from fixtures.stack.recoverable_cluster import ClusterWithCoordinator
@@ -37,7 +37,9 @@ class Shell:
 
     async def follow(self, heading, *exit_codes):
         """A command that needs the brokers is repeated until they have loaded their partitions."""
-        for line, exit_code in zip(block(heading).splitlines(), exit_codes, strict=True):
+        for line, exit_code in zip(
+            block("docs/operate/lost-region.md", heading).splitlines(), exit_codes, strict=True
+        ):
             if line.startswith(("aquifer status", "aquifer scrub", "aquifer metadata confirm")):
                 await eventually(lambda: self.run(line, exit_code), 120, interval_s=1)  # noqa: B023
             else:

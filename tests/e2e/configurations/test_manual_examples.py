@@ -30,8 +30,7 @@ ELSEWHERE = {
     ("deploy/kafka/README.md", "edit"): (6, "e2e/kafka_plugin/test_moving_in_and_out.py"),
     ("docs/install/moving-from-kafka.md", "MirrorMaker"): (1, "soak/test_mirror_maker.py"),
     ("docs/operate/lost-region.md", "aquifer-standalone"): (1, "e2e/test_lost_region.py"),
-    # `operate` needs Kubernetes, so only the names of its Secret and Deployment are checked.
-    ("docs/operate/lost-region.md", "kubectl"): (1, "packaging/test_lost_region_page.py"),
+    ("docs/install/kubernetes.md", "kubectl"): (1, "containers/test_kubernetes.py"),
 }
 # Its test fails unless it has run every block.
 TUTORIAL = "docs/tutorial-kafka.md"

@@ -1,0 +1,127 @@
+"""The chart on a real node, with security on and clients writing. The commands are the manual's."""
+
+import json
+
+import pytest
+from aquifer_core import __version__
+from fixtures.containers.helm_release import PAGE, helm_release
+from fixtures.containers.images import LAST_VERSION, REPOSITORY, copy_last_release
+from fixtures.containers.load import until, until_tiered
+from fixtures.deployment.manual import block
+
+SERVICES = ("storage", "metadata", "manager", "coordinator")
+STATELESS = "--set statelessBroker.enabled=true,statelessBroker.replicas=1"
+UPGRADE = "helm upgrade aquifer deploy/helm -n aquifer --reuse-values --force-conflicts --wait --timeout 30m"
+
+
+def test_an_upgrade_from_the_last_release_keeps_clients_writing(
+    node_images, tmp_path, report_figure
+):
+    if f"{REPOSITORY}/broker:{LAST_VERSION}" not in node_images:
+        pytest.skip(
+            f"the node lacks the images of {LAST_VERSION}; run this target with Docker first"
+        )
+    (tmp_path / "last").mkdir()
+    copy_last_release(tmp_path / "last")
+    with helm_release(node_images, tmp_path, report_figure) as release:
+        release.install("last/deploy/helm")
+        with release.load.during("upgrade"):
+            release.run(
+                f"VERSION={__version__}\n" + block("docs/install/upgrading.md", "With Helm")
+            )
+            release.until_settled()
+        for pod in release.pods():
+            [container], [state] = pod["spec"]["containers"], pod["status"]["containerStatuses"]
+            assert container["image"].endswith(__version__)
+            assert "exec" not in container["readinessProbe"]
+            assert state["restartCount"] == 0
+        assert "read back" in release.run("helm test aquifer -n aquifer --logs")
+
+
+@pytest.fixture(scope="module")
+def installed(node_images, tmp_path_factory, report_figure):
+    """Three brokers with disks and a stateless one, whose first records are only in the bucket."""
+    with helm_release(node_images, tmp_path_factory.mktemp("chart"), report_figure) as release:
+        release.install(options=STATELESS)
+        with release.load.during("tiering"):
+            until_tiered(release.operate)
+        yield release
+
+
+def names(pods):
+    return [pod["metadata"]["name"] for pod in pods]
+
+
+def one_of_each(release):
+    return [names(release.pods(component))[0] for component in (*SERVICES, "broker")]
+
+
+def scale(release, count):
+    for name in (*SERVICES, "stateless"):
+        kind = "statefulset" if name == "manager" else "deployment"
+        release.run(f"kubectl -n aquifer scale {kind} aquifer-{name} --replicas={count}")
+
+
+def test_every_part_scales_up_and_down(installed):
+    with installed.load.during("scaling up"):
+        installed.run(f"{UPGRADE} --set broker.replicas=4")
+        scale(installed, 2)
+        installed.until_settled()
+        installed.operate("rebalance --apply")
+    removal = block("docs/operate/replication.md", "Removing a broker").replace(
+        "aquifer ", "operate "
+    )
+    drain, remove = removal.split("# stop the broker")
+    with installed.load.during("scaling down"):
+        scale(installed, 1)
+        installed.run(drain)
+        installed.run(f"{UPGRADE} --set broker.replicas=3")
+        installed.run("kubectl -n aquifer wait pod/aquifer-broker-3 --for=delete --timeout=10m")
+        until(lambda: installed.run(remove))
+        installed.until_settled()
+
+
+def test_pods_are_evicted_and_killed(installed):
+    with installed.load.during("evictions"):
+        for name in one_of_each(installed):
+            eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+            path = f"/api/v1/namespaces/{installed.namespace}/pods/{name}/eviction"
+            installed.run(f"echo '{json.dumps(eviction)}' | kubectl create --raw {path} -f -")
+        installed.until_settled()
+    with installed.load.during("kills"):
+        killed = [*one_of_each(installed), names(installed.pods("broker"))[-1]]
+        for name in killed:
+            # The program is the only child of the container's init.
+            program = "$(< /proc/1/task/1/children)"
+            installed.run(
+                f"kubectl -n aquifer exec {name} -- bash -c 'kill -KILL {program}' || true"
+            )
+
+        def restarted():
+            pods = installed.pods()
+            return names(
+                pod for pod in pods if pod["status"]["containerStatuses"][0]["restartCount"]
+            )
+
+        until(lambda: set(killed) <= set(restarted()))
+        installed.until_settled()
+
+
+def test_a_new_installation_has_the_records_and_the_credentials(installed):
+    installed.run(block(PAGE, "Uninstall"))
+    assert not installed.pods()
+    installed.install(options=STATELESS, again=True)
+    with installed.load.during("after the new installation"):
+        installed.until_settled()
+
+
+def test_a_lost_database_is_rebuilt(installed):
+    with installed.load.during("before the loss"):
+        installed.until_settled()
+    installed.run(f"kubectl -n {installed.backends} delete pod -l app=postgres --grace-period=1")
+    installed.run(f"kubectl -n {installed.backends} rollout status deployment/postgres")
+    installed.run(block(PAGE, "A lost database"))
+    installed.operate("access confirm --apply")
+    installed.operate("metadata confirm --apply")
+    with installed.load.during("after the rebuild"):
+        installed.until_settled()
