@@ -87,7 +87,8 @@ def test_a_cluster_is_upgraded_restarted_and_stopped_with_its_records(shell, rep
         shell.run("docker compose stop")
         assert set(exit_codes(shell).values()) == {0}, exit_codes(shell)
         shell.run(UP.replace("--build", ""))
-    admin(shell, "scrub")
+    for topic in EVERY_KIND:
+        admin(shell, f"scrub {topic}")
 
 
 def test_every_profile_of_broker_nodes_serves_and_leaves_nothing(shell, report_figure):
