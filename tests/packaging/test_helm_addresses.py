@@ -14,6 +14,7 @@ from fixtures.deployment.helm import (
     pods,
     pods_of,
     render,
+    without_init,
 )
 from fixtures.deployment.kubernetes_api import installed
 from fixtures.deployment.members import ROOT
@@ -67,7 +68,9 @@ def test_a_named_broker_is_stateless_and_outwaits_dns_caches(stateless, tmp_path
     assert config.values["broker.stateless"]
     assert "node.id" not in config.properties
     assert "volumeClaimTemplates" not in pod.workload
-    assert [each["command"] for each in pod.spec["initContainers"]] == [["sleep", "60"]]
+    assert [without_init(each["command"]) for each in pod.spec["initContainers"]] == [
+        ["sleep", "60"]
+    ]
     budgets = of_kind(stateless, "PodDisruptionBudget")
     assert [name for name in budgets if pod.is_selected(budgets[name]["selector"])] == [NAMED[1]]
     assert not pod.is_selected(stateless[DEPLOYMENT]["spec"]["selector"])

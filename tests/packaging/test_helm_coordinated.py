@@ -35,8 +35,7 @@ def test_each_coordinator_advertises_its_pod_and_brokers_expect_a_name_in_the_ce
     for pod in (first, standby):
         variables = pod.variables(both_kinds)
         refuse_unknown_variables(CoordinatorSettings, ENV_PREFIX, variables)
-        [port] = pod.container["ports"]
-        assert variables["AQUIFER_COORDINATOR_ADVERTISED"] == f"{pod.ip}:{port['containerPort']}"
+        assert variables["AQUIFER_COORDINATOR_ADVERTISED"] == f"{pod.ip}:{pod.ports['grpc']}"
     for workload in ("broker", "stateless"):
         config = config_of(both_kinds, pods_of(both_kinds, workload)[0], tmp_path)
         assert client_tls(config.values).server_name in certificate_names(both_kinds)

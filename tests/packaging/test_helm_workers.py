@@ -28,7 +28,8 @@ def test_every_port_of_every_worker_is_declared_and_advertised(tmp_path, workers
             port = config.values["aquifer.broker.log.service.listener"].rpartition(":")[2]
             assert config.values["aquifer.broker.log.service.advertised"].endswith(f":{port}")
             used["grpc" + suffix(worker)] = int(port)
-        assert used == pod.ports
+        assert used | {"readiness": 7499} == pod.ports
+        assert 7499 not in used.values()
         assert len(used) == 3 * workers
         assert {*used.values()} <= {port["port"] for port in service}
 

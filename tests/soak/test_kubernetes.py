@@ -8,7 +8,7 @@ import pytest
 from aquifer_core import __version__
 from aquifer_standalone.ports import LOOPBACK
 from fixtures.deployment.control_plane import APPS, CORE
-from fixtures.deployment.helm import CHART
+from fixtures.deployment.helm import CHART, without_init
 from fixtures.deployment.members import ROOT
 from fixtures.polling import eventually_sync
 
@@ -137,7 +137,13 @@ def test_a_broker_reads_its_zone_with_the_rights_that_the_chart_gives_it(control
         issued = plane.call("POST", f"{CORE}/serviceaccounts/{account}/token", {"spec": {}})
         (tmp_path / "token").write_text(issued["status"]["token"])
         return subprocess.run(
-            [sys.executable, *container["command"][1:], node, tmp_path, tmp_path / "zone"],
+            [
+                sys.executable,
+                *without_init(container["command"])[1:],
+                node,
+                tmp_path,
+                tmp_path / "zone",
+            ],
             env={"KUBERNETES_SERVICE_HOST": LOOPBACK, "KUBERNETES_SERVICE_PORT": str(plane.port)},
             capture_output=True,
             text=True,

@@ -151,7 +151,7 @@ METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- $qualified := printf "%s.%s" $name .Release.Namespace -}}
 {{- $hosts := list $name $qualified (print $qualified ".svc") (include "aquifer.host" $console) -}}
 LISTEN: 0.0.0.0:{{ include "aquifer.port" $console }}
-ALLOW_HOST: {{ concat $hosts (.Values.console.allowedHosts | default list) | join "," | quote }}
+ALLOW_HOST: {{ concat $hosts ((.Values.console).allowedHosts | default list) | join "," | quote }}
 {{- if include "aquifer.deployed" (list . "storage") }}
 STORAGE: {{ include "aquifer.address" (list . "storage") }}
 {{- end }}
@@ -162,7 +162,7 @@ MANAGER: {{ include "aquifer.managers" . }}
 {{- with .Values.otlpEndpoint }}
 TELEMETRY__OTLP_ENDPOINT: {{ quote . }}
 {{- end }}
-{{- with .Values.console.traceViewer }}
+{{- with (.Values.console).traceViewer }}
 TRACE_VIEWER: {{ quote . }}
 {{- end }}
 {{- if .Values.security.enabled }}
