@@ -110,7 +110,7 @@ test-chaos: setup ## Kills, outages and corruption
 	$(RUN) $(BIN)/pytest tests/chaos $(ARGS)
 test-containers: setup ## Follow the manual with Docker Compose, and on a Kubernetes cluster of one node; run it before a release
 	$(RUN) $(BIN)/pytest tests/containers -p no:randomly --timeout 3600 -rfEs --durations 0 --durations-min 10 $(ARGS)
-test-images: test-containers
+test-images: test-containers ## Another name for test-containers
 soak: setup ## The simulation's enumeration, long runs under load, and the rolling upgrade
 	$(RUN) $(BIN)/pytest tests/soak --timeout 3600 -rfEs $(ARGS)
 simulate: setup ## Run the simulation (ARGS='sample', 'enumeration', or what a failure prints)
