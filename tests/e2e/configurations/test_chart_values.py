@@ -5,7 +5,7 @@ import json
 import pytest
 import yaml
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
-from fixtures.deployment.helm import CHART, DOMAIN, secret_data
+from fixtures.deployment.helm import CHART, DOMAIN, LocalKubelet, Pod, secret_data
 from fixtures.deployment.members import ROOT
 from fixtures.deployment.started_chart import (
     ACCESS_KEY,
@@ -171,6 +171,20 @@ def test_every_value_and_choice_is_in_a_release():
 async def test_a_release_starts(site, name):
     async with started_chart(site, RELEASES[name]):
         pass
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("name", ["services", "replica"])
+async def test_helm_test_passes_where_no_record_can_be_written(site, name):
+    """tests/containers runs it with brokers."""
+    [replica] = (values for values in RELEASES.values() if "readReplica" in values)
+    values = replica if name == "replica" else {}
+    async with started_chart(site, values) as (manifests, network):
+        [hook] = (each for (kind, _), each in manifests.items() if kind == "Pod")
+        secrets = {key: each for key, each in manifests.items() if key[0] == "Secret"}
+        pod = Pod("test", 0, {"template": hook}, "")
+        network.listen(pod.name, 7900)  # It has the console's variables.
+        await site.run(LocalKubelet(secrets, network, site.folder).process(pod))
 
 
 @pytest.mark.wide
