@@ -38,7 +38,9 @@ def _write(settings: dict[str, Any], topic: str) -> None:
 
 
 def _read(settings: dict[str, Any], topic: str) -> None:
-    consumer = Consumer(settings | {"group.id": topic, "enable.auto.commit": False})
+    # Closing interrupts its login at the group's coordinator, which it would log as an error.
+    quiet = {"group.id": topic, "enable.auto.commit": False, "log_level": 0}
+    consumer = Consumer(settings | quiet)
     consumer.assign([TopicPartition(topic, 0, 0)])
     record = consumer.poll(_WAIT_S)
     consumer.close()
