@@ -692,6 +692,7 @@ class ListLogUsageResponse(_message.Message):
 
     LOGS_FIELD_NUMBER: _builtins.int
     WAL_LIMITS_FIELD_NUMBER: _builtins.int
+    TRAFFIC_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogUsage]:
         """At most 500."""
@@ -700,21 +701,123 @@ class ListLogUsageResponse(_message.Message):
     def wal_limits(self) -> Global___WalLimits:
         """The limits in force; absent while the broker starts."""
 
+    @_builtins.property
+    def traffic(self) -> Global___RecentTraffic:
+        """In the first response to a request for all topics; absent from a broker before 0.6.0."""
+
     def __init__(
         self,
         *,
         logs: _abc.Iterable[Global___LogUsage] | None = ...,
         wal_limits: Global___WalLimits | None = ...,
+        traffic: Global___RecentTraffic | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_wal_limits", b"_wal_limits", "wal_limits", b"wal_limits"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_traffic", b"_traffic", "_wal_limits", b"_wal_limits", "traffic", b"traffic", "wal_limits", b"wal_limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wal_limits", b"_wal_limits", "logs", b"logs", "wal_limits", b"wal_limits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_traffic", b"_traffic", "_wal_limits", b"_wal_limits", "logs", b"logs", "traffic", b"traffic", "wal_limits", b"wal_limits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__traffic: _TypeAlias = _typing.Literal["traffic"]  # noqa: Y015
+    _WhichOneofArgType__traffic: _TypeAlias = _typing.Literal["_traffic", b"_traffic"]  # noqa: Y015
     _WhichOneofReturnType__wal_limits: _TypeAlias = _typing.Literal["wal_limits"]  # noqa: Y015
     _WhichOneofArgType__wal_limits: _TypeAlias = _typing.Literal["_wal_limits", b"_wal_limits"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__traffic) -> _WhichOneofReturnType__traffic | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__wal_limits) -> _WhichOneofReturnType__wal_limits | None: ...
 
 Global___ListLogUsageResponse: _TypeAlias = ListLogUsageResponse  # noqa: Y015
+
+@_typing.final
+class RecentTraffic(_message.Message):
+    """A broker's traffic in the last hour."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SINCE_MS_FIELD_NUMBER: _builtins.int
+    PERIOD_MS_FIELD_NUMBER: _builtins.int
+    PERIODS_FIELD_NUMBER: _builtins.int
+    since_ms: _builtins.int
+    """When the process began to count."""
+    period_ms: _builtins.int
+    """The length of a period."""
+    @_builtins.property
+    def periods(self) -> _containers.RepeatedCompositeFieldContainer[Global___TrafficPeriod]:
+        """Those with any traffic, oldest first. The last one is always there, and has not ended."""
+
+    def __init__(
+        self,
+        *,
+        since_ms: _builtins.int = ...,
+        period_ms: _builtins.int = ...,
+        periods: _abc.Iterable[Global___TrafficPeriod] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["period_ms", b"period_ms", "periods", b"periods", "since_ms", b"since_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecentTraffic: _TypeAlias = RecentTraffic  # noqa: Y015
+
+@_typing.final
+class TrafficPeriod(_message.Message):
+    """A broker's traffic in a short time."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class AcknowledgementsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    START_MS_FIELD_NUMBER: _builtins.int
+    WRITTEN_BYTES_FIELD_NUMBER: _builtins.int
+    READ_BYTES_FIELD_NUMBER: _builtins.int
+    WAL_PUTS_FIELD_NUMBER: _builtins.int
+    ACKNOWLEDGEMENTS_FIELD_NUMBER: _builtins.int
+    start_ms: _builtins.int
+    """Its start, which is a multiple of its length."""
+    written_bytes: _builtins.int
+    """Bytes of the batches that were appended."""
+    read_bytes: _builtins.int
+    """Bytes of the batches that consumers got."""
+    wal_puts: _builtins.int
+    """WAL files uploaded."""
+    @_builtins.property
+    def acknowledgements(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """The number of Produce requests by their duration in microseconds, which is rounded up by at most 9 %."""
+
+    def __init__(
+        self,
+        *,
+        start_ms: _builtins.int = ...,
+        written_bytes: _builtins.int = ...,
+        read_bytes: _builtins.int = ...,
+        wal_puts: _builtins.int = ...,
+        acknowledgements: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledgements", b"acknowledgements", "read_bytes", b"read_bytes", "start_ms", b"start_ms", "wal_puts", b"wal_puts", "written_bytes", b"written_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TrafficPeriod: _TypeAlias = TrafficPeriod  # noqa: Y015
 
 @_typing.final
 class CopySegmentRequest(_message.Message):
@@ -1031,7 +1134,7 @@ Global___ListProducersBehindResponse: _TypeAlias = ListProducersBehindResponse  
 
 @_typing.final
 class ProducerBehind(_message.Message):
-    """A producer that can send nothing more until it gets a response, and has records waiting."""
+    """A producer that can send nothing more until it gets a response, and has records waiting or waits for each write."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1045,6 +1148,7 @@ class ProducerBehind(_message.Message):
     PUTS_PER_SECOND_FIELD_NUMBER: _builtins.int
     REQUESTS_PER_SECOND_FIELD_NUMBER: _builtins.int
     HAS_LOST_TRANSACTION_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_EACH_WRITE_FIELD_NUMBER: _builtins.int
     client_id: _builtins.str
     """Its `client.id`, cut after 200 characters."""
     principal: _builtins.str
@@ -1065,6 +1169,8 @@ class ProducerBehind(_message.Message):
     """The mean rate of its requests while it was behind; 0 from a broker before 0.5.0."""
     has_lost_transaction: _builtins.bool
     """Whether its transaction was aborted while it was behind."""
+    waits_for_each_write: _builtins.bool
+    """Whether it has no records waiting, but makes its next write only when it has the last result."""
     def __init__(
         self,
         *,
@@ -1078,10 +1184,11 @@ class ProducerBehind(_message.Message):
         puts_per_second: _builtins.float = ...,
         requests_per_second: _builtins.float = ...,
         has_lost_transaction: _builtins.bool = ...,
+        waits_for_each_write: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_setting", b"broker_setting", "client_id", b"client_id", "client_setting", b"client_setting", "has_lost_transaction", b"has_lost_transaction", "host", b"host", "principal", b"principal", "puts_per_second", b"puts_per_second", "requests_per_second", b"requests_per_second", "window_bytes", b"window_bytes", "window_requests", b"window_requests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_setting", b"broker_setting", "client_id", b"client_id", "client_setting", b"client_setting", "has_lost_transaction", b"has_lost_transaction", "host", b"host", "principal", b"principal", "puts_per_second", b"puts_per_second", "requests_per_second", b"requests_per_second", "waits_for_each_write", b"waits_for_each_write", "window_bytes", b"window_bytes", "window_requests", b"window_requests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

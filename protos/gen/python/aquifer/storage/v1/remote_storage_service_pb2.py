@@ -26,17 +26,17 @@ from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_par
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/storage/v1/remote_storage_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"M\n\x08PartSpec\x12-\n\x04part\x18\x01 \x01(\x0e\x32\x1f.aquifer.storage.v1.SegmentPart\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\"v\n\x08\x43opySpec\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12+\n\x05parts\x18\x02 \x03(\x0b\x32\x1c.aquifer.storage.v1.PartSpec\"j\n\tCopyChunk\x12-\n\x04part\x18\x01 \x01(\x0e\x32\x1f.aquifer.storage.v1.SegmentPart\x12\x10\n\x08position\x18\x02 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x04 \x01(\x07\"\x0c\n\nCopyFinish\"\xb6\x01\n\x19\x43opyLogSegmentDataRequest\x12,\n\x04spec\x18\x01 \x01(\x0b\x32\x1c.aquifer.storage.v1.CopySpecH\x00\x12.\n\x05\x63hunk\x18\x02 \x01(\x0b\x32\x1d.aquifer.storage.v1.CopyChunkH\x00\x12\x30\n\x06\x66inish\x18\x03 \x01(\x0b\x32\x1e.aquifer.storage.v1.CopyFinishH\x00\x42\t\n\x07message\"\xac\x01\n\x1a\x43opyLogSegmentDataResponse\x12\x1c\n\x0f\x63ustom_metadata\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x14\n\x0cstored_bytes\x18\x02 \x01(\x03\x12\x12\n\nlog_sha256\x18\x03 \x01(\t\x12\x1d\n\x10remote_log_index\x18\x04 \x01(\x0cH\x01\x88\x01\x01\x42\x12\n\x10_custom_metadataB\x13\n\x11_remote_log_index\"\xb1\x01\n\x16\x46\x65tchLogSegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x16\n\x0estart_position\x18\x02 \x01(\x03\x12\x19\n\x0c\x65nd_position\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x14\n\x0cmay_continue\x18\x04 \x01(\x08\x42\x0f\n\r_end_position\"I\n\x17\x46\x65tchLogSegmentResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\"\xed\x01\n\x13\x46\x65tchRecordsRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x14\n\x0c\x66\x65tch_offset\x18\x02 \x01(\x03\x12\x11\n\tmax_bytes\x18\x03 \x01(\x03\x12\x15\n\rmin_one_batch\x18\x04 \x01(\x08\x12\x46\n\x0cnext_segment\x18\x05 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadataH\x00\x88\x01\x01\x42\x0f\n\r_next_segment\"F\n\x14\x46\x65tchRecordsResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\"\x84\x01\n\x11\x46\x65tchIndexRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x30\n\nindex_type\x18\x02 \x01(\x0e\x32\x1c.aquifer.common.v1.IndexType\"D\n\x12\x46\x65tchIndexResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\"\\\n\x1b\x44\x65leteLogSegmentDataRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"\x1e\n\x1c\x44\x65leteLogSegmentDataResponse\"W\n\x14\x44\x65leteRemainsRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"\x17\n\x15\x44\x65leteRemainsResponse\"W\n\x16\x44\x65scribeSegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"L\n\x17\x44\x65scribeSegmentResponse\x12\x31\n\x07segment\x18\x01 \x01(\x0b\x32 .aquifer.common.v1.StoredSegment\"U\n\x14VerifySegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"p\n\rVerifyFinding\x12\x0c\n\x04part\x18\x01 \x01(\t\x12\x12\n\x05\x63hunk\x18\x02 \x01(\x05H\x00\x88\x01\x01\x12\x15\n\x08position\x18\x03 \x01(\x03H\x01\x88\x01\x01\x12\x0f\n\x07message\x18\x04 \x01(\tB\x08\n\x06_chunkB\x0b\n\t_position\"\x87\x01\n\x15VerifySegmentResponse\x12\x16\n\x0everified_bytes\x18\x01 \x01(\x03\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x03\x12\x33\n\x08\x66indings\x18\x03 \x03(\x0b\x32!.aquifer.storage.v1.VerifyFinding\x12\x0c\n\x04\x64one\x18\x04 \x01(\x08\"<\n\x19ListStoredSegmentsRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x0f\n\x07in_bulk\x18\x02 \x01(\x08\"\xb4\x01\n\x1aListStoredSegmentsResponse\x12\x31\n\x07segment\x18\x01 \x01(\x0b\x32 .aquifer.common.v1.StoredSegment\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x10\n\x08\x65xternal\x18\x03 \x01(\x08\x12=\n\x05\x62\x61tch\x18\x04 \x03(\x0b\x32..aquifer.storage.v1.ListStoredSegmentsResponse\"U\n\x14RewrapSegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"\x7f\n\x15RewrapSegmentResponse\x12\x1c\n\x0fprevious_key_id\x18\x01 \x01(\tH\x00\x88\x01\x01\x12\x13\n\x06key_id\x18\x02 \x01(\tH\x01\x88\x01\x01\x12\x14\n\x0cis_rewrapped\x18\x03 \x01(\x08\x42\x12\n\x10_previous_key_idB\t\n\x07_key_id\"\x97\x01\n\x12WarmSegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x16\n\x0estart_position\x18\x02 \x01(\x03\x12\x19\n\x0c\x65nd_position\x18\x03 \x01(\x03H\x00\x88\x01\x01\x42\x0f\n\r_end_position\"N\n\x13WarmSegmentResponse\x12\x14\n\x0cwarmed_bytes\x18\x01 \x01(\x03\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x03\x12\x0c\n\x04\x64one\x18\x03 \x01(\x08\"\"\n\x11\x43heckStoreRequest\x12\r\n\x05names\x18\x01 \x03(\t\"\x9a\x01\n\x12\x43heckStoreResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x31\n\x07outcome\x18\x02 \x01(\x0e\x32 .aquifer.storage.v1.CheckOutcome\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x04 \x01(\x03\x12\x0e\n\x06number\x18\x05 \x01(\x05\x12\r\n\x05total\x18\x06 \x01(\x05\"\x18\n\x16GetCapabilitiesRequest\"\xd3\x02\n\x17GetCapabilitiesResponse\x12\x1e\n\x16max_message_data_bytes\x18\x01 \x01(\x05\x12\x19\n\x11max_segment_bytes\x18\x02 \x01(\x03\x12\x0f\n\x07\x62\x61\x63kend\x18\x03 \x01(\t\x12\x13\n\x0b\x63ompression\x18\x04 \x01(\t\x12\x12\n\nencryption\x18\x05 \x01(\t\x12\x18\n\x10\x63hunk_size_bytes\x18\x06 \x01(\x05\x12\x0f\n\x07version\x18\x07 \x01(\t\x12\x10\n\x08location\x18\x08 \x01(\t\x12\x16\n\x0everifies_store\x18\t \x01(\x08\x12\x16\n\x0estore_mismatch\x18\n \x01(\t\x12\x15\n\ractive_key_id\x18\x0b \x01(\t\x12\x11\n\tread_only\x18\x0c \x01(\x08\x12\x19\n\x11knows_mirror_keys\x18\r \x01(\x08\x12\x11\n\thas_trash\x18\x0e \x01(\x08\"\x1a\n\x18ListKeyReferencesRequest\"M\n\x19ListKeyReferencesResponse\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x12\n\nobject_key\x18\x03 \x01(\t*\xe9\x01\n\x0bSegmentPart\x12\x1c\n\x18SEGMENT_PART_UNSPECIFIED\x10\x00\x12\x1d\n\x19SEGMENT_PART_OFFSET_INDEX\x10\x01\x12\x1b\n\x17SEGMENT_PART_TIME_INDEX\x10\x02\x12\"\n\x1eSEGMENT_PART_TRANSACTION_INDEX\x10\x03\x12\"\n\x1eSEGMENT_PART_PRODUCER_SNAPSHOT\x10\x04\x12\x1e\n\x1aSEGMENT_PART_LEADER_EPOCHS\x10\x05\x12\x18\n\x14SEGMENT_PART_SEGMENT\x10\x06*y\n\x0c\x43heckOutcome\x12\x1d\n\x19\x43HECK_OUTCOME_UNSPECIFIED\x10\x00\x12\x14\n\x10\x43HECK_OUTCOME_OK\x10\x01\x12\x1a\n\x16\x43HECK_OUTCOME_DEGRADED\x10\x02\x12\x18\n\x14\x43HECK_OUTCOME_FAILED\x10\x03\x32\xf2\x0b\n\x14RemoteStorageService\x12u\n\x12\x43opyLogSegmentData\x12-.aquifer.storage.v1.CopyLogSegmentDataRequest\x1a..aquifer.storage.v1.CopyLogSegmentDataResponse(\x01\x12l\n\x0f\x46\x65tchLogSegment\x12*.aquifer.storage.v1.FetchLogSegmentRequest\x1a+.aquifer.storage.v1.FetchLogSegmentResponse0\x01\x12\x63\n\x0c\x46\x65tchRecords\x12\'.aquifer.storage.v1.FetchRecordsRequest\x1a(.aquifer.storage.v1.FetchRecordsResponse0\x01\x12]\n\nFetchIndex\x12%.aquifer.storage.v1.FetchIndexRequest\x1a&.aquifer.storage.v1.FetchIndexResponse0\x01\x12y\n\x14\x44\x65leteLogSegmentData\x12/.aquifer.storage.v1.DeleteLogSegmentDataRequest\x1a\x30.aquifer.storage.v1.DeleteLogSegmentDataResponse\x12\x64\n\rDeleteRemains\x12(.aquifer.storage.v1.DeleteRemainsRequest\x1a).aquifer.storage.v1.DeleteRemainsResponse\x12j\n\x0f\x44\x65scribeSegment\x12*.aquifer.storage.v1.DescribeSegmentRequest\x1a+.aquifer.storage.v1.DescribeSegmentResponse\x12\x66\n\rVerifySegment\x12(.aquifer.storage.v1.VerifySegmentRequest\x1a).aquifer.storage.v1.VerifySegmentResponse0\x01\x12u\n\x12ListStoredSegments\x12-.aquifer.storage.v1.ListStoredSegmentsRequest\x1a..aquifer.storage.v1.ListStoredSegmentsResponse0\x01\x12\x64\n\rRewrapSegment\x12(.aquifer.storage.v1.RewrapSegmentRequest\x1a).aquifer.storage.v1.RewrapSegmentResponse\x12`\n\x0bWarmSegment\x12&.aquifer.storage.v1.WarmSegmentRequest\x1a\'.aquifer.storage.v1.WarmSegmentResponse0\x01\x12]\n\nCheckStore\x12%.aquifer.storage.v1.CheckStoreRequest\x1a&.aquifer.storage.v1.CheckStoreResponse0\x01\x12j\n\x0fGetCapabilities\x12*.aquifer.storage.v1.GetCapabilitiesRequest\x1a+.aquifer.storage.v1.GetCapabilitiesResponse\x12r\n\x11ListKeyReferences\x12,.aquifer.storage.v1.ListKeyReferencesRequest\x1a-.aquifer.storage.v1.ListKeyReferencesResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/aquifer/storage/v1/remote_storage_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"M\n\x08PartSpec\x12-\n\x04part\x18\x01 \x01(\x0e\x32\x1f.aquifer.storage.v1.SegmentPart\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\"v\n\x08\x43opySpec\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12+\n\x05parts\x18\x02 \x03(\x0b\x32\x1c.aquifer.storage.v1.PartSpec\"j\n\tCopyChunk\x12-\n\x04part\x18\x01 \x01(\x0e\x32\x1f.aquifer.storage.v1.SegmentPart\x12\x10\n\x08position\x18\x02 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x04 \x01(\x07\"\x0c\n\nCopyFinish\"\xb6\x01\n\x19\x43opyLogSegmentDataRequest\x12,\n\x04spec\x18\x01 \x01(\x0b\x32\x1c.aquifer.storage.v1.CopySpecH\x00\x12.\n\x05\x63hunk\x18\x02 \x01(\x0b\x32\x1d.aquifer.storage.v1.CopyChunkH\x00\x12\x30\n\x06\x66inish\x18\x03 \x01(\x0b\x32\x1e.aquifer.storage.v1.CopyFinishH\x00\x42\t\n\x07message\"\xac\x01\n\x1a\x43opyLogSegmentDataResponse\x12\x1c\n\x0f\x63ustom_metadata\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x12\x14\n\x0cstored_bytes\x18\x02 \x01(\x03\x12\x12\n\nlog_sha256\x18\x03 \x01(\t\x12\x1d\n\x10remote_log_index\x18\x04 \x01(\x0cH\x01\x88\x01\x01\x42\x12\n\x10_custom_metadataB\x13\n\x11_remote_log_index\"\xb1\x01\n\x16\x46\x65tchLogSegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x16\n\x0estart_position\x18\x02 \x01(\x03\x12\x19\n\x0c\x65nd_position\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x14\n\x0cmay_continue\x18\x04 \x01(\x08\x42\x0f\n\r_end_position\"I\n\x17\x46\x65tchLogSegmentResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\"\xed\x01\n\x13\x46\x65tchRecordsRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x14\n\x0c\x66\x65tch_offset\x18\x02 \x01(\x03\x12\x11\n\tmax_bytes\x18\x03 \x01(\x03\x12\x15\n\rmin_one_batch\x18\x04 \x01(\x08\x12\x46\n\x0cnext_segment\x18\x05 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadataH\x00\x88\x01\x01\x42\x0f\n\r_next_segment\"F\n\x14\x46\x65tchRecordsResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\"\x99\x01\n\x11\x46\x65tchIndexRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x30\n\nindex_type\x18\x02 \x01(\x0e\x32\x1c.aquifer.common.v1.IndexType\x12\x13\n\x0b\x66or_seeking\x18\x03 \x01(\x08\"D\n\x12\x46\x65tchIndexResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\"\\\n\x1b\x44\x65leteLogSegmentDataRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"\x1e\n\x1c\x44\x65leteLogSegmentDataResponse\"W\n\x14\x44\x65leteRemainsRequest\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"\x17\n\x15\x44\x65leteRemainsResponse\"W\n\x16\x44\x65scribeSegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"L\n\x17\x44\x65scribeSegmentResponse\x12\x31\n\x07segment\x18\x01 \x01(\x0b\x32 .aquifer.common.v1.StoredSegment\"U\n\x14VerifySegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"p\n\rVerifyFinding\x12\x0c\n\x04part\x18\x01 \x01(\t\x12\x12\n\x05\x63hunk\x18\x02 \x01(\x05H\x00\x88\x01\x01\x12\x15\n\x08position\x18\x03 \x01(\x03H\x01\x88\x01\x01\x12\x0f\n\x07message\x18\x04 \x01(\tB\x08\n\x06_chunkB\x0b\n\t_position\"\x87\x01\n\x15VerifySegmentResponse\x12\x16\n\x0everified_bytes\x18\x01 \x01(\x03\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x03\x12\x33\n\x08\x66indings\x18\x03 \x03(\x0b\x32!.aquifer.storage.v1.VerifyFinding\x12\x0c\n\x04\x64one\x18\x04 \x01(\x08\"<\n\x19ListStoredSegmentsRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\t\x12\x0f\n\x07in_bulk\x18\x02 \x01(\x08\"\xb4\x01\n\x1aListStoredSegmentsResponse\x12\x31\n\x07segment\x18\x01 \x01(\x0b\x32 .aquifer.common.v1.StoredSegment\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x10\n\x08\x65xternal\x18\x03 \x01(\x08\x12=\n\x05\x62\x61tch\x18\x04 \x03(\x0b\x32..aquifer.storage.v1.ListStoredSegmentsResponse\"U\n\x14RewrapSegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"\x7f\n\x15RewrapSegmentResponse\x12\x1c\n\x0fprevious_key_id\x18\x01 \x01(\tH\x00\x88\x01\x01\x12\x13\n\x06key_id\x18\x02 \x01(\tH\x01\x88\x01\x01\x12\x14\n\x0cis_rewrapped\x18\x03 \x01(\x08\x42\x12\n\x10_previous_key_idB\t\n\x07_key_id\"\x97\x01\n\x12WarmSegmentRequest\x12=\n\x08metadata\x18\x01 \x01(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\x12\x16\n\x0estart_position\x18\x02 \x01(\x03\x12\x19\n\x0c\x65nd_position\x18\x03 \x01(\x03H\x00\x88\x01\x01\x42\x0f\n\r_end_position\"N\n\x13WarmSegmentResponse\x12\x14\n\x0cwarmed_bytes\x18\x01 \x01(\x03\x12\x13\n\x0btotal_bytes\x18\x02 \x01(\x03\x12\x0c\n\x04\x64one\x18\x03 \x01(\x08\"\"\n\x11\x43heckStoreRequest\x12\r\n\x05names\x18\x01 \x03(\t\"\x9a\x01\n\x12\x43heckStoreResponse\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x31\n\x07outcome\x18\x02 \x01(\x0e\x32 .aquifer.storage.v1.CheckOutcome\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x13\n\x0b\x64uration_ms\x18\x04 \x01(\x03\x12\x0e\n\x06number\x18\x05 \x01(\x05\x12\r\n\x05total\x18\x06 \x01(\x05\"\x18\n\x16GetCapabilitiesRequest\"\xd3\x02\n\x17GetCapabilitiesResponse\x12\x1e\n\x16max_message_data_bytes\x18\x01 \x01(\x05\x12\x19\n\x11max_segment_bytes\x18\x02 \x01(\x03\x12\x0f\n\x07\x62\x61\x63kend\x18\x03 \x01(\t\x12\x13\n\x0b\x63ompression\x18\x04 \x01(\t\x12\x12\n\nencryption\x18\x05 \x01(\t\x12\x18\n\x10\x63hunk_size_bytes\x18\x06 \x01(\x05\x12\x0f\n\x07version\x18\x07 \x01(\t\x12\x10\n\x08location\x18\x08 \x01(\t\x12\x16\n\x0everifies_store\x18\t \x01(\x08\x12\x16\n\x0estore_mismatch\x18\n \x01(\t\x12\x15\n\ractive_key_id\x18\x0b \x01(\t\x12\x11\n\tread_only\x18\x0c \x01(\x08\x12\x19\n\x11knows_mirror_keys\x18\r \x01(\x08\x12\x11\n\thas_trash\x18\x0e \x01(\x08\"\x1a\n\x18ListKeyReferencesRequest\"M\n\x19ListKeyReferencesResponse\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x12\n\nobject_key\x18\x03 \x01(\t*\xe9\x01\n\x0bSegmentPart\x12\x1c\n\x18SEGMENT_PART_UNSPECIFIED\x10\x00\x12\x1d\n\x19SEGMENT_PART_OFFSET_INDEX\x10\x01\x12\x1b\n\x17SEGMENT_PART_TIME_INDEX\x10\x02\x12\"\n\x1eSEGMENT_PART_TRANSACTION_INDEX\x10\x03\x12\"\n\x1eSEGMENT_PART_PRODUCER_SNAPSHOT\x10\x04\x12\x1e\n\x1aSEGMENT_PART_LEADER_EPOCHS\x10\x05\x12\x18\n\x14SEGMENT_PART_SEGMENT\x10\x06*y\n\x0c\x43heckOutcome\x12\x1d\n\x19\x43HECK_OUTCOME_UNSPECIFIED\x10\x00\x12\x14\n\x10\x43HECK_OUTCOME_OK\x10\x01\x12\x1a\n\x16\x43HECK_OUTCOME_DEGRADED\x10\x02\x12\x18\n\x14\x43HECK_OUTCOME_FAILED\x10\x03\x32\xf2\x0b\n\x14RemoteStorageService\x12u\n\x12\x43opyLogSegmentData\x12-.aquifer.storage.v1.CopyLogSegmentDataRequest\x1a..aquifer.storage.v1.CopyLogSegmentDataResponse(\x01\x12l\n\x0f\x46\x65tchLogSegment\x12*.aquifer.storage.v1.FetchLogSegmentRequest\x1a+.aquifer.storage.v1.FetchLogSegmentResponse0\x01\x12\x63\n\x0c\x46\x65tchRecords\x12\'.aquifer.storage.v1.FetchRecordsRequest\x1a(.aquifer.storage.v1.FetchRecordsResponse0\x01\x12]\n\nFetchIndex\x12%.aquifer.storage.v1.FetchIndexRequest\x1a&.aquifer.storage.v1.FetchIndexResponse0\x01\x12y\n\x14\x44\x65leteLogSegmentData\x12/.aquifer.storage.v1.DeleteLogSegmentDataRequest\x1a\x30.aquifer.storage.v1.DeleteLogSegmentDataResponse\x12\x64\n\rDeleteRemains\x12(.aquifer.storage.v1.DeleteRemainsRequest\x1a).aquifer.storage.v1.DeleteRemainsResponse\x12j\n\x0f\x44\x65scribeSegment\x12*.aquifer.storage.v1.DescribeSegmentRequest\x1a+.aquifer.storage.v1.DescribeSegmentResponse\x12\x66\n\rVerifySegment\x12(.aquifer.storage.v1.VerifySegmentRequest\x1a).aquifer.storage.v1.VerifySegmentResponse0\x01\x12u\n\x12ListStoredSegments\x12-.aquifer.storage.v1.ListStoredSegmentsRequest\x1a..aquifer.storage.v1.ListStoredSegmentsResponse0\x01\x12\x64\n\rRewrapSegment\x12(.aquifer.storage.v1.RewrapSegmentRequest\x1a).aquifer.storage.v1.RewrapSegmentResponse\x12`\n\x0bWarmSegment\x12&.aquifer.storage.v1.WarmSegmentRequest\x1a\'.aquifer.storage.v1.WarmSegmentResponse0\x01\x12]\n\nCheckStore\x12%.aquifer.storage.v1.CheckStoreRequest\x1a&.aquifer.storage.v1.CheckStoreResponse0\x01\x12j\n\x0fGetCapabilities\x12*.aquifer.storage.v1.GetCapabilitiesRequest\x1a+.aquifer.storage.v1.GetCapabilitiesResponse\x12r\n\x11ListKeyReferences\x12,.aquifer.storage.v1.ListKeyReferencesRequest\x1a-.aquifer.storage.v1.ListKeyReferencesResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aquifer.storage.v1.remote_storage_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_SEGMENTPART']._serialized_start=3702
-  _globals['_SEGMENTPART']._serialized_end=3935
-  _globals['_CHECKOUTCOME']._serialized_start=3937
-  _globals['_CHECKOUTCOME']._serialized_end=4058
+  _globals['_SEGMENTPART']._serialized_start=3723
+  _globals['_SEGMENTPART']._serialized_end=3956
+  _globals['_CHECKOUTCOME']._serialized_start=3958
+  _globals['_CHECKOUTCOME']._serialized_end=4079
   _globals['_PARTSPEC']._serialized_start=139
   _globals['_PARTSPEC']._serialized_end=216
   _globals['_COPYSPEC']._serialized_start=218
@@ -58,51 +58,51 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_FETCHRECORDSRESPONSE']._serialized_start=1315
   _globals['_FETCHRECORDSRESPONSE']._serialized_end=1385
   _globals['_FETCHINDEXREQUEST']._serialized_start=1388
-  _globals['_FETCHINDEXREQUEST']._serialized_end=1520
-  _globals['_FETCHINDEXRESPONSE']._serialized_start=1522
-  _globals['_FETCHINDEXRESPONSE']._serialized_end=1590
-  _globals['_DELETELOGSEGMENTDATAREQUEST']._serialized_start=1592
-  _globals['_DELETELOGSEGMENTDATAREQUEST']._serialized_end=1684
-  _globals['_DELETELOGSEGMENTDATARESPONSE']._serialized_start=1686
-  _globals['_DELETELOGSEGMENTDATARESPONSE']._serialized_end=1716
-  _globals['_DELETEREMAINSREQUEST']._serialized_start=1718
-  _globals['_DELETEREMAINSREQUEST']._serialized_end=1805
-  _globals['_DELETEREMAINSRESPONSE']._serialized_start=1807
-  _globals['_DELETEREMAINSRESPONSE']._serialized_end=1830
-  _globals['_DESCRIBESEGMENTREQUEST']._serialized_start=1832
-  _globals['_DESCRIBESEGMENTREQUEST']._serialized_end=1919
-  _globals['_DESCRIBESEGMENTRESPONSE']._serialized_start=1921
-  _globals['_DESCRIBESEGMENTRESPONSE']._serialized_end=1997
-  _globals['_VERIFYSEGMENTREQUEST']._serialized_start=1999
-  _globals['_VERIFYSEGMENTREQUEST']._serialized_end=2084
-  _globals['_VERIFYFINDING']._serialized_start=2086
-  _globals['_VERIFYFINDING']._serialized_end=2198
-  _globals['_VERIFYSEGMENTRESPONSE']._serialized_start=2201
-  _globals['_VERIFYSEGMENTRESPONSE']._serialized_end=2336
-  _globals['_LISTSTOREDSEGMENTSREQUEST']._serialized_start=2338
-  _globals['_LISTSTOREDSEGMENTSREQUEST']._serialized_end=2398
-  _globals['_LISTSTOREDSEGMENTSRESPONSE']._serialized_start=2401
-  _globals['_LISTSTOREDSEGMENTSRESPONSE']._serialized_end=2581
-  _globals['_REWRAPSEGMENTREQUEST']._serialized_start=2583
-  _globals['_REWRAPSEGMENTREQUEST']._serialized_end=2668
-  _globals['_REWRAPSEGMENTRESPONSE']._serialized_start=2670
-  _globals['_REWRAPSEGMENTRESPONSE']._serialized_end=2797
-  _globals['_WARMSEGMENTREQUEST']._serialized_start=2800
-  _globals['_WARMSEGMENTREQUEST']._serialized_end=2951
-  _globals['_WARMSEGMENTRESPONSE']._serialized_start=2953
-  _globals['_WARMSEGMENTRESPONSE']._serialized_end=3031
-  _globals['_CHECKSTOREREQUEST']._serialized_start=3033
-  _globals['_CHECKSTOREREQUEST']._serialized_end=3067
-  _globals['_CHECKSTORERESPONSE']._serialized_start=3070
-  _globals['_CHECKSTORERESPONSE']._serialized_end=3224
-  _globals['_GETCAPABILITIESREQUEST']._serialized_start=3226
-  _globals['_GETCAPABILITIESREQUEST']._serialized_end=3250
-  _globals['_GETCAPABILITIESRESPONSE']._serialized_start=3253
-  _globals['_GETCAPABILITIESRESPONSE']._serialized_end=3592
-  _globals['_LISTKEYREFERENCESREQUEST']._serialized_start=3594
-  _globals['_LISTKEYREFERENCESREQUEST']._serialized_end=3620
-  _globals['_LISTKEYREFERENCESRESPONSE']._serialized_start=3622
-  _globals['_LISTKEYREFERENCESRESPONSE']._serialized_end=3699
-  _globals['_REMOTESTORAGESERVICE']._serialized_start=4061
-  _globals['_REMOTESTORAGESERVICE']._serialized_end=5583
+  _globals['_FETCHINDEXREQUEST']._serialized_end=1541
+  _globals['_FETCHINDEXRESPONSE']._serialized_start=1543
+  _globals['_FETCHINDEXRESPONSE']._serialized_end=1611
+  _globals['_DELETELOGSEGMENTDATAREQUEST']._serialized_start=1613
+  _globals['_DELETELOGSEGMENTDATAREQUEST']._serialized_end=1705
+  _globals['_DELETELOGSEGMENTDATARESPONSE']._serialized_start=1707
+  _globals['_DELETELOGSEGMENTDATARESPONSE']._serialized_end=1737
+  _globals['_DELETEREMAINSREQUEST']._serialized_start=1739
+  _globals['_DELETEREMAINSREQUEST']._serialized_end=1826
+  _globals['_DELETEREMAINSRESPONSE']._serialized_start=1828
+  _globals['_DELETEREMAINSRESPONSE']._serialized_end=1851
+  _globals['_DESCRIBESEGMENTREQUEST']._serialized_start=1853
+  _globals['_DESCRIBESEGMENTREQUEST']._serialized_end=1940
+  _globals['_DESCRIBESEGMENTRESPONSE']._serialized_start=1942
+  _globals['_DESCRIBESEGMENTRESPONSE']._serialized_end=2018
+  _globals['_VERIFYSEGMENTREQUEST']._serialized_start=2020
+  _globals['_VERIFYSEGMENTREQUEST']._serialized_end=2105
+  _globals['_VERIFYFINDING']._serialized_start=2107
+  _globals['_VERIFYFINDING']._serialized_end=2219
+  _globals['_VERIFYSEGMENTRESPONSE']._serialized_start=2222
+  _globals['_VERIFYSEGMENTRESPONSE']._serialized_end=2357
+  _globals['_LISTSTOREDSEGMENTSREQUEST']._serialized_start=2359
+  _globals['_LISTSTOREDSEGMENTSREQUEST']._serialized_end=2419
+  _globals['_LISTSTOREDSEGMENTSRESPONSE']._serialized_start=2422
+  _globals['_LISTSTOREDSEGMENTSRESPONSE']._serialized_end=2602
+  _globals['_REWRAPSEGMENTREQUEST']._serialized_start=2604
+  _globals['_REWRAPSEGMENTREQUEST']._serialized_end=2689
+  _globals['_REWRAPSEGMENTRESPONSE']._serialized_start=2691
+  _globals['_REWRAPSEGMENTRESPONSE']._serialized_end=2818
+  _globals['_WARMSEGMENTREQUEST']._serialized_start=2821
+  _globals['_WARMSEGMENTREQUEST']._serialized_end=2972
+  _globals['_WARMSEGMENTRESPONSE']._serialized_start=2974
+  _globals['_WARMSEGMENTRESPONSE']._serialized_end=3052
+  _globals['_CHECKSTOREREQUEST']._serialized_start=3054
+  _globals['_CHECKSTOREREQUEST']._serialized_end=3088
+  _globals['_CHECKSTORERESPONSE']._serialized_start=3091
+  _globals['_CHECKSTORERESPONSE']._serialized_end=3245
+  _globals['_GETCAPABILITIESREQUEST']._serialized_start=3247
+  _globals['_GETCAPABILITIESREQUEST']._serialized_end=3271
+  _globals['_GETCAPABILITIESRESPONSE']._serialized_start=3274
+  _globals['_GETCAPABILITIESRESPONSE']._serialized_end=3613
+  _globals['_LISTKEYREFERENCESREQUEST']._serialized_start=3615
+  _globals['_LISTKEYREFERENCESREQUEST']._serialized_end=3641
+  _globals['_LISTKEYREFERENCESRESPONSE']._serialized_start=3643
+  _globals['_LISTKEYREFERENCESRESPONSE']._serialized_end=3720
+  _globals['_REMOTESTORAGESERVICE']._serialized_start=4082
+  _globals['_REMOTESTORAGESERVICE']._serialized_end=5604
 # @@protoc_insertion_point(module_scope)

@@ -292,8 +292,8 @@ class FetchLogSegmentRequest(_message.Message):
     end_position: _builtins.int
     """Last position, inclusive; absent: to the end. Clamped to the segment size."""
     may_continue: _builtins.bool
-    """The caller may go on after `end_position` with another request, so the service reads ahead from the store as for a range
-    without an end. The response is the same.
+    """The caller may go on after `end_position` with another request, so the service reads ahead from a distant store as for a
+    range without an end. The response is the same.
     """
     @_builtins.property
     def metadata(self) -> _segment_pb2.RemoteLogSegmentMetadata:
@@ -429,8 +429,11 @@ class FetchIndexRequest(_message.Message):
 
     METADATA_FIELD_NUMBER: _builtins.int
     INDEX_TYPE_FIELD_NUMBER: _builtins.int
+    FOR_SEEKING_FIELD_NUMBER: _builtins.int
     index_type: _segment_pb2.IndexType.ValueType
     """Which index."""
+    for_seeking: _builtins.bool
+    """An entry of the offset index may name the first offset of its batch instead of the last, which saves a lookup one chunk."""
     @_builtins.property
     def metadata(self) -> _segment_pb2.RemoteLogSegmentMetadata:
         """Metadata of the segment."""
@@ -440,10 +443,11 @@ class FetchIndexRequest(_message.Message):
         *,
         metadata: _segment_pb2.RemoteLogSegmentMetadata | None = ...,
         index_type: _segment_pb2.IndexType.ValueType = ...,
+        for_seeking: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["metadata", b"metadata"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["index_type", b"index_type", "metadata", b"metadata"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["for_seeking", b"for_seeking", "index_type", b"index_type", "metadata", b"metadata"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

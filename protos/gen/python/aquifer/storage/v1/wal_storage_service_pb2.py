@@ -26,7 +26,7 @@ from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_par
 from aquifer.common.v1 import wal_pb2 as aquifer_dot_common_dot_v1_dot_wal__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n,aquifer/storage/v1/wal_storage_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1b\x61quifer/common/v1/wal.proto\"a\n\nWalSection\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\"c\n\rWalFileHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x30\n\x08sections\x18\x03 \x03(\x0b\x32\x1e.aquifer.storage.v1.WalSection\"v\n\x11PutWalFileRequest\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\x12\x31\n\x06header\x18\x04 \x01(\x0b\x32!.aquifer.storage.v1.WalFileHeader\"\x14\n\x12PutWalFileResponse\"\\\n\x12ReadWalFileRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08position\x18\x03 \x01(\x03\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\"E\n\x13ReadWalFileResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\")\n\x13ScanWalFilesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\"@\n\x14ScanWalFilesResponse\x12(\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x1a.aquifer.common.v1.WalFile\"J\n\x16\x44\x65scribeWalFileRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06verify\x18\x03 \x01(\x08\"\x88\x01\n\x17\x44\x65scribeWalFileResponse\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x34\n\x07\x63orrupt\x18\x02 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"Q\n\x15\x44\x65leteWalFilesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\x12\x15\n\rallow_partial\x18\x03 \x01(\x08\"\x95\x01\n\x16\x44\x65leteWalFilesResponse\x12J\n\x08\x66\x61ilures\x18\x01 \x03(\x0b\x32\x38.aquifer.storage.v1.DeleteWalFilesResponse.FailuresEntry\x1a/\n\rFailuresEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\'\n\x15RewrapWalFilesRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"C\n\x16RewrapWalFilesResponse\x12\x11\n\trewrapped\x18\x01 \x01(\x03\x12\x16\n\x0emirror_objects\x18\x02 \x01(\x03\x32\xf7\x04\n\x11WalStorageService\x12]\n\nPutWalFile\x12%.aquifer.storage.v1.PutWalFileRequest\x1a&.aquifer.storage.v1.PutWalFileResponse(\x01\x12`\n\x0bReadWalFile\x12&.aquifer.storage.v1.ReadWalFileRequest\x1a\'.aquifer.storage.v1.ReadWalFileResponse0\x01\x12\x63\n\x0cScanWalFiles\x12\'.aquifer.storage.v1.ScanWalFilesRequest\x1a(.aquifer.storage.v1.ScanWalFilesResponse0\x01\x12j\n\x0f\x44\x65scribeWalFile\x12*.aquifer.storage.v1.DescribeWalFileRequest\x1a+.aquifer.storage.v1.DescribeWalFileResponse\x12g\n\x0e\x44\x65leteWalFiles\x12).aquifer.storage.v1.DeleteWalFilesRequest\x1a*.aquifer.storage.v1.DeleteWalFilesResponse\x12g\n\x0eRewrapWalFiles\x12).aquifer.storage.v1.RewrapWalFilesRequest\x1a*.aquifer.storage.v1.RewrapWalFilesResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n,aquifer/storage/v1/wal_storage_service.proto\x12\x12\x61quifer.storage.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1b\x61quifer/common/v1/wal.proto\"a\n\nWalSection\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\"c\n\rWalFileHeader\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x30\n\x08sections\x18\x03 \x03(\x0b\x32\x1e.aquifer.storage.v1.WalSection\"\x87\x01\n\x11PutWalFileRequest\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\x12\x31\n\x06header\x18\x04 \x01(\x0b\x32!.aquifer.storage.v1.WalFileHeader\x12\x0f\n\x07\x63ontent\x18\x05 \x01(\x0c\"\x14\n\x12PutWalFileResponse\"\\\n\x12ReadWalFileRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08position\x18\x03 \x01(\x03\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\"E\n\x13ReadWalFileResponse\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x03 \x01(\x07\";\n\x13ScanWalFilesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x10\n\x08in_pages\x18\x02 \x01(\x08\"k\n\x14ScanWalFilesResponse\x12(\n\x04\x66ile\x18\x01 \x01(\x0b\x32\x1a.aquifer.common.v1.WalFile\x12)\n\x05\x66iles\x18\x02 \x03(\x0b\x32\x1a.aquifer.common.v1.WalFile\"J\n\x16\x44\x65scribeWalFileRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06verify\x18\x03 \x01(\x08\"\x88\x01\n\x17\x44\x65scribeWalFileResponse\x12\x37\n\npartitions\x18\x01 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x34\n\x07\x63orrupt\x18\x02 \x03(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"Q\n\x15\x44\x65leteWalFilesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\x12\x15\n\rallow_partial\x18\x03 \x01(\x08\"\x95\x01\n\x16\x44\x65leteWalFilesResponse\x12J\n\x08\x66\x61ilures\x18\x01 \x03(\x0b\x32\x38.aquifer.storage.v1.DeleteWalFilesResponse.FailuresEntry\x1a/\n\rFailuresEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\'\n\x15RewrapWalFilesRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"C\n\x16RewrapWalFilesResponse\x12\x11\n\trewrapped\x18\x01 \x01(\x03\x12\x16\n\x0emirror_objects\x18\x02 \x01(\x03\x32\xf7\x04\n\x11WalStorageService\x12]\n\nPutWalFile\x12%.aquifer.storage.v1.PutWalFileRequest\x1a&.aquifer.storage.v1.PutWalFileResponse(\x01\x12`\n\x0bReadWalFile\x12&.aquifer.storage.v1.ReadWalFileRequest\x1a\'.aquifer.storage.v1.ReadWalFileResponse0\x01\x12\x63\n\x0cScanWalFiles\x12\'.aquifer.storage.v1.ScanWalFilesRequest\x1a(.aquifer.storage.v1.ScanWalFilesResponse0\x01\x12j\n\x0f\x44\x65scribeWalFile\x12*.aquifer.storage.v1.DescribeWalFileRequest\x1a+.aquifer.storage.v1.DescribeWalFileResponse\x12g\n\x0e\x44\x65leteWalFiles\x12).aquifer.storage.v1.DeleteWalFilesRequest\x1a*.aquifer.storage.v1.DeleteWalFilesResponse\x12g\n\x0eRewrapWalFiles\x12).aquifer.storage.v1.RewrapWalFilesRequest\x1a*.aquifer.storage.v1.RewrapWalFilesResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,32 +39,32 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_WALSECTION']._serialized_end=229
   _globals['_WALFILEHEADER']._serialized_start=231
   _globals['_WALFILEHEADER']._serialized_end=330
-  _globals['_PUTWALFILEREQUEST']._serialized_start=332
-  _globals['_PUTWALFILEREQUEST']._serialized_end=450
-  _globals['_PUTWALFILERESPONSE']._serialized_start=452
-  _globals['_PUTWALFILERESPONSE']._serialized_end=472
-  _globals['_READWALFILEREQUEST']._serialized_start=474
-  _globals['_READWALFILEREQUEST']._serialized_end=566
-  _globals['_READWALFILERESPONSE']._serialized_start=568
-  _globals['_READWALFILERESPONSE']._serialized_end=637
-  _globals['_SCANWALFILESREQUEST']._serialized_start=639
-  _globals['_SCANWALFILESREQUEST']._serialized_end=680
-  _globals['_SCANWALFILESRESPONSE']._serialized_start=682
-  _globals['_SCANWALFILESRESPONSE']._serialized_end=746
-  _globals['_DESCRIBEWALFILEREQUEST']._serialized_start=748
-  _globals['_DESCRIBEWALFILEREQUEST']._serialized_end=822
-  _globals['_DESCRIBEWALFILERESPONSE']._serialized_start=825
-  _globals['_DESCRIBEWALFILERESPONSE']._serialized_end=961
-  _globals['_DELETEWALFILESREQUEST']._serialized_start=963
-  _globals['_DELETEWALFILESREQUEST']._serialized_end=1044
-  _globals['_DELETEWALFILESRESPONSE']._serialized_start=1047
-  _globals['_DELETEWALFILESRESPONSE']._serialized_end=1196
-  _globals['_DELETEWALFILESRESPONSE_FAILURESENTRY']._serialized_start=1149
-  _globals['_DELETEWALFILESRESPONSE_FAILURESENTRY']._serialized_end=1196
-  _globals['_REWRAPWALFILESREQUEST']._serialized_start=1198
-  _globals['_REWRAPWALFILESREQUEST']._serialized_end=1237
-  _globals['_REWRAPWALFILESRESPONSE']._serialized_start=1239
-  _globals['_REWRAPWALFILESRESPONSE']._serialized_end=1306
-  _globals['_WALSTORAGESERVICE']._serialized_start=1309
-  _globals['_WALSTORAGESERVICE']._serialized_end=1940
+  _globals['_PUTWALFILEREQUEST']._serialized_start=333
+  _globals['_PUTWALFILEREQUEST']._serialized_end=468
+  _globals['_PUTWALFILERESPONSE']._serialized_start=470
+  _globals['_PUTWALFILERESPONSE']._serialized_end=490
+  _globals['_READWALFILEREQUEST']._serialized_start=492
+  _globals['_READWALFILEREQUEST']._serialized_end=584
+  _globals['_READWALFILERESPONSE']._serialized_start=586
+  _globals['_READWALFILERESPONSE']._serialized_end=655
+  _globals['_SCANWALFILESREQUEST']._serialized_start=657
+  _globals['_SCANWALFILESREQUEST']._serialized_end=716
+  _globals['_SCANWALFILESRESPONSE']._serialized_start=718
+  _globals['_SCANWALFILESRESPONSE']._serialized_end=825
+  _globals['_DESCRIBEWALFILEREQUEST']._serialized_start=827
+  _globals['_DESCRIBEWALFILEREQUEST']._serialized_end=901
+  _globals['_DESCRIBEWALFILERESPONSE']._serialized_start=904
+  _globals['_DESCRIBEWALFILERESPONSE']._serialized_end=1040
+  _globals['_DELETEWALFILESREQUEST']._serialized_start=1042
+  _globals['_DELETEWALFILESREQUEST']._serialized_end=1123
+  _globals['_DELETEWALFILESRESPONSE']._serialized_start=1126
+  _globals['_DELETEWALFILESRESPONSE']._serialized_end=1275
+  _globals['_DELETEWALFILESRESPONSE_FAILURESENTRY']._serialized_start=1228
+  _globals['_DELETEWALFILESRESPONSE_FAILURESENTRY']._serialized_end=1275
+  _globals['_REWRAPWALFILESREQUEST']._serialized_start=1277
+  _globals['_REWRAPWALFILESREQUEST']._serialized_end=1316
+  _globals['_REWRAPWALFILESRESPONSE']._serialized_start=1318
+  _globals['_REWRAPWALFILESRESPONSE']._serialized_end=1385
+  _globals['_WALSTORAGESERVICE']._serialized_start=1388
+  _globals['_WALSTORAGESERVICE']._serialized_end=2019
 # @@protoc_insertion_point(module_scope)

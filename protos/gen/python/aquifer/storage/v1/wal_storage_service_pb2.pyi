@@ -82,7 +82,7 @@ Global___WalFileHeader: _TypeAlias = WalFileHeader  # noqa: Y015
 
 @_typing.final
 class PutWalFileRequest(_message.Message):
-    """The first message has only `header`; the others have the data, in order."""
+    """The first message has `header`; the others have the data, in order. A small file can be sent as one message, with `content`."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -90,12 +90,15 @@ class PutWalFileRequest(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     CRC32C_FIELD_NUMBER: _builtins.int
     HEADER_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
     position: _builtins.int
     """Position of `data`."""
     data: _builtins.bytes
     """At most 1 MiB."""
     crc32c: _builtins.int
-    """CRC-32C of `data`."""
+    """CRC-32C of `data` or `content`."""
+    content: _builtins.bytes
+    """All of the file's data, beside `header`. A service before 0.6.0 refuses such a file as too short."""
     @_builtins.property
     def header(self) -> Global___WalFileHeader:
         """The file."""
@@ -107,10 +110,11 @@ class PutWalFileRequest(_message.Message):
         data: _builtins.bytes = ...,
         crc32c: _builtins.int = ...,
         header: Global___WalFileHeader | None = ...,
+        content: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["crc32c", b"crc32c", "data", b"data", "header", b"header", "position", b"position"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "crc32c", b"crc32c", "data", b"data", "header", b"header", "position", b"position"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -204,16 +208,20 @@ class ScanWalFilesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    IN_PAGES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
+    in_pages: _builtins.bool
+    """Asks for `files` instead of `file`. A service before 0.6.0 ignores it."""
     def __init__(
         self,
         *,
         cluster_id: _builtins.str = ...,
+        in_pages: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "in_pages", b"in_pages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -221,23 +229,29 @@ Global___ScanWalFilesRequest: _TypeAlias = ScanWalFilesRequest  # noqa: Y015
 
 @_typing.final
 class ScanWalFilesResponse(_message.Message):
-    """One listed file."""
+    """One listed file, or several."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     FILE_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def file(self) -> _wal_pb2.WalFile:
         """The file, without partitions."""
+
+    @_builtins.property
+    def files(self) -> _containers.RepeatedCompositeFieldContainer[_wal_pb2.WalFile]:
+        """Up to 250 files, without partitions."""
 
     def __init__(
         self,
         *,
         file: _wal_pb2.WalFile | None = ...,
+        files: _abc.Iterable[_wal_pb2.WalFile] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["file", b"file"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["file", b"file"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["file", b"file", "files", b"files"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
