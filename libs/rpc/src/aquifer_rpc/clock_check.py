@@ -1,7 +1,9 @@
 """Compares a broker's or manager's clock with those of PostgreSQL and the metadata service."""
 
 import asyncio
+import time
 from contextlib import AsyncExitStack
+from math import inf
 from typing import Final, Self
 
 import structlog
@@ -19,6 +21,8 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 logger = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 2.0
+_AGREED_INTERVAL_S: Final = 10.0
+"""A jump of the own clock shows without a comparison."""
 _DEADLINE_S: Final = 3.0
 
 
@@ -32,6 +36,7 @@ class ClockCheck:
         self._process = process
         self._compared = asyncio.Event()
         self._is_skewed = False
+        self._due_s = -inf
         # The previous process of this name may have left a report.
         self._may_be_listed = True
         self._running = AsyncExitStack()
@@ -51,8 +56,12 @@ class ClockCheck:
         return self.clock
 
     async def _check(self) -> None:
+        now_s = time.monotonic()
+        if now_s < self._due_s and not (self._may_be_listed or self.clock.skew_ms()):
+            return
         try:
             await self._compare()
+            self._due_s = now_s + _AGREED_INTERVAL_S
             self._compared.set()
             await self._report(self.clock.skew_ms())
         except AquiferError as error:

@@ -21,7 +21,8 @@ _AUDITED: Final[ContextVar[bool]] = ContextVar("aquifer_audited", default=False)
 REQUEST_ID: Final[ContextVar[str]] = ContextVar("aquifer_request_id", default="")
 _RECOVERING: Final[ContextVar[bool]] = ContextVar("aquifer_recovering", default=False)
 
-_propagator: TextMapPropagator = TraceContextTextMapPropagator()
+_W3C: Final = TraceContextTextMapPropagator()
+_propagator: TextMapPropagator = _W3C
 _LEGAL_ID = re.compile(r"[!-~]{1,128}")
 
 
@@ -43,13 +44,16 @@ def text_metadata(metadata: Iterable[tuple[str, str | bytes]] | None) -> dict[st
 
 def incoming_trace(metadata: Mapping[str, str]) -> Context:
     """The W3C trace context of the caller, empty when there is none."""
+    if _propagator is _W3C and "traceparent" not in metadata:
+        return Context()
     return _propagator.extract(metadata, context=Context())
 
 
 def outgoing_metadata(span: trace.Span) -> list[tuple[str, str]]:
     """Metadata for a call: the trace context of its span and the current (or a new) request id."""
     carrier: dict[str, str] = {REQUEST_ID_KEY: REQUEST_ID.get() or new_request_id()}
-    _propagator.inject(carrier, context=trace.set_span_in_context(span))
+    if _propagator is not _W3C or span is not trace.INVALID_SPAN:
+        _propagator.inject(carrier, context=trace.set_span_in_context(span))
     if _RECOVERING.get():
         carrier[RECOVERY_HEADER] = "true"
     if _AUDITED.get():

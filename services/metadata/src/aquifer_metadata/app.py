@@ -184,7 +184,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server = GrpcServer(
             settings.grpc,
             name="metadata",
-            probes={DATABASE: database.reserved.ping},
+            probes={DATABASE: database.reserved.probe},
             endless_methods=_ENDLESS_METHODS,
             guard=DatabaseGuard(detector, older),
             # The Kafka plugin of release 0.4.0 or earlier reopens all its watches at once.
@@ -341,10 +341,10 @@ def _serve_trash(
 def _serve_conversions(
     server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> SupervisedLoop:
-    loop = ConversionDriver(database, signal).loop
-    servicer = ConversionServicer(SqlConversionStore(database), loop.wake)
+    driver = ConversionDriver(database, signal)
+    servicer = ConversionServicer(SqlConversionStore(database), driver.wake)
     server.add(add_ConversionServiceServicer_to_server, servicer)
-    return loop
+    return driver.loop
 
 
 def _serve_links(
@@ -440,7 +440,7 @@ def _serve_remote_logs(
 
     return [
         SupervisedLoop(
-            "metadata back end", topic.ownership.refresh, interval_s=1.0, backoff_max_s=2.0
+            "metadata back end", topic.ownership.refresh_if_used, interval_s=1.0, backoff_max_s=2.0
         ),
         SupervisedLoop(
             "forgetting of deleted partitions",
@@ -481,12 +481,11 @@ def _lease_loop(settings: MetadataSettings, brokers: BrokerStore) -> SupervisedL
 
     async def check_leases() -> None:
         try:
-            checked_s = await brokers.lease_clock_s()
+            checked_s, remaining_s, has_overdue = await brokers.check_leases()
             if not guard.may_expire(checked_s):
                 return
             # The service may pause from here on, and leases that end meanwhile could not be renewed.
-            gone = await brokers.expire_leases(checked_s)
-            remaining_s = await brokers.shortest_lease_s()
+            gone = await brokers.expire_leases(checked_s) if has_overdue else ()
         except BaseException:
             guard.interrupted()
             raise

@@ -42,7 +42,7 @@ class ClusterSettings(Group):
     lease_check_interval_s: PositiveFloat = 0.5
     """Interval between checks for expired leases."""
     watch_poll_s: PositiveFloat = 0.2
-    """Interval at which watches poll for missed notifications."""
+    """Interval at which watches poll while notifications do not arrive, as behind a pooler. Otherwise they poll at most once a second."""
     watch_heartbeat_s: PositiveFloat = 5.0
     """Maximum interval between messages of a cluster watch."""
     default_partitions: PositiveInt | None = None

@@ -213,14 +213,14 @@ async def test_a_heartbeat_that_has_arrived_counts_though_its_caller_left(store,
     heartbeat.cancel()
 
     async def is_renewed():
-        return await store.shortest_lease_s() > 0
+        return (await store.check_leases()).shortest_s > 0
 
     await eventually(is_renewed)
 
 
 async def test_a_lease_that_ends_during_a_pause_after_the_check_is_kept(store, metadata_dsn):
     await store.register(new_process(1))
-    checked_s = await store.lease_clock_s()
+    checked_s = (await store.check_leases()).checked_s
     await set_lease_ends(metadata_dsn, in_s=0)
     assert not await store.expire_leases(checked_s)
-    assert await store.expire_leases(await store.lease_clock_s()) == [1]
+    assert await store.expire_leases((await store.check_leases()).checked_s) == [1]

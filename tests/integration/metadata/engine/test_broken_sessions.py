@@ -8,10 +8,13 @@ from itertools import count
 from typing import Any
 
 import builders
+import psycopg
 import pytest
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_metadata.adapters.postgres.engine import kept_connections
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from contract.remote_log_metadata.steps import brought_to, found
 from fixtures.polling import eventually
@@ -161,3 +164,23 @@ async def is_committing_alone(connection: AsyncConnection) -> bool:
     driver = pooled.connection.driver_connection
     assert driver is not None
     return bool(driver.autocommit)
+
+
+async def test_a_kept_connection_that_has_broken_is_replaced(metadata_dsn, monkeypatch):
+    monkeypatch.setattr(kept_connections, "_KEPT_S", 3600)
+    statement, checkouts = DriverStatement("SELECT pg_backend_pid()"), []
+    options = DatabaseOptions(dsn=metadata_dsn, pool_size=4, reserved_connections=1)
+    async with Database(options) as database:
+
+        async def backend():
+            [(pid,)] = await database.read(lambda connection: statement.rows(connection, {}))
+            return pid
+
+        await backend()
+        event.listen(database.engine.sync_engine, "checkout", lambda *_: checkouts.append(1))
+        (pid,) = {await backend() for _ in range(5)}
+        assert len(checkouts) <= 1
+        async with await psycopg.AsyncConnection.connect(metadata_dsn) as other:
+            await other.execute("SELECT pg_terminate_backend(%s, 10000)", [pid])
+        pids = await asyncio.gather(*(backend() for _ in range(20)))
+        assert pid not in pids

@@ -25,7 +25,7 @@ def read_position(directory: Path) -> DatabasePosition | None:
 
 def write_position(directory: Path, position: DatabasePosition) -> None:
     """Overwrites the file's one sector in place. It then survives the process, but not yet a power failure. Blocks."""
-    descriptor = os.open(directory / POSITION_FILE, os.O_WRONLY | os.O_CREAT, 0o644)
+    descriptor = os.open(f"{directory}/{POSITION_FILE}", os.O_WRONLY | os.O_CREAT, 0o644)
     try:
         os.write(descriptor, _line(position))
     finally:

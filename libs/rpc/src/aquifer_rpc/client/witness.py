@@ -53,7 +53,7 @@ class DatabaseWitness:
         self._on_refused = on_refused
         self._written: DatabasePosition | None = None
         self._flushed: DatabasePosition | None = None
-        self._writing: asyncio.Task[None] | None = None
+        self._writing: asyncio.Future[None] | None = None
         self._is_stalled = False
         self._failing: set[tuple[Path, str]] = set()
         self._running = AsyncExitStack()
@@ -85,9 +85,7 @@ class DatabaseWitness:
             return
         self.position = max(position, self.position or position)
         while not self._is_stalled and (self._written is None or self._written < position):
-            if self._writing is None or self._writing.done():
-                self._writing = asyncio.create_task(self._write(self.position))
-            writing = self._writing
+            writing = self._writing or self._start_write(self.position)
             await asyncio.wait([writing], timeout=_WRITE_WAIT_S)
             self._is_stalled = not writing.done()
 
@@ -96,9 +94,15 @@ class DatabaseWitness:
         if error.reason is ErrorReason.DATABASE_OUTDATED:
             self._on_refused(error)
 
-    async def _write(self, position: DatabasePosition) -> None:
-        await asyncio.to_thread(self._in_each, "write", lambda path: write_position(path, position))
-        self._written, self._is_stalled = position, False
+    def _start_write(self, position: DatabasePosition) -> asyncio.Future[None]:
+        def ended(_: object) -> None:
+            self._writing, self._written, self._is_stalled = None, position, False
+
+        self._writing = asyncio.get_running_loop().run_in_executor(
+            None, self._in_each, "write", lambda path: write_position(path, position)
+        )
+        self._writing.add_done_callback(ended)
+        return self._writing
 
     async def _flush(self) -> None:
         await self.observe(str(self.position))  # catches up after a stall
@@ -115,7 +119,8 @@ class DatabaseWitness:
         for directory in self._directories:
             try:
                 with suppress(FileNotFoundError):
-                    (directory / self._only_beside).stat()
+                    if self._only_beside != ".":
+                        (directory / self._only_beside).stat()
                     work(directory)
                 self._failing.discard((directory, action))
             except OSError as error:

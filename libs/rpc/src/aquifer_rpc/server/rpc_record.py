@@ -31,9 +31,11 @@ from aquifer_rpc.request_context import (
 )
 from aquifer_rpc.server.replica_limits import replica_pause_s
 from aquifer_rpc.telemetry import semconv
+from aquifer_rpc.telemetry.log_levels import LOG_LEVELS
 
 logger = structlog.get_logger(__name__)
 
+_THRESHOLD: Final = LOG_LEVELS.threshold(__name__)
 _TRACER: Final = trace.get_tracer("aquifer_rpc")
 _METER: Final = metrics.get_meter("aquifer_rpc")
 _DURATION: Final = _METER.create_histogram(**semconv.SERVER_DURATION.arguments)
@@ -108,7 +110,9 @@ class RpcRecord:
                 semconv.PEER_ADDRESS.key: self._peer,
             },
         )
-        self._token = otel_context.attach(trace.set_span_in_context(self._span))
+        self._token = None
+        if self._span is not trace.INVALID_SPAN:
+            self._token = otel_context.attach(trace.set_span_in_context(self._span))
         self._started_s = time.perf_counter()
 
     def __enter__(self) -> Self:
@@ -124,7 +128,8 @@ class RpcRecord:
         )
         self._log(duration_s)
         self._end_span()
-        otel_context.detach(self._token)
+        if self._token is not None:
+            otel_context.detach(self._token)
 
     async def fail(self, error: BaseException, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         """Aborts the RPC with the error's status.
@@ -158,6 +163,8 @@ class RpcRecord:
         is_paced = replica_pause_s(self._error) is not None
         if is_paced or (self.code is StatusCode.OK and self._names.quiet):
             level = logging.DEBUG
+        if level < _THRESHOLD.level:
+            return
         fields: dict[str, Any] = {
             "method": self._method,
             "code": self.code.name,

@@ -1,6 +1,22 @@
 """Decides when broker leases may be expired."""
 
+from typing import NamedTuple
+
 from aquifer_core.ports import Clock
+
+
+class LeaseCheck(NamedTuple):
+    """The brokers' leases at one moment.
+
+    Attributes:
+        checked_s: That moment on the clock of the leases, in seconds since the Unix epoch.
+        shortest_s: The time until the first one ends; None without live brokers.
+        has_overdue: One has ended, or ends so late that the clock must have gone back.
+    """
+
+    checked_s: float
+    shortest_s: float | None
+    has_overdue: bool
 
 
 class LeaseExpiryGuard:

@@ -33,6 +33,7 @@ from aquifer_metadata.domain.cluster import (
     RenewedLease,
     TopicResults,
 )
+from aquifer_metadata.domain.lease_expiry import LeaseCheck
 
 
 class BrokerStore(Protocol):
@@ -78,11 +79,8 @@ class BrokerStore(Protocol):
             InvalidRequestError: It is alive or has replicas.
         """
 
-    async def lease_clock_s(self) -> float:
-        """Time on the lease clock, in seconds since the Unix epoch."""
-
-    async def shortest_lease_s(self) -> float | None:
-        """Seconds until the first lease ends, negative if it is overdue; None without live brokers."""
+    async def check_leases(self) -> LeaseCheck:
+        """Reads the clock of the leases, and whether any is due."""
 
     async def expire_leases(self, checked_s: float) -> Sequence[int]:
         """Expires the leases that had ended at a time of the lease clock, elects new leaders and returns the affected brokers.

@@ -62,6 +62,7 @@ from aquifer_metadata.adapters.postgres.tables import (
 )
 from aquifer_metadata.domain import leadership, stateless
 from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
+from aquifer_metadata.domain.lease_expiry import LeaseCheck
 
 _CONCURRENT_CHANGES = 2
 _CONTROLLER_LOCK = 4_919_405_002
@@ -71,10 +72,11 @@ _IS_STATELESS = broker.c.features.contains([STATELESS_FEATURE])
 _REMEMBERED_INCARNATIONS = 32
 _OTHERS_LEASES = timedelta(minutes=10)
 """Allowance for replicas with a longer lease setting, during a configuration change."""
-_CLOCK = DriverStatement("SELECT extract(epoch FROM clock_timestamp())")
-_SHORTEST = DriverStatement(
-    "SELECT extract(epoch FROM min(lease_expires_at) - now()) FROM broker WHERE alive"
-)
+_CHECK = DriverStatement("""
+SELECT extract(epoch FROM now()), extract(epoch FROM min(lease_expires_at) - now()),
+  min(lease_expires_at) < now() OR max(lease_expires_at) > now() + %(longest)s
+FROM broker WHERE alive
+""")
 
 
 class SqlBrokerStore:
@@ -239,13 +241,14 @@ class SqlBrokerStore:
         await self._database.write(work)
         self._signal.changed(CLUSTER)
 
-    async def lease_clock_s(self) -> float:
-        [(seconds,)] = await self._database.reserved.read(partial(_CLOCK.rows, values={}))
-        return float(seconds)
-
-    async def shortest_lease_s(self) -> float | None:
-        [(seconds,)] = await self._database.reserved.read(partial(_SHORTEST.rows, values={}))
-        return None if seconds is None else float(seconds)
+    async def check_leases(self) -> LeaseCheck:
+        read = partial(_CHECK.rows, values={"longest": self._longest_lease})
+        [(now_s, shortest_s, has_overdue)] = await self._database.reserved.read(read)
+        return LeaseCheck(
+            checked_s=float(now_s),
+            shortest_s=None if shortest_s is None else float(shortest_s),
+            has_overdue=bool(has_overdue),
+        )
 
     async def expire_leases(self, checked_s: float) -> Sequence[int]:
         checked_at = func.least(func.to_timestamp(checked_s), func.now())

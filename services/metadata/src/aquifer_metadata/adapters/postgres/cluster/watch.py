@@ -29,6 +29,9 @@ T = TypeVar("T")
 _MAX_WATCHERS_PER_READ: Final = 10_000
 _KEPT_DELTAS: Final = 64
 _KEPT_S: Final = 15.0
+_NOTIFIED_POLL_S: Final = 1.0
+_EARLY_S: Final = 0.002
+"""A timer may end this early, and must not cause a second poll."""
 _HEAD: Final = DriverStatement(
     f"SELECT version, concat(cluster_id, {SERVER_RUN}), trash_by_default FROM cluster"
 )
@@ -116,11 +119,16 @@ class SqlClusterWatch:
                     version = change.version
                     last_sent_s = self._clock.monotonic_s()
                     continue
-                if self._clock.monotonic_s() - last_sent_s >= self._heartbeat_s:
+                poll_s = self._poll_s
+                if self._signal.is_listening:
+                    poll_s = max(poll_s, min(_NOTIFIED_POLL_S, self._heartbeat_s / 2))
+                if self._clock.monotonic_s() - last_sent_s >= self._heartbeat_s - poll_s / 2:
                     yield ClusterUpdate(version=version, trash=self._trash_rules)
                     last_sent_s = self._clock.monotonic_s()
                 # All watchers poll at the same moments, so that one statement serves them.
-                await subscription.wait(self._poll_s - self._clock.monotonic_s() % self._poll_s)
+                await subscription.wait(
+                    poll_s - (self._clock.monotonic_s() + _EARLY_S) % poll_s + _EARLY_S
+                )
 
     async def _next(self, position: _Position) -> ClusterUpdate | None:
         if await self._versions.answer(None) == position.version:

@@ -1,7 +1,9 @@
 """Moves conversions from phase to phase, and makes their topics coordinated."""
 
 import asyncio
+import time
 from functools import partial
+from math import inf
 from typing import Final
 
 import structlog
@@ -29,6 +31,8 @@ from aquifer_metadata.domain.conversion.phases import next_phase
 logger = structlog.get_logger(__name__)
 
 _FAST_POLL_S: Final = 0.05
+_IDLE_POLL_S: Final = 10.0
+"""A conversion begins with a change of the cluster, so this poll only covers a lost notification."""
 _IS_OBSOLETE: Final = conversion_report.c.topic_id.not_in(
     select(topic.c.topic_id).where(IS_CONVERTING)
 )
@@ -49,15 +53,30 @@ _HOLD_REPORTS: Final = text(
 
 
 class ConversionDriver:
-    """Advances all conversions in `loop`, which the caller runs and wakes after a report. Any number of replicas may run one."""
+    """Advances all conversions in `loop`, which the caller runs. Any number of replicas may run one."""
 
     def __init__(self, database: Database, signal: ChangeSignal) -> None:
         self._database = database
         self._signal = signal
         self.loop = SupervisedLoop("conversions", self._run, interval_s=1.0, backoff_max_s=1.0)
+        self._signalled_s = self._idle_since_s = -inf
+        signal.follow(self._notified)
+
+    def wake(self) -> None:
+        """Looks at the conversions now. Call it after a report."""
+        self._signalled_s = time.monotonic()
+        self.loop.wake()
+
+    def _notified(self, key: str) -> None:
+        if key == CLUSTER:
+            self._signalled_s = time.monotonic()
 
     async def _run(self) -> None:
+        started_s = time.monotonic()
+        if self._idle_since_s > max(self._signalled_s, started_s - _IDLE_POLL_S):
+            return
         [(is_converting, has_obsolete)] = await self._database.rows(_HAS_WORK)
+        self._idle_since_s = -inf if is_converting or has_obsolete else started_s
         if has_obsolete:
             await self._database.execute(delete(conversion_report).where(_IS_OBSOLETE))
         blocks_producers = False

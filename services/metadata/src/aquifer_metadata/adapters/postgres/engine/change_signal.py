@@ -45,7 +45,11 @@ def partition_signal(tip: TopicIdPartition) -> str:
 
 
 class ChangeSignal:
-    """Carries hints about changes between the replicas of the service."""
+    """Carries hints about changes between the replicas of the service.
+
+    Attributes:
+        is_listening: The other replicas' hints arrive. They do not behind a transaction pooler, or during an outage.
+    """
 
     def __init__(
         self, database: Database, *, gather_s: float = 0.005, pause_s: float = 0.05
@@ -57,6 +61,7 @@ class ChangeSignal:
             gather_s: how long changes are batched into one notification.
             pause_s: minimum interval between notifications.
         """
+        self.is_listening = False
         self._database = database
         self._gather_s = gather_s
         self._pause_s = pause_s
@@ -65,7 +70,7 @@ class ChangeSignal:
         self._followers: list[Callable[[str], None]] = []
         self._poll: SupervisedLoop | None = None
         self._unsent: set[str] = set()
-        self._sender = SupervisedLoop("change sender", self._send, interval_s=1.0)
+        self._sender = SupervisedLoop("change sender", self._send, interval_s=10.0)
         self._listener = SupervisedLoop(
             "change listener", self._listen, interval_s=0.1, backoff_max_s=2.0
         )
@@ -138,6 +143,8 @@ class ChangeSignal:
                 f"the database is unavailable: {describe(error)}",
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
             ) from error
+        finally:
+            self.is_listening = False
 
     async def _follow_notifications(self) -> None:
         async with await self._connected() as connection:
@@ -147,6 +154,7 @@ class ChangeSignal:
                 await connection.close()
                 await asyncio.Event().wait()
             await connection.execute(sql.SQL("LISTEN {} -- 0.6.0").format(sql.Identifier(_CHANNEL)))
+            self.is_listening = True
             # Notifications sent while disconnected are lost.
             self._wake([_ANY])
             async for notification in connection.notifies():

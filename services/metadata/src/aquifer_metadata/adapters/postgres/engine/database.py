@@ -2,9 +2,11 @@
 
 import asyncio
 import copy
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, Final, Self, TypeVar
 
 import structlog
@@ -25,9 +27,11 @@ from sqlalchemy.exc import TimeoutError as PoolTimeoutError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
 from aquifer_metadata.adapters.postgres.engine.commits import Commits
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.dsn import connection_parameters
 from aquifer_metadata.adapters.postgres.engine.error_text import describe
 from aquifer_metadata.adapters.postgres.engine.idle_connections import ping_idle_connections
+from aquifer_metadata.adapters.postgres.engine.kept_connections import KeptConnections
 from aquifer_metadata.adapters.postgres.engine.pool_metrics import POOLS, PoolMetrics
 from aquifer_metadata.adapters.postgres.engine.session import (
     Pooling,
@@ -61,9 +65,10 @@ _SNAPSHOT: Final[Mapping[str, Any]] = {
     "postgresql_readonly": True,
 }
 _RETURN_S = 5.0
+_JUST_NOW_S: Final = 0.6
 _DETACHED_TIMEOUTS: Final = 6
 _CONTENDED_CONNECTIONS: Final = 2
-_NOTIFY = text("SELECT pg_notify(:channel, :payload)")
+_NOTIFY = DriverStatement("SELECT pg_notify(%(channel)s, %(payload)s)")
 _OUTAGE_CLASSES = ("08", "53", "57P", "58")
 """Connection, resources (too many connections, disk full), shutdown and start-up, system errors."""
 
@@ -103,6 +108,10 @@ class _Seen:
 
     connections_opened: int = 0
     is_pooled: bool = False
+    changes: int = 0
+    """The number of connections that have broken or were opened."""
+    answered_s: float = -inf
+    """When the last statement or transaction ended, unless it failed."""
 
 
 @dataclass(slots=True)
@@ -158,6 +167,9 @@ class Database:
         self._lifetime = _Lifetime()
         event.listen(self.engine.sync_engine, "connect", self._opening, insert=True)
         event.listen(self.engine.sync_engine, "connect", self._opened)
+        self._kept = KeptConnections(self._start_release)
+        for name in ("connect", "invalidate"):
+            event.listen(self.engine.sync_engine, name, self._distrust_connections)
         # Both shares come from one pool, so that they notice a change of the server together.
         self._share: asyncio.Semaphore | None = None
         self.reserved: Database = self
@@ -185,6 +197,7 @@ class Database:
         await self._detached.close()
         self._pool.close()
         await self._commits.close()
+        self._kept.give_back_all()
         await self._returns.drain(_RETURN_S)  # releases whose callers were cancelled
         await self.engine.dispose()
 
@@ -193,10 +206,16 @@ class Database:
 
         await self.rows(text("SELECT 1"))
 
+    async def probe(self) -> None:
+        """Like `ping`, unless the database has just answered another statement."""
+        if time.monotonic() - self._seen.answered_s >= _JUST_NOW_S:
+            await self.ping()
+
     async def notify(self, channel: str, payload: str) -> None:
         """Sends a notification, outside any transaction."""
 
-        await self.rows(_NOTIFY, {"channel": channel, "payload": payload})
+        values = {"channel": channel, "payload": payload}
+        await self.read(lambda connection: _NOTIFY.rows(connection, values))
 
     async def rows(
         self, query: Executable, values: _Values | None = None
@@ -281,7 +300,7 @@ class Database:
         while True:
             attempt += 1
             try:
-                return await self._attempt(work, transaction=transaction, commits=commits)
+                result = await self._attempt(work, transaction=transaction, commits=commits)
             except AssertionError as error:
                 # psycopg raises this in place of a cancellation that arrives as it enters pipeline mode.
                 if isinstance(error.__context__, asyncio.CancelledError):
@@ -292,6 +311,9 @@ class Database:
                     raise error.final from error
                 logger.info("transaction_repeated", attempt=attempt, error=error.final.message)
                 await asyncio.sleep(_BACKOFF.delay_s(attempt))
+            else:
+                self._seen.answered_s = time.monotonic()
+                return result
 
     async def _attempt(
         self, work: Work[T], *, transaction: Mapping[str, Any] | None, commits: bool
@@ -301,8 +323,9 @@ class Database:
             async with AsyncExitStack() as stack:
                 with self._pool.wait():
                     await self._take_share(stack)
-                    connection = await self._connected()
-                stack.push_async_callback(self._release, connection)
+                    changes = self._seen.changes
+                    connection = self._kept.take() or await self._connected()
+                stack.push_async_callback(self._release, connection, changes)
                 # Behind a pooler even one statement needs a transaction, which carries the timeouts.
                 pooled = is_pooled(connection)
                 if pooled or transaction is not None:
@@ -333,7 +356,8 @@ class Database:
         if self._share is None:
             return
         try:
-            async with asyncio.timeout(self.options.pool_wait_s):
+            is_full = self._share.locked()
+            async with asyncio.timeout(self.options.pool_wait_s) if is_full else nullcontext():
                 await self._share.acquire()
         except TimeoutError:
             raise PoolTimeoutError from None
@@ -357,9 +381,19 @@ class Database:
         del self._lifetime.preparing[asyncio.current_task()]
         self._seen.connections_opened += 1
 
-    async def _release(self, connection: AsyncConnection) -> None:
+    def _distrust_connections(self, *_connection: object) -> None:
+        self._seen.changes += 1
+        self._kept.give_back_all()
+
+    async def _release(self, connection: AsyncConnection, changes_before: int) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
-        await asyncio.shield(self._returns.start(_close(connection, self._lifetime)))
+        # With shares nobody waits for the pool, and so for a connection that is kept.
+        may_keep = self._share is not None and not (self._lifetime.is_over or self._seen.is_pooled)
+        if not (may_keep and changes_before == self._seen.changes and self._kept.keep(connection)):
+            await asyncio.shield(self._start_release(connection))
+
+    def _start_release(self, connection: AsyncConnection) -> asyncio.Task[None]:
+        return self._returns.start(_close(connection, self._lifetime))
 
     def _translated(self, error: DBAPIError, *, committing: bool) -> Exception:
         state: str | None = getattr(error.orig, "sqlstate", None)
@@ -390,6 +424,7 @@ class Database:
         return unavailable if lost else _RepeatableError(unavailable)
 
     def _unavailable(self, message: str) -> RemoteStorageUnavailableError:
+        self._seen.answered_s = -inf
         return RemoteStorageUnavailableError(
             message,
             reason=ErrorReason.DATABASE_UNAVAILABLE,

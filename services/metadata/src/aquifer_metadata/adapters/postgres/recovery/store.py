@@ -23,6 +23,7 @@ from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransac
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.recovery import manifest
 from aquifer_metadata.adapters.postgres.recovery.completion import adopted_strays, complete
 from aquifer_metadata.adapters.postgres.recovery.decisions import (
@@ -33,12 +34,7 @@ from aquifer_metadata.adapters.postgres.recovery.journal import store_part
 from aquifer_metadata.adapters.postgres.recovery.manifest_cache import ManifestCache
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
-from aquifer_metadata.adapters.postgres.recovery.state import (
-    RecoveryState,
-    load_state,
-    running_brokers,
-    save_state,
-)
+from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
 from aquifer_metadata.adapters.postgres.tables import (
     broker,
     cluster,
@@ -57,6 +53,12 @@ from aquifer_metadata.domain.recovery.ports import (
 )
 from aquifer_metadata.domain.rollback import OUTDATED
 
+# Every manager asks for this once a second.
+_STATUS: Final = DriverStatement("""
+SELECT cluster_id, version, idle_versions, manifest_sequence, outdated, awaited_brokers,
+  ARRAY(SELECT broker_id FROM broker WHERE alive AND lease_expires_at > now() ORDER BY broker_id)
+FROM cluster LEFT JOIN cluster_recovery ON true
+""")
 _LAST_EXPORT: Final = text(
     "SELECT cluster_id, manifest_sequence, outdated, manifest_digest FROM cluster, cluster_recovery"
 )
@@ -73,21 +75,17 @@ class SqlRecoveryStore:
         self._exporting = asyncio.Lock()
 
     async def status(self) -> RecoveryStatus:
-
-        async def work(connection: AsyncConnection) -> RecoveryStatus:
-            row = (await connection.execute(select(cluster))).one()
-            state = await load_state(connection)
-            return RecoveryStatus(
-                cluster_id=row.cluster_id,
-                version=row.version,
-                revision=row.version - row.idle_versions,
-                manifest_sequence=state.manifest_sequence,
-                outdated=state.outdated,
-                awaited_brokers=state.awaited_brokers,
-                live_brokers=await running_brokers(connection),
-            )
-
-        return await self._database.read(work)
+        [row] = await self._database.read(lambda connection: _STATUS.rows(connection, {}))
+        cluster_id, version, idle_versions, manifest_sequence, outdated, awaited, live = row
+        return RecoveryStatus(
+            cluster_id=cluster_id,
+            version=version,
+            revision=version - idle_versions,
+            manifest_sequence=manifest_sequence or 0,
+            outdated=bool(outdated),
+            awaited_brokers=awaited or (),
+            live_brokers=live,
+        )
 
     async def export(
         self, cluster_id: str, stored_sequence: int, *, skip_unchanged: bool = False

@@ -21,6 +21,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 
+_MANY_CHECKS: Final = 20
 STATE_IN_USE: Final = text(f"""
 SELECT configs ->> '{STATE_CONFIG}' FROM topic
 WHERE configs ? '{STATE_CONFIG}' AND configs ->> '{STATE_CONFIG}' <> '{TopicState.RETIRED}'
@@ -33,12 +34,13 @@ SELECT EXISTS (SELECT FROM {HOSTED} t WHERE topic_id = ANY(:ids))
 
 
 class SqlSegmentOwnership:
-    """Implements `SegmentOwnership`. Without a metadata topic, a check costs no query while `refresh` runs regularly."""
+    """Implements `SegmentOwnership`. Without a metadata topic, checks cost one query in a few seconds."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
         self._no_topic_until_s = 0.0
         self._invalidated_s = 0.0
+        self._checks = 0
 
     def invalidate(self) -> None:
         """Forgets the cached state."""
@@ -54,7 +56,14 @@ class SqlSegmentOwnership:
             self._no_topic_until_s = started_s + STATE_CACHE_S
         return state
 
+    async def refresh_if_used(self) -> None:
+        """Keeps the cached state current while there are so many checks that several would miss it at once."""
+        checks, self._checks = self._checks, 0
+        if checks >= _MANY_CHECKS:
+            await self.refresh()
+
     async def check(self, partitions: Sequence[TopicIdPartition], *, write: bool) -> None:
+        self._checks += 1
         if time.monotonic() < self._no_topic_until_s:
             return
         state = await self.refresh()
