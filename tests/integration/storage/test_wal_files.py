@@ -21,6 +21,8 @@ from aquifer_rpc.channel import connect
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.app import running_server
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
+from aquifer_storage.servicer import wal_files
+from aquifer_storage.servicer.wal_files import WalStorageServicer
 from aquifer_storage.settings import StorageSettings
 from fixtures.faulty_s3 import Fault
 from fixtures.storage.key_rings import new_key_ring
@@ -91,6 +93,52 @@ async def test_lifecycle_on_the_filesystem(on_disk, encryption):
 
 async def test_lifecycle_on_s3(on_s3, encryption):
     await check_lifecycle(**on_s3, encryption=encryption)
+
+
+async def test_a_small_file_takes_one_message_and_cannot_be_replaced(
+    on_s3, encryption, monkeypatch
+):
+    monkeypatch.delattr(GrpcWalStore, "_put_in_stream")
+    files = [FILE._replace(sequence=number) for number in range(3)]
+    async with wal_store(**on_s3, encryption=encryption) as store:
+        for file in files * 2:
+            await store.put(file, SECTIONS[:1])
+    monkeypatch.undo()
+    async with wal_store(**on_s3, encryption=encryption) as store:
+        with pytest.raises(InvalidRequestError, match="other content"):
+            await store.put(files[2], [WalSection(A, [bytes(25)])])
+        assert [bytes(await store.read(file, 0, 25)) for file in files] == [DATA[:25]] * 3
+
+
+async def test_a_service_that_knows_only_streams_gets_them(on_disk, monkeypatch):
+    contents = []
+
+    async def without_content(self, requests, context, put=WalStorageServicer.PutWalFile):
+        async def cleared():
+            async for request in requests:
+                if hasattr(request, "header"):
+                    contents.append(len(request.content))
+                    request.ClearField("content")
+                yield request
+
+        return await put(self, cleared(), context)
+
+    monkeypatch.setattr(WalStorageServicer, "PutWalFile", without_content)
+    async with wal_store(**on_disk) as store:
+        for file in (FILE, FILE._replace(sequence=1)):
+            await store.put(file, SECTIONS[:1])
+            assert bytes(await store.read(file, 0, 25)) == DATA[:25]
+    assert contents == [25, 0, 0]
+
+
+@pytest.mark.parametrize("count", [3, 4, 5])
+async def test_a_listing_in_pages_has_each_file_once(on_disk, monkeypatch, count):
+    monkeypatch.setattr(wal_files, "_FILES_PER_PAGE", 2)
+    files = [FILE._replace(sequence=number) for number in range(count)]
+    async with wal_store(**on_disk) as store:
+        for file in files:
+            await store.put(file, SECTIONS[:1])
+        assert sorted(each.id for each in await store.scan()) == files
 
 
 async def test_a_stalled_upload_is_sent_again(on_s3, faulty_s3):

@@ -1,17 +1,25 @@
 """Client of the storage service's WAL files."""
 
 import asyncio
+import time
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import lru_cache
 from itertools import count
+from math import inf
 from typing import Final
 
 from aquifer.storage.v1 import wal_storage_service_pb2 as pb
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceStub
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId, WalSection
-from aquifer_core.errors import AquiferError, CorruptDataError
-from aquifer_core.formats.batches.checksum import Buffer
+from aquifer_core.errors import (
+    AquiferError,
+    CorruptDataError,
+    ErrorReason,
+    InvalidRequestError,
+    UnavailableError,
+)
+from aquifer_core.formats.batches.checksum import Buffer, crc32c
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
@@ -24,6 +32,8 @@ __all__ = ["GrpcWalStore"]
 
 _SERVICE: Final = pb.DESCRIPTOR.services_by_name["WalStorageService"].full_name
 _PUT_RETRIES: Final = RetryPolicy(max_attempts=3, backoff_min_s=0.05, backoff_max_s=0.5)
+_ONE_MESSAGE_BYTES: Final = 256 << 10
+_STREAMS_ONLY_S: Final = 60.0
 _SCAN_DEADLINE_S: Final = 1800.0
 # A broker names the same partitions in every file.
 _cached_tip_to_pb: Final = lru_cache(maxsize=1 << 14)(tip_to_pb)
@@ -38,6 +48,13 @@ class GrpcWalStore:
         self._put = channel.stream_unary(
             f"/{_SERVICE}/PutWalFile", response_deserializer=pb.PutWalFileResponse.FromString
         )
+        # On the wire, a stream of one message is a unary call, which takes a third of the steps.
+        self._put_whole = channel.unary_unary(
+            f"/{_SERVICE}/PutWalFile",
+            request_serializer=pb.PutWalFileRequest.SerializeToString,
+            response_deserializer=pb.PutWalFileResponse.FromString,
+        )
+        self._streams_until_s = -inf
         self._read = channel.unary_stream(
             f"/{_SERVICE}/ReadWalFile",
             request_serializer=pb.ReadWalFileRequest.SerializeToString,
@@ -46,10 +63,18 @@ class GrpcWalStore:
 
     async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
         """Stores a file durably, with up to three attempts."""
+        header = pb.WalFileHeader(cluster_id=self._cluster_id, name=str(file))
+        size_bytes = 0
+        for partition, batches in sections:
+            section = header.sections.add(size_bytes=sum(map(len, batches)))
+            section.topic_id_partition.CopyFrom(_cached_tip_to_pb(partition))
+            size_bytes += section.size_bytes
         for attempt in count(1):
             try:
-                async with aclosing(self._put_messages(file, sections)) as messages:
-                    await call_upload(self._put, messages, affinity=str(file).encode())
+                if size_bytes <= _ONE_MESSAGE_BYTES and time.monotonic() >= self._streams_until_s:
+                    await self._put_in_one_message(header, sections)
+                else:
+                    await self._put_in_stream(header, sections)
             except AquiferError as error:
                 if (pause_s := _PUT_RETRIES.pause_s(error, attempt)) is None:
                     raise
@@ -76,11 +101,12 @@ class GrpcWalStore:
 
     async def stream(self) -> AsyncGenerator[WalFile, None]:
         """Yields the files of `scan` as they are listed."""
-        request = pb.ScanWalFilesRequest(cluster_id=self._cluster_id)
+        request = pb.ScanWalFilesRequest(cluster_id=self._cluster_id, in_pages=True)
         responses = call_stream(self._stub.ScanWalFiles, request, deadline_s=_SCAN_DEADLINE_S)
         async with aclosing(responses):
             async for response in responses:
-                yield file_from_pb(response.file)
+                for file in response.files or [response.file]:
+                    yield file_from_pb(file)
 
     async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
         """The partitions in a file's footer. Raises like `read`."""
@@ -101,20 +127,40 @@ class GrpcWalStore:
         response = await call_unary(self._stub.DeleteWalFiles, request)
         return {WalFileId.parse(name): cause for name, cause in response.failures.items()}
 
-    async def _put_messages(
-        self, file: WalFileId, sections: Sequence[WalSection]
-    ) -> AsyncGenerator[object, None]:
-        header = pb.WalFileHeader(cluster_id=self._cluster_id, name=str(file))
-        for partition, batches in sections:
-            section = header.sections.add(size_bytes=sum(map(len, batches)))
-            section.topic_id_partition.CopyFrom(_cached_tip_to_pb(partition))
-        yield pb.PutWalFileRequest(header=header).SerializeToString()
-        position = 0
-        for group in _grouped(sections):
-            data = group[0] if len(group) == 1 else b"".join(group)
-            for message in encoded_pieces(pb.PutWalFileRequest, position, data):
-                yield message
-            position += len(data)
+    async def _put_in_one_message(
+        self, header: pb.WalFileHeader, sections: Sequence[WalSection]
+    ) -> None:
+        content = b"".join([batch for section in sections for batch in section.batches])
+        request = pb.PutWalFileRequest(header=header, content=content, crc32c=crc32c(content))
+        try:
+            await call_unary(self._put_whole, request, retry=False, affinity=header.name.encode())
+        except InvalidRequestError:
+            await self._put_in_stream(header, sections)
+            # The service is of a release before 0.6.0.
+            self._streams_until_s = time.monotonic() + _STREAMS_ONLY_S
+        except UnavailableError as error:
+            if error.reason is not ErrorReason.PEER_UNAVAILABLE:
+                raise
+            # A stream tries the other replicas until one is connected.
+            await self._put_in_stream(header, sections)
+
+    async def _put_in_stream(
+        self, header: pb.WalFileHeader, sections: Sequence[WalSection]
+    ) -> None:
+        async with aclosing(_put_messages(header, sections)) as messages:
+            await call_upload(self._put, messages, affinity=header.name.encode())
+
+
+async def _put_messages(
+    header: pb.WalFileHeader, sections: Sequence[WalSection]
+) -> AsyncGenerator[object, None]:
+    yield pb.PutWalFileRequest(header=header).SerializeToString()
+    position = 0
+    for group in _grouped(sections):
+        data = group[0] if len(group) == 1 else b"".join(group)
+        for message in encoded_pieces(pb.PutWalFileRequest, position, data):
+            yield message
+        position += len(data)
 
 
 def _grouped(sections: Sequence[WalSection]) -> list[list[Buffer]]:

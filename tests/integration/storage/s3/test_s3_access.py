@@ -15,7 +15,7 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
     RemoteStorageUnavailableError,
 )
-from aquifer_storage.adapters.s3 import bulk_reads
+from aquifer_storage.adapters.s3 import bulk_reads, direct_requests
 from aquifer_storage.adapters.s3.client import S3Client, S3Options
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
 from aquifer_storage.adapters.s3.file_credentials import FileCredentials
@@ -216,7 +216,7 @@ async def test_bulk_reads_check_the_certificate_and_leave_failures_to_the_usual_
 ) -> None:
     usual, get = [], S3Client.get
     monkeypatch.setattr(S3Client, "get", lambda *asked: usual.append(asked[1]) or get(*asked))
-    monkeypatch.setattr(bulk_reads, "_PAUSE_S", 0)
+    monkeypatch.setattr(direct_requests, "_PAUSE_S", 0)
     with FaultyS3(s3_server, tls=tls_authority.server) as proxy:
         options = S3Options(
             endpoint=f"https://{proxy.address}",

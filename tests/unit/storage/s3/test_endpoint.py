@@ -9,6 +9,7 @@ import pytest
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_storage.adapters.managers import S3RemoteStorageManager
 from aquifer_storage.adapters.s3.client import S3Client
+from aquifer_storage.adapters.s3.endpoint import is_of_provider
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.app import s3_options
@@ -204,3 +205,17 @@ async def test_the_plugin_refuses_the_same():
     properties = {"s3.bucket": "orders", "s3.access.key": "a", "s3.secret.key": "s"}
     with pytest.raises(InvalidConfigurationError, match="has a path"):
         await S3RemoteStorageManager().configure(properties | {"s3.endpoint": f"{LOOPBACK}/orders"})
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "expected"),
+    [
+        (FRANKFURT, True),
+        ("ACCOUNT.r2.cloudflarestorage.com:443", True),
+        ("minio.storage.svc:9000", False),
+        ("amazonaws.com.example.org", False),
+        ("[::1]:9000", False),
+    ],
+)
+def test_a_provider_is_known_by_its_domain(endpoint, expected):
+    assert is_of_provider(endpoint) is expected

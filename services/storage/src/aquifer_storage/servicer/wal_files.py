@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import aclosing, asynccontextmanager
-from typing import Final
+from typing import Final, TypeVar
 
 from aquifer.storage.v1 import wal_storage_service_pb2 as pb
 from aquifer.storage.v1.wal_storage_service_pb2_grpc import WalStorageServiceServicer
@@ -20,8 +20,11 @@ from aquifer_storage.domain.wal.files import WalFiles
 from aquifer_storage.domain.wal.keys import WalAddress
 from aquifer_storage.servicer.deletions import causes
 
+_T = TypeVar("_T")
+
 PUT_WAL_FILE: Final = "/aquifer.storage.v1.WalStorageService/PutWalFile"
 _PIECE_OVERHEAD_BYTES: Final = 512
+_FILES_PER_PAGE: Final = 250
 
 
 def decode_put_message(wire: bytes) -> pb.PutWalFileRequest | WirePiece:
@@ -49,6 +52,8 @@ class WalStorageServicer(WalStorageServiceServicer):
         address = _address(header.cluster_id, header.name)
         bounds.WAL_PARTITION_LIST.check(header.ByteSize())
         sizes = _section_sizes(header)
+        if content := first.content:
+            requests = _stream_of([WirePiece(0, memoryview(content), first.crc32c)])
         async with (
             aclosing(verified_data(requests, address.file, 0)) as data,
             self._received(data, sum(size for _, size in sizes)) as pieces,
@@ -95,8 +100,17 @@ class WalStorageServicer(WalStorageServiceServicer):
     async def ScanWalFiles(
         self, request: pb.ScanWalFilesRequest, context: object
     ) -> AsyncIterator[pb.ScanWalFilesResponse]:
+        page = pb.ScanWalFilesResponse()
         async for file in self._files.scan(request.cluster_id):
-            yield pb.ScanWalFilesResponse(file=file_to_pb(file))
+            if not request.in_pages:
+                yield pb.ScanWalFilesResponse(file=file_to_pb(file))
+                continue
+            page.files.append(file_to_pb(file))
+            if len(page.files) == _FILES_PER_PAGE:
+                yield page
+                page = pb.ScanWalFilesResponse()
+        if page.files:
+            yield page
 
     async def DescribeWalFile(
         self, request: pb.DescribeWalFileRequest, context: object
@@ -143,7 +157,7 @@ def _section_sizes(header: pb.WalFileHeader) -> list[tuple[TopicIdPartition, int
     return sizes
 
 
-async def _stream_of(pieces: Iterable[memoryview]) -> AsyncIterator[memoryview]:
+async def _stream_of(pieces: Iterable[_T]) -> AsyncIterator[_T]:
     for piece in pieces:
         yield piece
 

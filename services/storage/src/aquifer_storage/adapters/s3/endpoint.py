@@ -42,6 +42,17 @@ _BUCKET_HOST: Final = re.compile(
     r".+\.(?P<service>s3\.[a-z0-9-]+\.backblazeb2\.com|[a-z]+\d\.digitaloceanspaces\.com"
     r"|storage\.googleapis\.com)"
 )
+_PROVIDERS: Final = re.compile(
+    r"(.+\.)?(amazonaws\.com(\.cn)?|googleapis\.com|backblazeb2\.com|digitaloceanspaces\.com|cloudflarestorage\.com"
+    r"|wasabisys\.com|oraclecloud\.com|aliyuncs\.com|myqcloud\.com|myhuaweicloud\.com|appdomain\.cloud|scw\.cloud"
+    r"|ovh\.net|linodeobjects\.com|your-objectstorage\.com|tigris\.dev|storage\.dev|yandexcloud\.net)"
+)
+
+
+def is_of_provider(endpoint: str) -> bool:
+    """Whether an endpoint belongs to a well-known provider of object storage."""
+    host = urlsplit(f"//{checked_address(endpoint)}").hostname or ""
+    return bool(_PROVIDERS.fullmatch(host.rstrip(".")))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

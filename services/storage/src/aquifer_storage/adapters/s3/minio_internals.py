@@ -67,15 +67,22 @@ class BucketRequests(Minio):
             query_params=query,
         )
 
-    def signed_get(self, name: str, credentials: Credentials) -> tuple[SplitResult, bytes]:
-        """Return the URL of an object and the bytes of a GET request for it, without any I/O."""
+    def signed(
+        self,
+        method: str,
+        name: str,
+        credentials: Credentials,
+        headers: DictType | None = None,
+        body: bytes = b"",
+    ) -> tuple[SplitResult, bytes]:
+        """Return the URL of an object and the bytes of a request for it, without any I/O."""
         region = self._get_region(self.bucket)
         url = self._base_url.build(
-            method="GET", region=region, bucket_name=self.bucket, object_name=name
+            method=method, region=region, bucket_name=self.bucket, object_name=name
         )
-        headers, date = self._build_headers(url.netloc, None, None, credentials)
+        headers, date = self._build_headers(url.netloc, headers, body or None, credentials)
         headers = sign_v4_s3(
-            method="GET",
+            method=method,
             url=url,
             region=region,
             headers=headers,
@@ -84,7 +91,7 @@ class BucketRequests(Minio):
             date=date,
         )
         lines = "".join(f"{header}: {value}\r\n" for header, value in headers.items())
-        return url, f"GET {url.path} HTTP/1.1\r\n{lines}\r\n".encode()
+        return url, f"{method} {url.path} HTTP/1.1\r\n{lines}\r\n".encode() + body
 
     def create_upload(self, key: str, headers: DictType) -> str:
         """Start a multipart upload and return its id."""

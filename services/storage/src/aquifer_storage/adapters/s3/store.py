@@ -10,8 +10,9 @@ from aquifer_core.ports import Clock
 from minio.datatypes import Object
 
 from aquifer_storage.adapters.http_store import HttpObjectStore
-from aquifer_storage.adapters.long_keys import join_key
+from aquifer_storage.adapters.long_keys import join_key, split_key
 from aquifer_storage.adapters.s3.client import PAGE_OBJECTS, S3Client, S3Options, modified_ms
+from aquifer_storage.adapters.s3.direct_requests import DirectRequests, UnusualResponseError
 from aquifer_storage.adapters.s3.errors import (
     RETRY_AFTER_MS,
     PreconditionFailedByStoreError,
@@ -25,10 +26,12 @@ from aquifer_storage.domain.ports import ObjectInfo, ObjectUpload, Surcharges, W
 logger = structlog.get_logger(__name__)
 
 _T = TypeVar("_T")
+_DIRECT_BYTES: Final = 256 << 10
+"""A larger body takes too long to digest on the event loop."""
 
 
 class S3ObjectStore(HttpObjectStore[S3Client]):
-    """Objects in one bucket; implements `domain.ports.ObjectStore`, `BulkStore`, `PagedStore` and `TestedStore`."""
+    """Objects in one bucket; implements `domain.ports.ObjectStore`, `BulkStore`, `PromptStore`, `PagedStore` and `TestedStore`."""
 
     backend: Final = "s3"
     bulk_keys = 100
@@ -45,6 +48,7 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         )
         self._options = options
         self._knows_conditions = True
+        self._direct = DirectRequests(options)
 
     async def put(self, key: str, data: Buffer) -> Written:
         return await self._put(key, data, None)
@@ -65,6 +69,39 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         written = await self.put(key, data)
         self._knows_conditions = False
         return written
+
+    async def create_promptly(self, key: str, data: bytes) -> Written:
+        """Write a small object with a direct request, and in the usual way unless the store confirms that."""
+        is_plain = 0 < len(data) <= _DIRECT_BYTES and split_key(key) == key
+        if is_plain and self._knows_conditions and not self._direct.is_paused:
+            try:
+                if await self._create_directly(key, data):
+                    return Written.CONFIRMED
+            except PreconditionFailedByStoreError:
+                return Written.NOT
+            except UnusualResponseError as error:
+                logger.debug("direct_write_repeated", key=key, error=str(error))
+        return await self.create(key, data)
+
+    async def close(self) -> None:
+        await super().close()
+        self._direct.close()
+
+    async def _create_directly(self, key: str, data: bytes) -> bool:
+        credentials, creation = self._client.credentials(), self._client.direct_creation(data)
+        is_throttled = self._limits.of("put_object").value < self._options.connections
+        if credentials is None or creation is None or is_throttled:
+            return False
+        headers, confirming = creation
+        async with self._connections:
+            with self.totals.record("put_object", key, body_bytes=len(data)) as record:
+                signed = self._client.signed("PUT", key, credentials, headers, data)
+                response = await self._direct.send(*signed)
+                record.sent(len(data))
+        if any(response.header(name) != value for name, value in confirming.items()):
+            self._direct.pause()
+            return False
+        return True
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
         """Replace an object if it is unchanged, with a conditional write where supported."""

@@ -29,6 +29,7 @@ STAMP: Final = {"x-amz-meta-writer": "aquifer"}
 """User metadata that proves Aquifer wrote an object."""
 _ALGORITHM_HEADER: Final = "x-amz-checksum-algorithm"
 _CONTENT_TYPE: Final = "application/octet-stream"
+_CREATION: Final = {**STAMP, "Content-Type": _CONTENT_TYPE, "If-None-Match": "*"}
 _NAMESPACE: Final = "http://s3.amazonaws.com/doc/2006-03-01/"
 # Error codes for an unsupported header.
 _UNKNOWN_HEADER: Final = frozenset({"NotImplemented", "InvalidArgument", "InvalidRequest"})
@@ -72,8 +73,17 @@ class CheckedWrites(BucketRequests):
 
     def create(self, key: str, data: Buffer, sha256: str | None = None) -> bool:
         """Write an object unless it exists (412); returns whether the store confirmed the checksum."""
-        headers: DictType = {**STAMP, "Content-Type": _CONTENT_TYPE, "If-None-Match": "*"}
-        return self._write_once(key, data, headers, sha256)
+        return self._write_once(key, data, {**_CREATION}, sha256)
+
+    def direct_creation(self, data: bytes) -> tuple[DictType, dict[str, str]] | None:
+        """Return the headers that `create` would send, and those of a response that confirms it; None until the store has confirmed a CRC-32C."""
+        if not (self._knows_crc32c and self._proved_crc32c):
+            return None
+        confirming = {CRC32C_HEADER: _crc32c(data)}
+        headers: DictType = {**_CREATION, **confirming, **self.sse_headers}
+        if self.sse_headers:
+            confirming[SSE_HEADER] = self.sse_headers[SSE_HEADER]
+        return headers, confirming
 
     def _write_once(
         self, key: str, data: Buffer, headers: DictType, sha256: str | None = None

@@ -1,0 +1,123 @@
+"""Makes small requests on the event loop, at a fraction of the CPU time that minio, urllib3 and a thread take for each.
+
+It understands only a plain 200, and 412. After anything else the caller repeats the request in the usual way, which has the error handling.
+So do all callers for a while, so that the usual limits protect an overloaded store.
+"""
+
+import asyncio
+import re
+import time
+from typing import Final, NamedTuple
+from urllib.parse import SplitResult
+
+from aquifer_storage.adapters.s3.client import S3Options, trusted_cas
+from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
+from aquifer_storage.adapters.s3.trusted_cas import TrustedCas
+
+_MAX_BYTES: Final = 1024**2
+_TIMEOUT_S: Final = 5.0
+_PAUSE_S: Final = 2.0
+_CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d{1,9}) *\r\n", re.IGNORECASE)
+_UNUSUAL_HEADERS: Final = re.compile(rb"\r\n(transfer|content)-encoding:", re.IGNORECASE)
+_CLOSES: Final = re.compile(rb"\r\nconnection: *close", re.IGNORECASE)
+
+_Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class UnusualResponseError(Exception):
+    """There was no response, or it was not a small 200 of known length. The request may have taken effect."""
+
+
+class Response(NamedTuple):
+    """A response with status 200. `head` has the status line and the headers."""
+
+    head: bytes
+    body: bytes
+
+    def header(self, name: str) -> str | None:
+        """Returns the value of a header, given its name in lower case."""
+        for line in self.head.decode("latin-1").split("\r\n"):
+            found, _, value = line.partition(":")
+            if found.lower() == name:
+                return value.strip()
+        return None
+
+
+class DirectRequests:
+    """The connections for such requests to one bucket. The caller limits how many are in use."""
+
+    def __init__(self, options: S3Options) -> None:
+        self._options = options
+        self._idle: list[_Connection] = []
+        self._trust: TrustedCas | None = None
+        self._paused_until_s = 0.0
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether requests should take the usual way."""
+        return time.monotonic() < self._paused_until_s
+
+    def pause(self) -> None:
+        """Sends requests the usual way for a while."""
+        self._paused_until_s = time.monotonic() + _PAUSE_S
+        self.close()
+
+    async def send(self, url: SplitResult, request: bytes) -> Response:
+        """Sends a signed request once.
+
+        Raises:
+            PreconditionFailedByStoreError: The response has status 412.
+            UnusualResponseError: The caller must repeat the request in the usual way.
+        """
+        try:
+            async with asyncio.timeout(min(_TIMEOUT_S, self._options.read_timeout_s)):
+                return await self._exchange(self._take_idle() or await self._connect(url), request)
+        except (OSError, EOFError, asyncio.LimitOverrunError, UnusualResponseError) as error:
+            self.pause()
+            raise UnusualResponseError(str(error) or type(error).__name__) from error
+
+    def close(self) -> None:
+        """Closes the idle connections."""
+        while self._idle:
+            _, writer = self._idle.pop()
+            writer.transport.abort()
+
+    async def _exchange(self, connection: _Connection, request: bytes) -> Response:
+        reader, writer = connection
+        is_reusable = False
+        try:
+            writer.write(request)
+            head = await reader.readuntil(b"\r\n\r\n")
+            body = await reader.readexactly(_body_bytes(head))
+            is_reusable = not _CLOSES.search(head)
+        finally:
+            if is_reusable:
+                self._idle.append(connection)
+            else:
+                writer.transport.abort()
+        return Response(head, body)
+
+    def _take_idle(self) -> _Connection | None:
+        while self._idle:
+            reader, writer = self._idle.pop()
+            if not (reader.at_eof() or writer.is_closing()):
+                return reader, writer
+            writer.transport.abort()
+        return None
+
+    async def _connect(self, url: SplitResult) -> _Connection:
+        if url.scheme != "https":
+            return await asyncio.open_connection(url.hostname, url.port or 80)
+        self._trust = self._trust or trusted_cas(self._options)
+        tls = self._trust.context()
+        return await asyncio.open_connection(url.hostname, url.port or 443, ssl=tls)
+
+
+def _body_bytes(head: bytes) -> int:
+    if head.startswith(b"HTTP/1.1 412 "):
+        raise PreconditionFailedByStoreError("the condition of the request does not hold")
+    length = _CONTENT_LENGTH.search(head)
+    is_plain = head.startswith(b"HTTP/1.1 200 ") and not _UNUSUAL_HEADERS.search(head)
+    if not is_plain or length is None or int(length[1]) > _MAX_BYTES:
+        raise UnusualResponseError(head.partition(b"\r\n")[0].decode("latin-1")[:80])
+    return int(length[1])
