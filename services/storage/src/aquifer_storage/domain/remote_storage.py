@@ -229,6 +229,10 @@ class RemoteStorage(RemoteStorageManager):
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
         return await self._reader.fetch_index(metadata, index_type)
 
+    async def fetch_seek_index(self, metadata: RemoteLogSegmentMetadata) -> bytes:
+        """Returns an offset index for lookups only, which finds a batch without the chunk before it."""
+        return await self._reader.fetch_seek_index(metadata)
+
     async def delete_log_segment_data(self, metadata: RemoteLogSegmentMetadata) -> None:
         """Moves the segment to the trash, or deletes every object of it; idempotent."""
         await self.delete_segment(metadata)

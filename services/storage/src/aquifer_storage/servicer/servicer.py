@@ -10,7 +10,7 @@ from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceServicer
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptSegmentError
-from aquifer_core.segment import StoredSegment
+from aquifer_core.segment import IndexType, StoredSegment
 from aquifer_rpc import convert
 from aquifer_rpc.convert import storage as storage_convert
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, encoded_pieces
@@ -108,7 +108,10 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
     ) -> AsyncIterator[pb.FetchIndexResponse]:
         metadata = convert.segment_metadata_from_pb(request.metadata)
         index_type = convert.index_type_from_pb(request.index_type)
-        data = await self._storage.fetch_index(metadata, index_type)
+        if request.for_seeking and index_type is IndexType.OFFSET:
+            data = await self._storage.fetch_seek_index(metadata)
+        else:
+            data = await self._storage.fetch_index(metadata, index_type)
         for piece in encoded_pieces(pb.FetchIndexResponse, 0, data):
             yield piece
 

@@ -53,6 +53,11 @@ class ChunkReader:
         self._read_ahead = ReadAhead(options, speed)
         self._reads = TaskOwner()
 
+    @property
+    def is_far(self) -> bool:
+        """Whether another request to the store costs more time than a chunk that nobody reads."""
+        return self._read_ahead.is_far
+
     @asynccontextmanager
     async def open(
         self,

@@ -75,6 +75,11 @@ class ReadAhead:
         self._total = _Rate()
         self._active_s: OrderedDict[TopicIdPartition, float] = OrderedDict()
 
+    @property
+    def is_far(self) -> bool:
+        """Whether the store's latency is worth hiding before a reader has proved to be sequential."""
+        return self._speed.latency_s.expected() >= _FAR_LATENCY_S
+
     def plan(
         self,
         partition: TopicIdPartition,
@@ -111,9 +116,8 @@ class ReadAhead:
         )
         # Flow control lets a stream run some MiB past its reader, which alone proves nothing.
         if 3 * read_bytes < 2 * request_bytes or not window:
-            return ReadPlan(
-                wanted_bytes, max(wanted_bytes, min(window, 2 * read_bytes)), request_bytes
-            )
+            ahead_bytes = min(window, 2 * read_bytes) if self.is_far else 0
+            return ReadPlan(wanted_bytes, max(wanted_bytes, ahead_bytes), request_bytes)
         window = min(window, _GROWTH * read_bytes)
         trigger_bytes = max(wanted_bytes, window - request_bytes, window // 4)
         return ReadPlan(trigger_bytes, max(wanted_bytes, window), request_bytes, is_sequential=True)
@@ -123,7 +127,7 @@ class ReadAhead:
         request_bytes = options.read_size_bytes
         # Seeks share only a quarter of the cache, because the earliest ones took larger shares.
         spare_bytes = options.chunk_cache_bytes // 4 // len(self._active_s) - wanted_bytes
-        if spare_bytes <= 0 or self._speed.latency_s.expected() < _FAR_LATENCY_S:
+        if spare_bytes <= 0 or not self.is_far:
             return ReadPlan(wanted_bytes, wanted_bytes, request_bytes, is_seek=True)
         # Use several connections, and let the last run on to cover the next fetches.
         tail_bytes = min(options.read_ahead_bytes, request_bytes // 4, spare_bytes)

@@ -19,6 +19,7 @@ from aquifer_storage.domain.read.chunk_reader import ChunkReader
 from aquifer_storage.domain.read.chunk_tables import ChunkTables
 from aquifer_storage.domain.read.index_parts import IndexParts
 from aquifer_storage.domain.read.opened_segments import OpenedSegments
+from aquifer_storage.domain.read.seek_index import with_chunk_starts
 
 _FETCH_BYTES: Final = 1 << 20
 """The default `max.partition.fetch.bytes`."""
@@ -74,7 +75,7 @@ class SegmentReader:
         end = size_bytes if end_position is None else min(end_position + 1, size_bytes)
         numbers = segment.table.chunks_between(start_position, end - 1)
         wanted_end, is_bounded = end, end_position is not None and not may_continue
-        if not is_bounded:
+        if not is_bounded and (end_position is None or self._chunks.is_far):
             # Apache Kafka names no end. Its index may point one batch early, and it reads one fetch from there.
             skipped = min(segment.end_position(numbers[0]), start_position + _FETCH_BYTES)
             wanted_end = skipped + min(_FETCH_BYTES, 4 * segment.size_bytes(numbers[0]))
@@ -126,6 +127,12 @@ class SegmentReader:
                     return
             left_bytes -= end - start
             number += 1
+
+    async def fetch_seek_index(self, metadata: RemoteLogSegmentMetadata) -> bytes:
+        """Return the offset index with the first offsets of the chunks."""
+        data = await self.fetch_index(metadata, IndexType.OFFSET)
+        table = (await self._tables.get(metadata)).table
+        return await self._threads.run(with_chunk_starts, data, metadata.start_offset, table)
 
     async def fetch_index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
         """Return a whole index, checked against the manifest."""

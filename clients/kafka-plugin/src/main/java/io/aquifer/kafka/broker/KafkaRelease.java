@@ -5,6 +5,7 @@ import java.io.InputStream;
 import java.util.Properties;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 import org.apache.kafka.common.TopicPartition;
 import org.slf4j.LoggerFactory;
 
@@ -27,6 +28,12 @@ public record KafkaRelease(String name) {
             LoggerFactory.getLogger(KafkaRelease.class).warn("The release of Kafka cannot be read: {}", error.toString());
         }
         return new KafkaRelease(found.getProperty("version", "unknown").trim());
+    }
+
+    /** Whether the broker counts a remote fetch from its first batch, and not from the index entry before it. Kafka 3.9 does not. */
+    public static boolean knowsFetchPosition() {
+        return Stream.of("/kafka/log/remote", "/org/apache/kafka/server/log/remote/storage")
+                .anyMatch(folder -> TopicPartition.class.getResource(folder + "/RemoteLogManager$EnrichedRecordBatch.class") != null);
     }
 
     /** Whether it is known to be this release of Apache Kafka or a later one. Confluent's, which are numbered from 7, are not. */

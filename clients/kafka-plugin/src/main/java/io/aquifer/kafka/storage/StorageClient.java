@@ -6,6 +6,7 @@ import aquifer.storage.v1.RemoteStorageServiceOuterClass.DeleteLogSegmentDataReq
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.DescribeSegmentRequest;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.FetchIndexRequest;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.FetchLogSegmentRequest;
+import io.aquifer.kafka.broker.KafkaRelease;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.Segments;
@@ -32,6 +33,8 @@ import org.apache.kafka.server.log.remote.storage.RemoteStorageManager.IndexType
  */
 public final class StorageClient implements AutoCloseable {
     private static final int PIECE_BYTES = 1024 * 1024;
+    /** Otherwise Kafka's list of aborted transactions relies on entries that name the last offset of their batch. */
+    private static final boolean MAY_USE_SEEK_INDEX = KafkaRelease.knowsFetchPosition();
     private static final MethodDescriptor<FetchLogSegmentRequest, Piece> FETCH_LOG_SEGMENT =
             PieceMarshaller.piecesOf(RemoteStorageServiceGrpc.getFetchLogSegmentMethod());
     private static final MethodDescriptor<FetchIndexRequest, Piece> FETCH_INDEX =
@@ -100,7 +103,7 @@ public final class StorageClient implements AutoCloseable {
     /** Reads a whole index. */
     public byte[] fetchIndex(Operation operation, RemoteLogSegmentMetadata metadata, IndexType type) throws RpcException {
         FetchIndexRequest request = FetchIndexRequest.newBuilder()
-                .setMetadata(Segments.toProto(metadata)).setIndexType(Segments.toProto(type)).build();
+                .setMetadata(Segments.toProto(metadata)).setIndexType(Segments.toProto(type)).setForSeeking(MAY_USE_SEEK_INDEX).build();
         return caller.call(operation, affinity(metadata), fetchDeadline, (channel, options) -> {
             ByteArrayOutputStream all = new ByteArrayOutputStream();
             try (var stream = PieceStream.open(channel, options, FETCH_INDEX, request, 0, 0, stall)) {

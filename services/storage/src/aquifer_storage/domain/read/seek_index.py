@@ -1,0 +1,30 @@
+"""Rewrites an offset index so that a lookup does not begin a chunk early.
+
+An entry of Kafka's index has the last offset of its batch. A lookup of any other offset in that batch finds the entry before it, and
+with large batches the reader then downloads a whole chunk only to skip it.
+"""
+
+from bisect import bisect_left
+
+from aquifer_core.formats.indexes.offset_index import (
+    OFFSET_INDEX_ENTRY_BYTES,
+    OffsetIndex,
+    encode_entry,
+)
+from aquifer_core.formats.indexes.remote_log_index import RemoteLogIndex
+
+
+def with_chunk_starts(data: bytes, base_offset: int, table: RemoteLogIndex) -> bytes:
+    """Returns the index in which each entry at the start of a chunk has that chunk's first offset."""
+    index, changed = OffsetIndex(data, base_offset), bytearray(data)
+    slots = range(len(index))
+    for number in range(1, len(table)):
+        position, first = table.start_position(number), table.entries[number].first_offset
+        slot = bisect_left(slots, position, key=lambda slot: index[slot].position)
+        if slot == len(index) or index[slot].position != position:
+            continue
+        if (index[slot - 1].offset if slot else base_offset) < first < index[slot].offset:
+            start = slot * OFFSET_INDEX_ENTRY_BYTES
+            entry = encode_entry(first - base_offset, position)
+            changed[start : start + OFFSET_INDEX_ENTRY_BYTES] = entry
+    return bytes(changed)
