@@ -45,6 +45,7 @@ from aquifer_storage.adapters.limits_file import LimitsFile
 from aquifer_storage.adapters.metadata_view import GrpcMetadataView
 from aquifer_storage.adapters.s3.bulk_reads import S3BulkReader
 from aquifer_storage.adapters.s3.client import S3Options
+from aquifer_storage.adapters.s3.endpoint import is_of_provider
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
@@ -215,6 +216,7 @@ async def running_server(
                     largest_body_bytes=max(
                         settings.copying.single_put_max_bytes, settings.copying.part_size_bytes
                     ),
+                    is_self_hosted=_is_self_hosted(settings),
                 ),
             ),
         )
@@ -335,6 +337,12 @@ def _values(settings: S3Settings | CloudSettings) -> dict[str, Any]:
         name: value.get_secret_value() if isinstance(value, SecretStr) else value
         for name, value in settings
     }
+
+
+def _is_self_hosted(settings: StorageSettings) -> bool:
+    if settings.backend is Backend.S3:
+        return not is_of_provider(settings.s3.endpoint)
+    return settings.backend is Backend.FILESYSTEM
 
 
 def store_location(settings: StorageSettings) -> str:

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -113,6 +114,22 @@ async def test_a_wrong_clock_is_reported(
     (result,) = [each for each in await checked(files, clock, "clock") if each.name == "clock"]
     assert result.outcome is Outcome.DEGRADED
     assert text in result.message
+
+
+@pytest.mark.parametrize(
+    ("is_self_hosted", "put_ms", "is_suggested"),
+    [(True, 3, True), (True, 40, False), (False, 3, False)],
+)
+async def test_free_requests_are_suggested_for_a_near_store_of_ones_own(
+    files, is_self_hosted, put_ms, is_suggested
+):
+    clock, ticks = SkewedClock(), count(step=put_ms / 1000)
+    clock.monotonic_s = ticks.__next__
+    check = StoreCheck(files, files, STORE_CHECKS, clock=clock, is_self_hosted=is_self_hosted)
+    (found,) = [each async for each in check.run(["write-latency"]) if each.name == "write-latency"]
+    assert found.outcome is Outcome.OK
+    assert f"takes {put_ms}.0 ms" in found.message
+    assert ("diskless.wal.puts.per.second=1000" in found.message) == is_suggested
 
 
 async def test_unreachable_store_ends_the_checks(

@@ -1,13 +1,34 @@
-"""Checks for bucket settings that multiply the cost of WAL files, which live for minutes."""
+"""Checks for bucket settings that multiply the cost of WAL files, which live for minutes, and for the time that one takes."""
 
 from contextlib import suppress
 from functools import partial
+from statistics import median
 from typing import Final
 
 from aquifer_core.errors import AquiferError
 
 from aquifer_storage.domain.maintenance.store_check import Check, CheckContext, CheckFailedError
 from aquifer_storage.domain.ports import Surcharge, Surcharges
+
+_TIMED_PUTS: Final = 7
+_NEAR_MS: Final = 25
+
+
+async def _write_latency(context: CheckContext) -> str:
+    """Times small writes, and suggests uploads without a wait where they are probably free."""
+    taken_ms = []
+    for number in range(_TIMED_PUTS):
+        began_s = context.clock.monotonic_s()
+        await context.objects.put(context.key(str(number)), bytes(1000))
+        taken_ms.append(1000 * (context.clock.monotonic_s() - began_s))
+    found = f"a small PUT takes {(usual_ms := median(taken_ms)):.1f} ms"
+    if not context.is_self_hosted or usual_ms > _NEAR_MS:
+        return found
+    return (
+        f"{found}; this store is near and seems to be your own. If its requests are free, set"
+        " diskless.wal.puts.per.second=1000 on the brokers, or s3.freeRequests=true in the chart,"
+        " so that diskless writes do not wait up to 250 ms for an upload"
+    )
 
 
 async def _surcharges(context: CheckContext) -> Surcharges:
@@ -34,6 +55,9 @@ async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str
 
 
 COST_CHECKS: Final = (
+    Check(
+        name="write-latency", run=_write_latency, without="the time of a diskless write is unknown"
+    ),
     Check(
         name="versioning",
         run=partial(_is_off, Surcharge.VERSIONING, "versioning"),

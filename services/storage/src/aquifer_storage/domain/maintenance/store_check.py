@@ -56,6 +56,7 @@ class CheckContext:
         all_checks: key prefix shared by all runs.
         folder: key prefix of this run.
         largest_body_bytes: the most that a copy sends in one request.
+        is_self_hosted: the store is not known to be a provider's, which bills requests.
         surcharges: shared by the checks of a run; empty until one has read them.
     """
 
@@ -65,6 +66,7 @@ class CheckContext:
     all_checks: str
     folder: str
     largest_body_bytes: int = _LARGEST_BODY_BYTES
+    is_self_hosted: bool = False
     surcharges: list[Surcharges] = field(default_factory=list)
 
     @property
@@ -108,7 +110,9 @@ class StoreCheck:
         key_prefix: str = "",
         deadline_s: float = _DEADLINE_S,
         largest_body_bytes: int = _LARGEST_BODY_BYTES,
+        is_self_hosted: bool = False,
     ) -> None:
+        self._is_self_hosted = is_self_hosted
         self._objects = objects
         self._tested = tested
         self._checks = checks
@@ -123,7 +127,13 @@ class StoreCheck:
         checks = [check for check in self._checks if not names or check.name in names]
         total = len(checks) + 2
         context = CheckContext(
-            self._objects, self._tested, self._clock, self._prefix, run, self._largest_body_bytes
+            self._objects,
+            self._tested,
+            self._clock,
+            self._prefix,
+            run,
+            self._largest_body_bytes,
+            self._is_self_hosted,
         )
         reached = await self._check(Check(name="reachable", run=_reachable), context, 1, total)
         yield reached
