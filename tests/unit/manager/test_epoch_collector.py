@@ -219,3 +219,24 @@ async def test_the_figures_cover_what_is_left(world):
     assert (collector.files, collector.size_bytes, collector.oldest_age_ms) == (2, 20, 2000)
     await world.collect(use(3))
     assert (collector.files, collector.size_bytes, collector.oldest_age_ms) == (0, 0, 0)
+
+
+async def test_one_pass_deletes_more_files_than_a_listing_holds(world, monkeypatch):
+    monkeypatch.setattr(wal_epochs, "_MAX_KNOWN_FILES", 8)
+    world.upload(*[epoch for epoch in range(1, 41) for _ in range(3)])
+    assert await world.collect(use(38, (7, 7))) == {7, 39, 40}
+    assert (world.files.listings, world.collector.files) == (1, 9)
+
+
+@pytest.mark.parametrize("later", [None, use(0), use(40, (1, 40)), use(40, cluster_id="other")])
+async def test_a_long_listing_deletes_only_with_a_fresh_permission(world, monkeypatch, later):
+    monkeypatch.setattr(wal_epochs, "_MAX_KNOWN_FILES", 8)
+    world.upload(*range(1, 41))
+    stream = world.files.stream
+
+    def stream_after_the_change():
+        world._use = later
+        return stream()
+
+    monkeypatch.setattr(world.files, "stream", stream_after_the_change)
+    assert await world.collect(use(0)) == set(range(1, 41))

@@ -1,6 +1,6 @@
 """The clients through which a recovery reads and writes."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Protocol, Self
@@ -22,8 +22,11 @@ from aquifer_admin.services.storage import Storage
 class StoredFiles(Protocol):
     """The WAL files of one namespace."""
 
-    async def scan(self) -> Sequence[WalFile]:
+    def stream(self) -> AsyncGenerator[WalFile, None]:
         """Lists the files, without their partitions."""
+
+    async def scan(self) -> Sequence[WalFile]:
+        """Returns all that `stream` yields."""
 
     async def partitions(self, file: WalFileId) -> Sequence[TopicIdPartition]:
         """The partitions in a file's footer."""

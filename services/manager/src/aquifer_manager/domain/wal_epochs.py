@@ -21,7 +21,7 @@ _LISTED_PER_S: Final = 100
 _UNCHANGED_PAUSE_S: Final = 60.0
 """The pause between listings while the epochs in use are unchanged. Nothing more can be deleted, but new uploads must be counted."""
 _MAX_KNOWN_FILES: Final = 200_000
-"""It bounds a listing to about 80 MB. Thirty brokers keep over a million files while slow partitions wait for their rolls."""
+"""It bounds a listing to about 80 MB. A broker that uploads 50 files a second keeps half a million while slow partitions wait for their rolls."""
 
 
 class ListedFiles(Protocol):
@@ -61,11 +61,8 @@ class _Listing:
     other_bytes: int = 0
     oldest_other_ms: int = 0
 
-    def add(self, file: WalFile) -> None:
-        """Adds a listed file. If there are too many, the newest quarter is only counted, beginning with those in use."""
-        self.files[file.id] = file
-        if len(self.files) <= _MAX_KNOWN_FILES:
-            return
+    def shorten(self) -> None:
+        """Keeps three quarters of the most files. The newest are only counted from now on, beginning with those in use."""
         is_free = cache(self.use.is_free)
         ranked = sorted(self.files, key=lambda file_id: (not is_free(file_id.epoch), file_id.epoch))
         others = list(map(self.files.pop, ranked[_MAX_KNOWN_FILES * 3 // 4 :]))
@@ -117,6 +114,15 @@ class EpochCollector:
         if listing is None or self._is_due(listing, use):
             listing = self._listing = await self._list(use, store, mirror)
             self._count(listing)
+        try:
+            await self._delete_free(use, listing, store, mirror)
+        finally:
+            if self.files != len(listing.files) + listing.other_files:
+                self._count(listing)
+
+    async def _delete_free(
+        self, use: EpochUse, listing: _Listing, store: ListedFiles, mirror: ListedMirror
+    ) -> None:
         is_free = cache(use.is_free)
         # The mirror goes first, so that an interrupted pass leaves a rebuild no entries without files.
         # An object that the store keeps is harmless, like one of an epoch that another partition uses.
@@ -128,7 +134,6 @@ class EpochCollector:
             await self.deletions.run(files, partial(self._delete_files, store, listing))
         finally:
             if deleted := self.deleted_files - before:
-                self._count(listing)
                 epochs = len({file_id.epoch for file_id in files})
                 logger.info("wal_epochs_deleted", files=deleted, epochs=epochs)
 
@@ -139,14 +144,26 @@ class EpochCollector:
         return self._clock.monotonic_s() - listing.listed_s >= min(pause_s, self._scan_interval_s)
 
     async def _list(self, use: EpochUse, store: ListedFiles, mirror: ListedMirror) -> _Listing:
+        """Lists the store. It deletes in between whenever the listing is full, so that its size does not limit the rate of deletions."""
         listing = _Listing(use=use)
         async with aclosing(store.stream()) as files:
             async for file in files:
-                listing.add(file)
+                listing.files[file.id] = file
+                if len(listing.files) > _MAX_KNOWN_FILES:
+                    await self._make_room(listing, store, mirror)
         listing.objects = set(await mirror.objects())
         listing.count = len(listing.files) + listing.other_files + len(listing.objects)
         listing.listed_s = self._clock.monotonic_s()
         return listing
+
+    async def _make_room(self, listing: _Listing, store: ListedFiles, mirror: ListedMirror) -> None:
+        use = await self._read_use()
+        if use is not None and use.cluster_id == listing.use.cluster_id:
+            is_free = cache(use.is_free)
+            if any(is_free(file_id.epoch) for file_id in listing.files):
+                listing.objects = set(await mirror.objects())
+                await self._delete_free(use, listing, store, mirror)
+        listing.shorten()
 
     async def _delete_files(
         self, store: ListedFiles, listing: _Listing, batch: Sequence[WalFileId]

@@ -4,7 +4,7 @@ import sqlite3
 import time
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, groupby, islice, takewhile
@@ -29,6 +29,7 @@ from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Progress
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
+from aquifer_admin.recovery.journal.file_listing import FileListing
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.shards import LogShards
@@ -95,8 +96,8 @@ async def rebuild_journal(
         PreconditionError: The temporary directory is full.
     """
     try:
-        with closing(Spool()) as spool:
-            rebuild = _Rebuild(clients, restore, spool, progress)
+        with closing(Spool()) as spool, closing(FileListing()) as files:
+            rebuild = _Rebuild(clients, restore, spool, files, progress)
             shards = await rebuild.read(segments, lacking, list_segments)
             return await rebuild.write(shards, keep_stale=keep_stale)
     except sqlite3.OperationalError as error:
@@ -108,7 +109,12 @@ async def rebuild_journal(
 
 class _Rebuild:
     def __init__(
-        self, clients: Clients, restore: ClusterRestore, spool: Spool, progress: Progress
+        self,
+        clients: Clients,
+        restore: ClusterRestore,
+        spool: Spool,
+        files: FileListing,
+        progress: Progress,
     ) -> None:
         self._metadata, self._storage = clients.metadata, clients.storage
         self._journal = clients.journal
@@ -121,7 +127,7 @@ class _Rebuild:
         self._database: JournalStore | None = None
         self._result = RebuiltJournal()
         self._floor = 0
-        self._files: dict[WalFileId, WalFile] = {}
+        self._files = files
         self._logs: defaultdict[LogKey, Evidence] = defaultdict(Evidence)
         self._segments = SpooledLists[LogKey, Segment](
             Segment.SerializeToString, Segment.FromString
@@ -180,13 +186,14 @@ class _Rebuild:
             self._mirror, self._database, self._spool, may_write=may_write
         )
         shards = LogShards(generations, self._known)
-        self._files = {file.id: file for file in in_order_of_arrival(await self._wal.scan())}
-        self._floor = max([stored.wal_floor, *(file_id.epoch for file_id in self._files)])
+        async with aclosing(self._wal.stream()) as listing:
+            await self._files.add(listing)
+        self._floor = max(stored.wal_floor, self._files.newest_epoch)
         for generation in generations.values():
             self._result.damage += generation.damage
             self._floor = max(self._floor, generation.wal_epoch)
             self._take_bounds(generation)
-        recent = [file for file in self._files.values() if file.id.epoch > shards.lowest_floor]
+        recent = in_order_of_arrival(self._files.above(shards.lowest_floor))
         advance = self._progress("reading WAL files", len(recent))
         for start in range(0, len(recent), _AT_ONCE):
             await self._read_files(files := recent[start : start + _AT_ONCE], shards)
@@ -343,7 +350,8 @@ class _Rebuild:
     def _files_of(self, key: LogKey) -> Collection[WalFileId]:
         placed = (batch_of(entry) for entry in self._spool.entries(key) if entry[0] == Kind.BATCH)
         stored = (next(iter_batches(batch.placeholder)) for batch in self._spool.undecided(key))
-        return {coordinates_of(batch).file for batch in chain(placed, stored)} & self._files.keys()
+        files = {coordinates_of(batch).file for batch in chain(placed, stored)}
+        return set(filter(self._files.__contains__, files))
 
     def _written_ms(self, key: LogKey) -> int:
         copied = (segment.event_timestamp_ms for segment in self._segments.get(key, ()))

@@ -141,11 +141,11 @@ class Spool:
         query = "SELECT term, data FROM entry WHERE key = ? ORDER BY first_offset"
         return self._database.execute(query, (key,))
 
-    def placed_files(self) -> list[tuple[int, WalFileId]]:
+    def placed_files(self) -> Iterator[tuple[int, WalFileId]]:
         """The files with batches in any log, each with the term that placed them, in the order of terms."""
         query = f"SELECT term, data FROM entry WHERE stored IS NOT NULL GROUP BY term, substr(stored, 1, {_FILE_BYTES}) ORDER BY term"
         rows = self._database.execute(query)
-        return [(term, coordinates_of(batch_of(entry)).file) for term, entry in rows]
+        return ((term, coordinates_of(batch_of(entry)).file) for term, entry in rows)
 
     def notices(self, key: LogKey) -> Iterator[Notice]:
         """What other shards have recorded of a log's markers, in the order of its offsets."""

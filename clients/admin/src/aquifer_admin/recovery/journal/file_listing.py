@@ -1,0 +1,63 @@
+"""Holds the listing of the bucket's WAL files. There can be millions, so it is kept in a temporary SQLite database."""
+
+import sqlite3
+from collections.abc import AsyncIterable, Iterator, Mapping
+from typing import Any, Final
+
+from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
+
+_SCHEMA: Final = """
+PRAGMA cache_size = -16384;
+PRAGMA journal_mode = OFF;
+CREATE TABLE file (
+  epoch, broker_id, broker_epoch, sequence, size_bytes, created_ms,
+  PRIMARY KEY (epoch, broker_id, broker_epoch, sequence)) WITHOUT ROWID;
+"""
+_BY_ID: Final = "SELECT * FROM file WHERE (epoch, broker_id, broker_epoch, sequence) = (?, ?, ?, ?)"
+
+
+class FileListing(Mapping[WalFileId, WalFile]):
+    """The listed files by id. Methods raise `sqlite3.Error` if the temporary directory is full."""
+
+    def __init__(self) -> None:
+        self._database = sqlite3.connect("")
+        self._database.executescript(_SCHEMA)
+
+    def close(self) -> None:
+        """Frees the disk space."""
+        self._database.close()
+
+    async def add(self, files: AsyncIterable[WalFile]) -> None:
+        """Takes the files of a listing."""
+        async for file in files:
+            values = (*file.id, file.size_bytes, file.created_ms)
+            self._database.execute("INSERT OR REPLACE INTO file VALUES (?, ?, ?, ?, ?, ?)", values)
+
+    @property
+    def newest_epoch(self) -> int:
+        """The highest WAL epoch of any file; 0 without files."""
+        [(epoch,)] = self._database.execute("SELECT max(epoch) FROM file")
+        return epoch or 0
+
+    def above(self, floor: int) -> list[WalFile]:
+        """Returns the files of later WAL epochs."""
+        return list(
+            map(_file, self._database.execute("SELECT * FROM file WHERE epoch > ?", [floor]))
+        )
+
+    def __getitem__(self, file_id: WalFileId) -> WalFile:
+        if (row := self._database.execute(_BY_ID, file_id).fetchone()) is None:
+            raise KeyError(file_id)
+        return _file(row)
+
+    def __iter__(self) -> Iterator[WalFileId]:
+        return (_file(row).id for row in self._database.execute("SELECT * FROM file"))
+
+    def __len__(self) -> int:
+        [(count,)] = self._database.execute("SELECT count(*) FROM file")
+        return int(count)
+
+
+def _file(row: tuple[Any, ...]) -> WalFile:
+    *name, size_bytes, created_ms = row
+    return WalFile(id=WalFileId(*name), size_bytes=size_bytes, created_ms=created_ms)
