@@ -163,7 +163,7 @@ def updates_flow(monkeypatch):
 
     async def apply(self, *args, apply=followed_logs.FollowedLogs._apply_all):
         await event.wait()
-        await apply(self, *args)
+        return await apply(self, *args)
 
     monkeypatch.setattr(followed_logs.FollowedLogs, "_apply_all", apply)
     yield event

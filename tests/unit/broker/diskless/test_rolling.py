@@ -92,7 +92,8 @@ async def test_many_slow_partitions_share_thirty_rolls_a_period_oldest_first():
         logs[:0] = broker.host(10)
         await broker.run(10)
     await broker.run(2 * PERIOD_S - 120)
-    assert len(broker.rolls) == 30
+    assert len(broker.rolls) == 32, "thirty turns begin eight groups"
+    assert len(broker.rolled(logs[-40:])) == 32
     assert len(broker.rolled(logs[-30:])) == 30
     described = logs[0].usage.active_segment(PERIOD_S * 1000)
     assert described.idle_roll_at_ms > START_MS + MAX_ROLL_DELAY_MS * 2 / 3
@@ -100,11 +101,20 @@ async def test_many_slow_partitions_share_thirty_rolls_a_period_oldest_first():
 
 async def test_busy_partitions_take_turns_of_their_own():
     broker = Broker()
-    slow, busy = broker.host(40), broker.host(40, batches=128)
+    slow, busy = broker.host(60), broker.host(60, batches=128)
     await broker.run(PERIOD_S - 10)
     await broker.run(15, step_s=1)
-    assert max(Counter(broker.rolled(busy)).values()) <= 2
-    assert (len(broker.rolled(busy)), len(broker.rolled(slow))) == (7, 1)
+    assert set(Counter(broker.rolled(busy)).values()) == {4}
+    assert (len(broker.rolled(busy)), len(broker.rolled(slow))) == (8, 4)
+
+
+async def test_a_roll_takes_along_those_that_are_almost_due():
+    broker, logs = Broker(), []
+    for count in (1, 2, 0, 0, 0, 0, 0, 40):
+        logs += broker.host(count, mode="leader")
+        await broker.run(10)
+    await broker.run(PERIOD_S - 80)
+    assert broker.rolled(logs) == broker.rolled(logs[:3]) == [PERIOD_S] * 3
 
 
 async def test_slow_leader_based_partitions_do_not_depend_on_disks_for_hours():
@@ -186,7 +196,9 @@ async def test_only_logs_with_untiered_records_are_swept(monkeypatch):
     await broker.run(200, step_s=100)
     visits, trim = [], broker.upkeep._trim
     monkeypatch.setattr(
-        broker.upkeep, "_trim", lambda log, most: trim(visits.append(log) or log, most)
+        broker.upkeep,
+        "_trim",
+        lambda log, *rest, **named: trim(visits.append(log) or log, *rest, **named),
     )
     broker.write(empty[7])
     assert await broker.upkeep.run() == START_MS

@@ -11,6 +11,7 @@ from aquifer_broker.diskless.coordinated.shards import ShardLinks
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter, WriteRequest
 from aquifer_broker.log.waiters import LogWaiters
+from aquifer_broker.replication.tail_readers import TailReaders
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
 from aquifer_core.errors import UnavailableError
@@ -59,7 +60,7 @@ class Owner:
         await self._respond()
         return [Result(self.code, 0)] * len(commits)
 
-    async def sync(self, keys):
+    async def sync(self, keys, **_):
         await self._respond()
         return [0] * len(keys)
 
@@ -88,7 +89,7 @@ class Broker:
         self.links = ShardLinks(
             SimpleNamespace(of=self.owners.__getitem__),
             view=view,
-            partitions=SimpleNamespace(add_listener=lambda _: None),
+            partitions=SimpleNamespace(add_listener=lambda _: None, readers=TailReaders()),
             bootstrap=None,
             tasks=tasks,
             downloads=None,

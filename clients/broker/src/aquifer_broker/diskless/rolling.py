@@ -27,6 +27,10 @@ _SMALL_BATCHES: Final = 128
 _FULL_BYTES: Final = 32 << 20
 _FULL_BATCHES: Final = 2048
 """It bounds the memory of a waiting segment, and its entries in PostgreSQL."""
+_GROUP: Final = 4
+"""Segments that roll together share most calls and commits. More of them would hold up the broker's clients."""
+_EARLY_SHARE: Final = 0.1
+"""The part of its age by which a segment may roll early to complete a group."""
 _SHARE_OF_RETENTION: Final = 10
 _MAX_SAVED_S: Final = 15.0
 """The longest pause between two choices that earns turns. A broker that was stopped must not catch up at once."""
@@ -74,6 +78,7 @@ class RollBudget:
         for segment in segments:
             queues[_queue_of(segment)].append(segment)
         due: dict[_Queue, list[OpenSegment]] = {queue: [] for queue in _Queue}
+        almost_due: dict[_Queue, list[OpenSegment]] = {queue: [] for queue in _Queue}
         for queue, members in queues.items():
             is_crowded = queue is not _Queue.URGENT and len(members) > _FEW_SEGMENTS
             for segment in members:
@@ -88,17 +93,26 @@ class RollBudget:
                         floor - latest_ms, now_ms - latest_ms
                     )
                     due[_Queue.URGENT if is_late else queue].append(segment)
+                elif is_crowded and batches.started_ms <= now_ms - due_ms * (1 - _EARLY_SHARE):
+                    almost_due[_Queue.URGENT if latest_ms <= due_ms else queue].append(segment)
         return [
-            segment for queue in _Queue for segment in self._take_turns(queue, due[queue], passed_s)
+            segment
+            for queue in _Queue
+            for segment in self._take_turns(queue, due[queue], almost_due[queue], passed_s)
         ]
 
     def _take_turns(
-        self, queue: _Queue, due: list[OpenSegment], passed_s: float
+        self, queue: _Queue, due: list[OpenSegment], almost_due: list[OpenSegment], passed_s: float
     ) -> list[OpenSegment]:
+        """A roll whose turn has come takes the next ones with it. Their turns are owed, so none rolls later than it would alone."""
         turns = min(self._turns[queue], 1) + passed_s / queue.value
         if queue is _Queue.URGENT:
             turns = max(turns, _FEW_SEGMENTS)
-        chosen = heapq.nsmallest(int(turns), due, key=_first_batch_ms)
+        chosen = []
+        if due and turns >= 1:
+            chosen = heapq.nsmallest(max(int(turns), _GROUP), due, key=_first_batch_ms)
+            led = (segment for segment in almost_due if segment.is_led)
+            chosen += heapq.nsmallest(_GROUP - len(chosen), led, key=_first_batch_ms)
         self._turns[queue] = turns - len(chosen)
         return chosen
 

@@ -1,6 +1,7 @@
 """The broker's settings for diskless topics."""
 
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Annotated
 
 from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
@@ -13,7 +14,7 @@ from aquifer_broker.config.diskless_keys import (
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class DisklessSettings:
     """The keys that diskless topics use. `max_puts_per_s` is None if an explicit `puts_per_s` is the cap, and 0 if neither is set."""
 
@@ -28,26 +29,31 @@ class DisklessSettings:
     retention_check_ms: Annotated[int, "log.retention.check.interval.ms"] = 300_000
     storage_endpoints: Annotated[tuple[str, ...], "diskless.storage.endpoints"]
 
-    @property
+    @cached_property
     def cap_per_s(self) -> float:
         """The most uploads of files that are not full, early ones included."""
         return self._explicit_cap_per_s or DEFAULT_CAP_PER_S
 
-    @property
+    @cached_property
     def single_request_cap_per_s(self) -> float:
         """Like `cap_per_s`, while a producer with one request in flight stays behind."""
         return self._explicit_cap_per_s or DEFAULT_SINGLE_REQUEST_CAP_PER_S
 
-    @property
+    @cached_property
     def cap_key(self) -> str:
         """The key that sets `cap_per_s`."""
         return PUTS_PER_SECOND if self.max_puts_per_s is None else MAX_PUTS_PER_SECOND
 
-    @property
+    @cached_property
     def interval_s(self) -> float:
         """The time between uploads while producers keep up."""
         return 1 / min(self.puts_per_s, self.cap_per_s)
 
-    @property
+    @cached_property
+    def uploads_at_once(self) -> bool:
+        """Whether the usual uploads are so frequent that no client waits for their turn."""
+        return self.interval_s <= 1 / DEFAULT_SINGLE_REQUEST_CAP_PER_S
+
+    @cached_property
     def _explicit_cap_per_s(self) -> float:
         return self.puts_per_s if self.max_puts_per_s is None else self.max_puts_per_s

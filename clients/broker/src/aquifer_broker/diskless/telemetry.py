@@ -1,7 +1,7 @@
 """Metrics and the tracer of diskless topics."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final, NamedTuple
 
 from aquifer_core.bounds.text import CLIENTS_BEHIND
@@ -103,9 +103,11 @@ def _shared_span(
 ) -> AbstractContextManager[trace.Span]:
     """Work for several traces belongs to the first and is linked to the others. Without any, it is routine."""
     parent, *others = causes or [trace.INVALID_SPAN]
-    return TRACER.start_as_current_span(
+    span = TRACER.start_span(
         declared.name,
         context=trace.set_span_in_context(parent),
         links=[trace.Link(other.get_span_context()) for other in others],
         attributes=attributes if causes else {**attributes, semconv.ROUTINE.key: True},
     )
+    is_off = span is trace.INVALID_SPAN
+    return nullcontext(span) if is_off else trace.use_span(span, end_on_exit=True)

@@ -22,6 +22,7 @@ _LOGS_PER_TURN: Final = 256
 # 200 MB.
 _MAX_ROLLED_BATCHES: Final = 4_000_000
 _IN_USE_MS: Final = 60_000
+_RUNS_PER_RETENTION: Final = 5
 
 
 class SegmentUpkeep:
@@ -39,10 +40,12 @@ class SegmentUpkeep:
         self._view = view
         self._cache = cache
         self._clock = clock
+        self._runs = 0
 
     async def run(self) -> int:
         """Maintains the logs that need it, and returns the oldest WAL epoch that any log refers to."""
         self.logs.revisit()
+        self._runs += 1
         oldest_epoch, rolled_batches = self.logs.resting_epoch, self.logs.resting_batches
         active: list[OpenSegment] = []
         for number, partition in enumerate(self.logs.changing(), 1):
@@ -50,7 +53,14 @@ class SegmentUpkeep:
                 await asyncio.sleep(0)
             if not (log := partition.log).is_online:
                 continue
-            kept = await self._trim(log, _MAX_ROLLED_BATCHES - rolled_batches)
+            # A log that is being written comes here in every run.
+            is_open = any(
+                one.base_offset == log.active_base_offset for one in log.diskless.segments
+            )
+            applies_retention = not (is_open and (number + self._runs) % _RUNS_PER_RETENTION)
+            kept = await self._trim(
+                log, _MAX_ROLLED_BATCHES - rolled_batches, applies_retention=applies_retention
+            )
             own_epoch, is_settled = LONG_MAX, True
             for segment in log.diskless.segments:
                 own_epoch = min(own_epoch, segment.oldest_epoch)
@@ -69,16 +79,16 @@ class SegmentUpkeep:
                 await asyncio.sleep(0)
         return oldest_epoch
 
-    async def _trim(self, log: Log, max_batches: int) -> int:
+    async def _trim(self, log: Log, max_batches: int, *, applies_retention: bool) -> int:
         """Drops released segments unless their records are cached. Returns how many rolled batches stay in memory."""
         if not (segments := log.diskless.segments):
             return 0
         log.diskless.raise_floor(self._view.wal_floor)
         obsolete = [segment for segment in segments if _is_obsolete(log, segment)]
-        for segment in obsolete:
-            if log.config.compact or not self._is_cached(segment):
-                log.serve_remotely_below(segment.end_offset)
-        if obsolete:
+        uncached = [one for one in obsolete if log.config.compact or not self._is_cached(one)]
+        for segment in uncached:
+            log.serve_remotely_below(segment.end_offset)
+        if uncached or (obsolete and applies_retention):
             try:
                 await log.apply_local_retention()
             except AquiferError as error:

@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.wal import WalFileId, WalSection, WalStore
 from aquifer_rpc.telemetry import semconv
 
 from aquifer_broker.diskless import telemetry
+from aquifer_broker.protocol.recent_traffic import RECENT
 
 logger = structlog.get_logger(__name__)
 
@@ -58,6 +59,7 @@ class WalUploads:
             async with asyncio.timeout_at(deadline_s):
                 await self._store.put(name, sections)
             telemetry.PUTS.add(1, {semconv.OUTCOME.key: "ok"})
+            RECENT.current().wal_puts += 1
             self._on_stored(name, sections)
 
         return await self._repeater.run(write, file, file.repeat, running)

@@ -24,6 +24,7 @@ from cachetools import TTLCache
 from aquifer_broker.diskless import telemetry
 from aquifer_broker.diskless.pacing import ProducerPacing
 from aquifer_broker.diskless.settings import DisklessSettings
+from aquifer_broker.diskless.waiting import Turns
 from aquifer_broker.diskless.writer import WalWriter
 from aquifer_broker.protocol.client import Client
 
@@ -42,6 +43,7 @@ _HURRY_AFTER_S: Final = 1.0
 _OVERDUE_MS: Final = 1000
 _LOCKSTEP_REQUESTS: Final = 10
 _LOCKSTEP_GAP_SHARE: Final = 0.25
+_SLOW_STORE_S: Final = 0.04
 _REPORT_AFTER_S: Final = 2.0
 _REPORT_FOR_S: Final = 10.0
 # A connector whose transaction fails stops sending, and its operator looks much later.
@@ -69,6 +71,7 @@ class ProducerBehind:
         broker_setting: The limit that delays its files, to `puts_per_s`; empty if it only waits for uploads and commits.
         requests_per_s: The mean rate of its requests while it was behind.
         has_lost_transaction: Its transaction was aborted while it was behind, and it has not connected again since.
+        waits_for_each_write: It has no backlog, but makes its next write only when it has the last result.
     """
 
     client_id: str
@@ -81,6 +84,7 @@ class ProducerBehind:
     puts_per_s: float
     requests_per_s: float
     has_lost_transaction: bool = False
+    waits_for_each_write: bool = False
 
 
 class _Sent(NamedTuple):
@@ -98,11 +102,11 @@ class _Sent(NamedTuple):
 
 @dataclass(slots=True, kw_only=True)
 class _Backlog:
-    """An unbroken run of full windows that each left records behind.
+    """An unbroken run of full windows that each left records behind, or of the turns of a client that waits for each write.
 
     Attributes:
         held_s: Their wait for the upload limit.
-        is_hurried: It has been given the higher cap of a producer with one request in flight.
+        has_higher_cap: It has been given the cap of a producer with one request in flight.
     """
 
     since_s: float
@@ -110,7 +114,7 @@ class _Backlog:
     seen_s: float = 0.0
     held_s: float = 0.0
     requests: int = 0
-    is_hurried: bool = False
+    has_higher_cap: bool = False
     window_requests: int = 0
     window_bytes: int = 0
     client_setting: str = ""
@@ -134,6 +138,8 @@ class _Window:
         self.has_true_times = False
         self.responded_s = self.refuted_s = self.resumes_s = -inf
         self.backlog: _Backlog | None = None
+        self.waiting: _Backlog | None = None
+        self.turns = Turns()
         self.pacing = ProducerPacing()
         self._arrived_s = self._released_s = -inf
         self._max_in_flight = self._lockstep_requests = 0
@@ -146,6 +152,19 @@ class _Window:
     def is_stalled(self) -> bool:
         """Whether records wait for a response. With a window of one, it may have nothing to send before it has that."""
         return len(self.in_flight) == self.size > 1
+
+    def follow_turn(self, batches: Batches, now_s: float, interval_s: float, long_s: float) -> bool:
+        """Notes a request before it is added, and returns whether the client waits for each write."""
+        self.turns.note_request(
+            [header for _, header in batches],
+            now_s,
+            is_first=not self.in_flight,
+            has_true_times=self.has_true_times,
+            paused_until_s=self.pacing.ends_s,
+            interval_s=interval_s,
+            long_s=long_s,
+        )
+        return self.turns.is_waiting
 
     def add(self, batches: Batches, now_s: float, now_ms: int, interval_s: float) -> None:
         self.resumes_s = -inf
@@ -172,6 +191,8 @@ class _Window:
             self._released_s = now_s
         self.responded_s = now_s
         self.in_flight_bytes -= self.in_flight.popleft().size_bytes
+        if not self.in_flight:
+            self.turns.note_last_response(now_s)
 
     def leaves_records_behind(self, now_s: float) -> bool:
         """Whether the producer seems to have more records than its window, which has just become full, could take."""
@@ -239,6 +260,7 @@ class ProducerWindows:
         )
         for writer in writers:
             writer.is_expected = partial(self._is_expected, writer)
+            writer.is_refilling = self._is_refilling
 
     def reconfigure(self, settings: DisklessSettings) -> None:
         """Applies the limits on uploads, here and in the writers."""
@@ -258,6 +280,7 @@ class ProducerWindows:
             window = self._windows[client] = _Window(shortened(client_id or "", _CLIENT_ID_LENGTH))
             self._lost_transactions.pop(_key(client, window.client_id), None)
         now_s, interval_s = self._now_s(), self._settings.interval_s
+        is_waiting = self._is_waiting(window, batches, now_s)
         window.add(batches, now_s, self._clock.now_ms(), interval_s)
         is_full = len(window.in_flight) == window.size
         if is_full:
@@ -271,6 +294,11 @@ class ProducerWindows:
             )
             if is_full:
                 backlog.held_s += held_s
+            window.waiting = None
+        elif is_waiting:
+            self._serve_waiting(client, window, now_s)
+        else:
+            window.waiting = None
         return True
 
     def responded(self, client: Client) -> int:
@@ -292,14 +320,14 @@ class ProducerWindows:
         if (window := self._windows.get(client)) is None:
             return
         found = self._behind.get(key := _key(client, window.client_id))
-        if found is not None and found.window_requests == 1:
+        if found is not None and found.window_requests == 1 and not found.waits_for_each_write:
             self._lost_transactions[key] = replace(found, has_lost_transaction=True)
 
     def check(self) -> None:
         """Records the metric and forgets closed connections. Call it every second."""
         for client, window in tuple(self._windows.items()):
-            if (backlog := window.backlog) is not None:
-                self._report(client, window.client_id, backlog)
+            if (backlog := window.waiting or window.backlog) is not None:
+                self._report(client, window, backlog)
             if client.gone:
                 del self._windows[client]
 
@@ -322,6 +350,21 @@ class ProducerWindows:
             is_near = writer.round_trip_s < _AWAITED_ROUND_TRIP_INTERVALS * interval_s
             return is_near and window.in_flight[0].arrived_s <= closed_s
         return self._now_s() < window.resumes_s + interval_s / 2
+
+    def _is_waiting(self, window: _Window, batches: Batches, now_s: float) -> bool:
+        """Whether a client waits for each write. Where files close at once, that matters only if the store is slow."""
+        if not self._settings.uploads_at_once:
+            interval_s = self._settings.interval_s
+            return window.follow_turn(batches, now_s, interval_s, interval_s / 2)
+        is_slow = any(writer.round_trip_s >= _SLOW_STORE_S for writer in self._writers)
+        return is_slow and window.follow_turn(batches, now_s, _MIN_FRESH_S, _SLOW_STORE_S)
+
+    def _is_refilling(self, client: Client) -> bool:
+        """Whether a producer that is behind has room in its window again, so that its next request is on its way."""
+        window = self._windows.get(client)
+        if window is None or (backlog := window.backlog) is None:
+            return False
+        return len(window.in_flight) < backlog.window_requests
 
     def _judge(self, window: _Window, batches: Batches, now_s: float) -> None:
         """Starts, continues or ends the backlog of a window that has just become full."""
@@ -351,11 +394,25 @@ class ProducerWindows:
             size_bytes = window.in_flight[-1].size_bytes
             backlog.client_setting = _helpful_setting(batches, size_bytes, self._clock.now_ms())
 
-    def _choose_cap_per_s(self, window: _Window, backlog: _Backlog) -> float:
-        """Returns the cap for the request that has just arrived.
+    def _serve_waiting(self, client: Client, window: _Window, now_s: float) -> None:
+        """Asks for an early upload once a client that waits for each write has sent its turn."""
+        if (run := window.waiting) is None or now_s - run.seen_s > _REPORT_AFTER_S:
+            run = window.waiting = _Backlog(since_s=now_s, counted_s=now_s)
+        run.seen_s = now_s
+        run.requests += 1
+        run.window_requests, run.window_bytes = len(window.in_flight), window.in_flight_bytes
+        window.pacing.rest(now_s + _EVIDENCE_S)
+        if window.turns.wants_upload(now_s, self._settings.interval_s):
+            run.held_s += max(
+                writer.flush_early(client, now_s, self._settings.cap_per_s)
+                for writer in self._writers
+            )
 
-        A window of one moves one request with each upload. It gets the higher cap only while the usual one has failed
-        to end its backlog, and its batches are both large and old.
+    def _choose_cap_per_s(self, window: _Window, backlog: _Backlog) -> float:
+        """Returns the most uploads a second that the request which has just arrived may cause.
+
+        A producer with one request in flight needs an upload for each request, so it has a higher cap. That applies only
+        once the usual cap has failed to end its backlog, and while its batches are both large and old.
         """
         if not (
             window.size == 1
@@ -363,8 +420,8 @@ class ProducerWindows:
             and backlog.seen_s - backlog.since_s >= _HURRY_AFTER_S
         ):
             return self._settings.cap_per_s
-        if not backlog.is_hurried:
-            backlog.is_hurried, backlog.held_s = True, 0.0
+        if not backlog.has_higher_cap:
+            backlog.has_higher_cap, backlog.held_s = True, 0.0
         return self._settings.single_request_cap_per_s
 
     def _flush_early(
@@ -391,12 +448,14 @@ class ProducerWindows:
             return 0.0
         return writer.flush_early(client, window.in_flight[-requests].arrived_s, cap_per_s)
 
-    def _report(self, client: Client, client_id: str, backlog: _Backlog) -> None:
-        duration_s = backlog.seen_s - backlog.since_s
+    def _report(self, client: Client, window: _Window, backlog: _Backlog) -> None:
+        client_id, duration_s = window.client_id, backlog.seen_s - backlog.since_s
         if duration_s < _REPORT_AFTER_S or backlog.seen_s == backlog.counted_s:
             return
         settings, is_limited = self._settings, backlog.held_s >= _LIMITED_SHARE * duration_s
-        cap_per_s = settings.single_request_cap_per_s if backlog.is_hurried else settings.cap_per_s
+        cap_per_s = (
+            settings.single_request_cap_per_s if backlog.has_higher_cap else settings.cap_per_s
+        )
         found = ProducerBehind(
             client_id=client_id,
             principal=client.principal or "",
@@ -407,6 +466,7 @@ class ProducerWindows:
             broker_setting=settings.cap_key if is_limited else "",
             puts_per_s=cap_per_s,
             requests_per_s=backlog.requests / duration_s,
+            waits_for_each_write=backlog is window.waiting,
         )
         self._behind[_key(client, client_id)] = found
         telemetry.BEHIND_TIME.add(

@@ -46,6 +46,13 @@ _MAX_FILE_BATCHES: Final = 4096
 _EARLY_SHARE: Final = 0.9
 _IRREGULAR_S: Final = 5.0
 _ARRIVAL_POLL_S: Final = 0.001
+_GATHER_S: Final = 0.05
+"""The longest time after a file's closing for which the next one waits for its results."""
+_BUSY_GATHER_S: Final = 0.25
+"""The same for a busy event loop. At worst, a broker then uploads as often as by default."""
+_BUSY_S: Final = 0.003
+"""A timer that is this late shows that the event loop has a queue of work."""
+_REFILL_S: Final = 0.03
 _FAILED_STREAMS: Final = 100_000
 _FAILURE_MEMORY_S: Final = 60.0
 _OK: Final = ErrorCode.none
@@ -110,7 +117,11 @@ class WriteRequest:
 
 @dataclass(slots=True, eq=False)
 class _File:
-    """A WAL file, from its first batch to its last result. Times are the event loop's. `batches` is emptied by the upload."""
+    """A WAL file, from its first batch to its last result. Times are the event loop's. `batches` is emptied by the upload.
+
+    Attributes:
+        is_urgent: A producer can send nothing more until it is uploaded.
+    """
 
     opened_s: float
     batches: list[tuple["Write", bytes]] = field(default_factory=list)
@@ -119,6 +130,7 @@ class _File:
     without_result: int = 0
     closed_s: float = 0.0
     stored_s: float = 0.0
+    is_urgent: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -155,6 +167,7 @@ class WalWriter:
     Attributes:
         round_trip_s: The time from the closing of the latest acknowledged file until its last result.
         is_expected: Whether a connection that wrote to the file that closed at a time is about to write again.
+        is_refilling: Whether a connection is behind, and has room for further requests.
     """
 
     def __init__(
@@ -172,6 +185,7 @@ class WalWriter:
         self.buffer = WeightedSemaphore(settings.buffer_bytes)
         self.round_trip_s = 0.0
         self.is_expected: Callable[[Any, float], bool] = lambda _connection, _closed_s: False
+        self.is_refilling: Callable[[Any], bool] = lambda _connection: False
         self.adds_to_transactions = committer.adds_to_transactions
         self._settings = settings
         self._file_bytes = settings.file_bytes
@@ -193,7 +207,9 @@ class WalWriter:
         self._open: _File | None = None
         self._last_connections: list[Hashable] = []
         self._uploading_bytes = 0
+        self._last: _File | None = None
         self._closed_s = self._due_s = self._closed_early_s = -inf
+        self._timer_s = -inf
         self._timer: asyncio.TimerHandle | None = None
 
     def reconfigure(self, settings: DisklessSettings) -> None:
@@ -267,6 +283,7 @@ class WalWriter:
         now_s = self._loop.time()
         due_s = max(now_s, self._closed_s + 1 / cap_per_s)
         if due_s < self._due_s:
+            self._open.is_urgent = True
             self._close_at(due_s)
         return due_s - now_s
 
@@ -329,25 +346,51 @@ class WalWriter:
         return None
 
     def _close_at(self, due_s: float) -> None:
+        self._due_s = due_s
+        self._check_at(due_s)
+
+    def _check_at(self, time_s: float, arriving: Iterable[WriteRequest] | None = None) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._due_s, self._timer = due_s, self._loop.call_at(due_s, self._close_due_file)
+        self._timer_s = time_s
+        self._timer = self._loop.call_at(time_s, self._close_due_file, arriving)
 
     def _close_due_file(self, arriving: Iterable[WriteRequest] | None = None) -> None:
         """Closes the open file, unless uploads are backlogged: a small file would then only cost another request.
 
         It also waits briefly for the rest of the requests that it has begun, and for those that it expects.
         Their records would else wait for a whole further interval.
+
+        Where files may follow each other closely, it gathers more while the last file is under way or the event loop is busy.
+        Otherwise the work for each file would take the time that the batches need.
         """
         self._timer = None
         if (file := self._open) is None or self._uploading_bytes > self._backlog_bytes:
             return
+        now_s = self._loop.time()
+        gathered_s = inf if file.is_urgent else now_s + _ARRIVAL_POLL_S - self._closed_s
+        if gathered_s < _GATHER_S and self._last is not None and self._last.without_result:
+            self._check_at(self._closed_s + _GATHER_S)
+            return
+        is_busy = gathered_s < _BUSY_GATHER_S and now_s >= self._timer_s + _BUSY_S
         arriving = [request for request in arriving or file.requests if request.is_arriving]
-        may_wait = self._loop.time() < self._due_s + self._settings.interval_s / 2
-        if may_wait and (arriving or self._expects_request()):
-            self._timer = self._loop.call_later(_ARRIVAL_POLL_S, self._close_due_file, arriving)
+        may_wait = now_s < self._due_s + self._settings.interval_s / 2
+        if (
+            is_busy
+            or (may_wait and (arriving or self._expects_request()))
+            or self._awaits_window(file, now_s)
+        ):
+            self._check_at(now_s + _ARRIVAL_POLL_S, arriving)
         else:
             self._close_file()
+
+    def _awaits_window(self, file: _File, now_s: float) -> bool:
+        """Whether a producer that is behind is still filling its window. A file for each of its requests would slow it down."""
+        if not self._settings.uploads_at_once or file.is_urgent:
+            return False
+        return now_s < file.opened_s + _REFILL_S and any(
+            self.is_refilling(request.connection) for request in file.requests
+        )
 
     def _expects_request(self) -> bool:
         """Whether a connection of the previous file is about to write. A file that was brought forward expects nothing."""
@@ -367,7 +410,7 @@ class WalWriter:
         file.closed_s = self._loop.time()
         if file.closed_s < self._closed_s + _EARLY_SHARE * self._settings.interval_s:
             self._closed_early_s = file.closed_s
-        self._closed_s = file.closed_s
+        self._last, self._closed_s = file, file.closed_s
         self._last_connections = list({request.connection: None for request in file.requests})
         telemetry.record_stage("gather", self._closed_s - file.opened_s)
         self._uploading_bytes += file.size_bytes
@@ -518,6 +561,8 @@ class WalWriter:
             now_s = self._loop.time()
             self.round_trip_s = now_s - file.closed_s
             telemetry.record_stage("commit", now_s - file.stored_s)
+        if not file.without_result and file is self._last and self._open is not None:
+            self._check_at(max(self._due_s, self._loop.time()))
         write.file = write.stored = None
         self.buffer.release(ENTRY_BYTES)
         _set_result(write, result)

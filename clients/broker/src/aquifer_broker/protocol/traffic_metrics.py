@@ -6,6 +6,7 @@ from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.named_counters import NamedCounter
 from opentelemetry import metrics
 
+from aquifer_broker.protocol.recent_traffic import RECENT
 from aquifer_broker.protocol.versions import ApiKey
 
 _METER: Final = metrics.get_meter("aquifer_broker")
@@ -21,16 +22,20 @@ _API_ATTRIBUTES: Final = {api_key: {semconv.KAFKA_API.key: api_key.name} for api
 def request_served(api_key: ApiKey, seconds: float) -> None:
     """Records a completed request."""
     _DURATION.record(seconds, _API_ATTRIBUTES[api_key])
+    if api_key is ApiKey.PRODUCE:
+        RECENT.current().acknowledged(seconds)
 
 
 def produced(topic: str, size_bytes: int) -> None:
     """Records produced bytes."""
     _PRODUCED.add(size_bytes, topic)
+    RECENT.current().written_bytes += size_bytes
 
 
 def fetched(topic: str, size_bytes: int) -> None:
     """Records fetched bytes."""
     _FETCHED.add(size_bytes, topic)
+    RECENT.current().read_bytes += size_bytes
 
 
 def connection_refused(listener: str, limit: str) -> None:

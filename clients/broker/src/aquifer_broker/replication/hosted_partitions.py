@@ -35,6 +35,7 @@ from aquifer_broker.replication.linked import LinkedPartition
 from aquifer_broker.replication.partition import Partition, PartitionContext, Role, SubmitIsr
 from aquifer_broker.replication.read_only import ReadOnlyPartition
 from aquifer_broker.replication.replica import Replica
+from aquifer_broker.replication.tail_readers import TailReaders
 
 logger = structlog.get_logger(__name__)
 
@@ -101,6 +102,7 @@ class HostedPartitions:
         self.awaited = AwaitedLogs()
         self.catch_up_tails: CatchUp | None = None
         self.catch_up_linked: CatchUp | None = None
+        self.readers = TailReaders()
         self._remote_storage = remote_storage
         self._node_id = node_id
         self._view = view

@@ -46,6 +46,11 @@ class FollowedLog:
         self._version = -1
         self._is_unverified = False
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether the last update has brought the tail to the journal's end."""
+        return self._version >= 0
+
     def has_reached(self, end_offset: int, request: int) -> bool:
         """Whether the tail agrees with the journal up to an offset, and has the bounds as of a request."""
         is_current = self.partition.is_ready and self.updated_in >= request

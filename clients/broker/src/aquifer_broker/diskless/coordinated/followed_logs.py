@@ -1,10 +1,11 @@
 """Keeps a broker's tails in step with the journal: those whose home it is, and those that its consumers read."""
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Final
 
 import structlog
@@ -22,7 +23,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.diskless.coordinated.end_offsets import EndOffsets
 from aquifer_broker.diskless.coordinated.followed_log import DivergedError, FollowedLog
 from aquifer_broker.diskless.coordinated.rereading import EntryReader
-from aquifer_broker.diskless.coordinated.session import MAX_WAIT_S, FollowSession
+from aquifer_broker.diskless.coordinated.session import FollowSession
 from aquifer_broker.diskless.reads.downloads import WalDownloads
 from aquifer_broker.diskless.sweeps import Sweeps
 from aquifer_broker.log.changed_logs import ChangedLogs
@@ -39,6 +40,9 @@ _ACKNOWLEDGED_S: Final = 1.0
 _DOWN_AFTER_S: Final = 15.0
 _IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.5
+_REST_S: Final = 1.0
+"""The time between requests for updates while nobody needs them. Several rounds then share a response."""
+_RESUME_S: Final = 0.5
 _MIRRORED_TOGETHER: Final = 256
 _STEP_BYTES: Final = 256 << 10
 
@@ -71,6 +75,8 @@ class FollowedLogs:
         self._sweeps = Sweeps()
         self._now_s = asyncio.get_running_loop().time
         self._followed_s = self._now_s()
+        self._readers = partitions.readers
+        self._needed_s = -inf
         self._unsettled: ChangedLogs[FollowedLog] = ChangedLogs()
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
         self._ends = EndOffsets(shard, client)
@@ -83,7 +89,7 @@ class FollowedLogs:
         self._follower = SupervisedLoop(
             name_in_shard("coordinated copies", shard),
             self._follow,
-            interval_s=MAX_WAIT_S,
+            interval_s=_REST_S,
             backoff_max_s=_RETRY_S,
         )
         self.loops = (
@@ -113,16 +119,18 @@ class FollowedLogs:
         with suppress(TimeoutError):
             async with asyncio.timeout(_CATCH_UP_S):
                 ends = await self._ends.of(keys)
-                # Only an update shows the log start.
-                request = self._session.requests + 1
-                for key in keys.keys() & ends.keys():
-                    checks[key] = partial(self._has_reached, key, ends[key], request)
-                    if (followed := self._logs.get(key)) is not None:
-                        followed.wanted_in = request
-                        self._mark_dirty(key)
+                checks = {key: self._expect(key, ends[key]) for key in keys.keys() & ends.keys()}
                 for check in checks.values():
                     await self._progress.wait_until(check)
         return {tip for key, tip in keys.items() if key not in checks or not checks[key]()}
+
+    def _expect(self, key: LogKey, end_offset: int) -> Callable[[], bool]:
+        """Asks for an update of a tail, because only that shows the log start. Returns the test for it and for an end offset."""
+        request = self._session.requests + 1
+        if (followed := self._logs.get(key)) is not None:
+            followed.wanted_in = request
+            self._mark_dirty(key)
+        return partial(self._has_reached, key, end_offset, request)
 
     def note_acknowledged(self, key: LogKey, end_offset: int) -> None:
         """Makes fetches wait for a batch that its producer is about to be told of. Its entry may reach the tail later."""
@@ -154,9 +162,15 @@ class FollowedLogs:
     async def await_mirror(self, followed: FollowedLog) -> None:
         """See `Journal`."""
         end_offset = followed.log.log_end_offset
-        await self.catch_up_one(followed)
-        if await self._mirrored_ends.answer(followed.key) < end_offset:
+        if self._is_down or await self._mirrored_ends.answer(followed.key) < end_offset:
             raise _unavailable(followed, "has not mirrored")
+        # A later update proves that the tail is of the journal that was mirrored.
+        is_verified = self._expect(followed.key, end_offset)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CATCH_UP_S):
+                await self._progress.wait_until(lambda: is_verified() or followed.is_closed)
+        if followed.is_closed or not is_verified():
+            raise _unavailable(followed, "has not sent")
 
     async def catch_up_one(self, followed: FollowedLog) -> None:
         """See `Journal`."""
@@ -209,6 +223,7 @@ class FollowedLogs:
         self._partitions.discard_tail(followed.partition, reopen=reopen)
 
     def _mark_dirty(self, key: LogKey) -> None:
+        self._needed_s = self._now_s()
         self._session.tell(key)
         self._follower.wake()
 
@@ -239,26 +254,54 @@ class FollowedLogs:
                 self._mark_dirty(followed.key)
 
     async def _follow(self) -> None:
-        if not (self._logs or self._session.has_news):
+        """Asks for updates. The loop then rests, unless a consumer or a change of the tails may need the next ones at once."""
+        resting, may_rest = self._readers.resting, False
+        try:
+            if not (self._logs or self._session.has_news):
+                self._followed_s = self._now_s()
+                return
+            updates = await self._session.updates(may_wait=self._resume not in resting)
+            may_rest = await self._apply_all(updates)
             self._followed_s = self._now_s()
-            return
-        await self._apply_all(await self._session.updates())
-        self._followed_s = self._now_s()
-        self._behind = set(filter(_lacks_acknowledged, self._behind))
-        self._progress.wake()
-        self._follower.wake()
+            self._behind = set(filter(_lacks_acknowledged, self._behind))
+            may_rest &= self._followed_s - self._needed_s > _REST_S
+            may_rest &= not self._readers.are_present
+            if not may_rest:
+                self._follower.wake()
+        finally:
+            if may_rest:
+                resting[self._resume] = None
+            else:
+                resting.pop(self._resume, None)
+            self._progress.wake()
 
-    async def _apply_all(self, updates: Iterable[Update]) -> None:
-        """Applies a response in as few steps of the event loop as its size allows, so that each fetch is woken once."""
-        size_bytes = 0
+    async def _resume(self) -> None:
+        """Ends a rest, and returns once the tails have what they missed. An owner that does not answer delays only the first callers."""
+        resting = self._readers.resting
+        self._follower.wake()
+        try:
+            async with asyncio.timeout(_RESUME_S):
+                await self._progress.wait_until(lambda: self._resume not in resting)
+        except TimeoutError:
+            resting.pop(self._resume, None)
+
+    async def _apply_all(self, updates: Sequence[Update]) -> bool:
+        """Applies a response in as few steps of the event loop as its size allows, so that each fetch is woken once.
+
+        Returns:
+            Whether it had updates, and was small enough to have had all that there were.
+        """
+        size_bytes, is_complete = 0, bool(updates)
         for update in updates:
             self._session.tell(update.key)
             followed = self._logs.get(update.key)
             if followed is not None and followed not in self._paused:
                 self._apply(followed, update)
+                is_complete &= followed.is_complete
             if (size_bytes := size_bytes + len(update.entries)) > _STEP_BYTES:
-                size_bytes = 0
+                size_bytes, is_complete = 0, False
                 await asyncio.sleep(0)
+        return is_complete
 
     def _apply(self, followed: FollowedLog, update: Update) -> None:
         if followed.log.log_end_offset < update.bounds.released_offset:

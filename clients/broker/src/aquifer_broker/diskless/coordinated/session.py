@@ -14,7 +14,7 @@ from aquifer_core.journal.following import Position, Update
 from aquifer_core.journal.logs import LogKey
 
 # A coordinator that hangs is noticed only after this time and the call's deadline.
-MAX_WAIT_S: Final = 2.0
+_MAX_WAIT_S: Final = 2.0
 
 
 class FollowSession:
@@ -51,8 +51,8 @@ class FollowSession:
         if waiting is not None:
             waiting.reschedule(0)
 
-    async def updates(self) -> list[Update]:
-        """Waits for what the tails lack. An update is repeated until its log is told again.
+    async def updates(self, *, may_wait: bool = True) -> list[Update]:
+        """Returns what the tails lack. An update is repeated until its log is told again.
 
         Raises:
             AquiferError: The coordinator is unavailable.
@@ -70,6 +70,7 @@ class FollowSession:
                 positions.append(position)
         # A request that expects an answer at once is never cancelled, so constant changes cannot starve it.
         is_urgent = opens or self.has_news or any(position.version < 0 for position in positions)
+        is_urgent |= not may_wait
         self.requests += 1
         try:
             with suppress(TimeoutError):
@@ -80,7 +81,7 @@ class FollowSession:
                         positions,
                         forgotten,
                         opens=opens,
-                        max_wait_s=0 if is_urgent else MAX_WAIT_S,
+                        max_wait_s=0 if is_urgent else _MAX_WAIT_S,
                     )
                     self._id, told = session, []
                     return updates

@@ -29,6 +29,8 @@ _MAX_GAP_BYTES: Final = 32 << 10
 _MAX_SPARSENESS: Final = 4
 # Lets the file's producers and consumers be served first. Neither waits for this delay.
 _AHEAD_DELAY_S: Final = 0.1
+_MAX_FILES_AHEAD: Final = 512
+"""With more downloads under way, a new file is left to its first reader. Consumers would else queue behind them."""
 
 Failure = AquiferError | TimeoutError
 
@@ -112,7 +114,7 @@ class WalDownloads:
                 continue
             if self._cache.has(file, expected.start, expected.end - expected.start):
                 del self._expected[file]
-            elif self._cache.has_room:
+            elif self._cache.has_room and len(self._latest) < _MAX_FILES_AHEAD:
                 self._next_download(file, None)
 
     def _next_download(self, file: WalFileId, cause: ReadCause | None) -> Download:

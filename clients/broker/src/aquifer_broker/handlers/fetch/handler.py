@@ -62,8 +62,10 @@ class FetchHandler:
         body, version = call.body, call.version
         if (replica_id := replica_id_of(body, version)) < 0:
             session = self._sessions.session_of(call.client)
-            with closing(FetchCatchUp(self._services.view, self._services.partitions)) as catch_up:
-                return await _ConsumerFetch(self._services, call, session).run(catch_up)
+            partitions = self._services.partitions
+            async with partitions.readers:
+                with closing(FetchCatchUp(self._services.view, partitions)) as catch_up:
+                    return await _ConsumerFetch(self._services, call, session).run(catch_up)
         # A replica id moves the high watermark and reveals uncommitted records, so only that broker may use it.
         if version >= FETCH_VERSION and self._services.sender_of(call) == replica_id:
             call.client.is_broker = True

@@ -72,7 +72,9 @@ class ShareHandlers:
             for key, outcome in (await self._acknowledge(session, call, requested)).items()
         }
         if session.fetching and limits.max_records > 0:
-            for key, outcome in (await self._read(session, call, limits, started_s)).items():
+            async with self._services.partitions.readers:
+                outcomes = await self._read(session, call, limits, started_s)
+            for key, outcome in outcomes.items():
                 results.setdefault(key, {}).update(outcome)
         return self._response(body, results, _FETCHED)
 

@@ -177,6 +177,7 @@ class BrokerLogServicer(BrokerLogServiceServicer):
                     puts_per_second=producer.puts_per_s,
                     requests_per_second=producer.requests_per_s,
                     has_lost_transaction=producer.has_lost_transaction,
+                    waits_for_each_write=producer.waits_for_each_write,
                 )
                 for producer in self._logs.producers_behind()
             ]

@@ -9,6 +9,7 @@ from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.log.base import Log
+from aquifer_broker.protocol.recent_traffic import PERIOD_MS, RECENT
 from aquifer_broker.replication.partition import Partition
 
 _PAGE_LOGS: Final = 500
@@ -45,6 +46,8 @@ class LogUsages:
         cached_share = self._cached_share()
         for start in range(0, len(logs) or 1, _PAGE_LOGS):
             page = pb.ListLogUsageResponse(wal_limits=self._wal_limits)
+            if not (start or topic):
+                _add_traffic(page.traffic)
             for log in logs[start : start + _PAGE_LOGS]:
                 if log.is_online:
                     self._add(page, log, cached_share)
@@ -80,6 +83,18 @@ class LogUsages:
         if (wal := log.usage.wal()) is not None:
             used = added.wal
             used.start_offset, used.end_offset, used.size_bytes = wal
+
+
+def _add_traffic(traffic: pb.RecentTraffic) -> None:
+    traffic.since_ms, traffic.period_ms = RECENT.since_ms, PERIOD_MS
+    for period in RECENT.last_hour():
+        traffic.periods.add(
+            start_ms=period.start_ms,
+            written_bytes=period.written_bytes,
+            read_bytes=period.read_bytes,
+            wal_puts=period.wal_puts,
+            acknowledgements=period.acknowledgements,
+        )
 
 
 def _wal_bytes(log: Log) -> int:

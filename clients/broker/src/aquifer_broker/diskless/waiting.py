@@ -1,0 +1,136 @@
+"""Recognizes a client that waits for the result of each write before it makes the next.
+
+Such a client has no backlog that a request could show, yet the time between uploads is all that limits it. A steady load with one
+request in flight also sends right after each response. The difference is that it went on creating records while it waited.
+
+A waiting client that also writes to other brokers is away for a while between some of its requests, but sends the others at once.
+"""
+
+from collections.abc import Sequence
+from math import inf
+from typing import Final
+
+from aquifer_core.formats.batches.batch_layout import Field
+from aquifer_core.formats.batches.record_batch import BatchHeader
+
+_TURNS: Final = 10
+_PROMPT_SHARE: Final = 0.25
+"""The part of the time between uploads within which a request follows a response at once."""
+_LAST_TURNS: Final = (1 << 16) - 1
+_IMMEDIATE_TURNS: Final = 4
+"""Of the last 16. A steady load rarely creates so many records just after a response."""
+_SMALL_BYTES: Final = 8 << 10
+"""A batch of one record that is smaller than this had room for another."""
+_CHECK_EVERY_S: Final = 10.0
+
+
+class Turns:
+    """The turns of one connection. In a turn the client sends one request, or several together, and gets all responses.
+
+    Times are the event loop's. Timestamps are only compared with each other, so the client's clock need not be right.
+
+    Attributes:
+        started_s: When the current turn began.
+        requests: The number of requests in the previous turn.
+    """
+
+    __slots__ = (
+        "_answered_s",
+        "_count",
+        "_delays_s",
+        "_has_waited_long",
+        "_immediate",
+        "_newest_ms",
+        "_prompt_count",
+        "_sent",
+        "_valid_from_ms",
+        "requests",
+        "started_s",
+    )
+
+    def __init__(self) -> None:
+        self.started_s = self._answered_s = -inf
+        self.requests = self._sent = 0
+        self._newest_ms = self._valid_from_ms = -inf
+        self._start_again()
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the last ten turns had only records that were created since the turn before, and enough of them followed it at once."""
+        return (
+            self._has_waited_long
+            and self._count >= _TURNS
+            and (self._prompt_count >= _TURNS or self._immediate.bit_count() >= _IMMEDIATE_TURNS)
+        )
+
+    def wants_upload(self, now_s: float, interval_s: float) -> bool:
+        """Whether a waiting client has sent its whole turn.
+
+        For one interval in ten seconds, no client of the broker wants an upload. One that has stopped waiting then gives itself away.
+        """
+        is_whole = self._sent >= self.requests
+        return self.is_waiting and is_whole and now_s % _CHECK_EVERY_S >= interval_s
+
+    def note_request(
+        self,
+        headers: Sequence[BatchHeader],
+        now_s: float,
+        *,
+        is_first: bool,
+        has_true_times: bool,
+        paused_until_s: float,
+        interval_s: float,
+        long_s: float,
+    ) -> None:
+        """Notes a request with the headers of its diskless batches.
+
+        Args:
+            is_first: No other request is in flight.
+            has_true_times: The timestamps are known to be times of creation.
+            long_s: A turn of this length shows that the client creates nothing meanwhile.
+        """
+        prompt_s, gap_s = _PROMPT_SHARE * interval_s, inf
+        if is_first:
+            free_s = max(self._answered_s, min(paused_until_s, now_s))
+            gap_s = now_s - free_s
+            self._has_waited_long |= self._count > 0 and free_s - self.started_s >= long_s
+            waited_s = min(interval_s, self._answered_s - self.started_s) if self._sent else 0
+            self._valid_from_ms = self._newest_ms + 1000 * waited_s / 2
+            self.started_s, self.requests, self._sent = now_s, self._sent, 0
+        self._sent += 1
+        if not headers or now_s - self.started_s >= prompt_s / 4:
+            self._newest_ms = -inf
+            self._start_again()
+            return
+        oldest_ms = min([header[Field.BASE_TIMESTAMP] for header in headers])
+        self._newest_ms = max([header[Field.MAX_TIMESTAMP] for header in headers])
+        is_new = oldest_ms >= self._valid_from_ms and self._newest_ms - oldest_ms < 1000 * prompt_s
+        # A record that has waited in the client arrives later after its timestamp than the others.
+        delay_s = now_s - oldest_ms / 1000
+        self._delays_s = min(self._delays_s[0], delay_s), max(self._delays_s[1], delay_s)
+        is_new &= self._delays_s[1] - self._delays_s[0] < prompt_s
+        if not (is_new or (is_first and not has_true_times and _is_one_small_record(headers))):
+            self._start_again()
+        elif is_first:
+            self._count += 1
+            self._prompt_count = self._prompt_count + 1 if gap_s < prompt_s else 0
+            is_immediate = is_new and gap_s < prompt_s / 4
+            self._immediate = (self._immediate << 1 | is_immediate) & _LAST_TURNS
+
+    def note_last_response(self, now_s: float) -> None:
+        """Ends the turn."""
+        self._answered_s = now_s
+
+    def _start_again(self) -> None:
+        self._count = self._prompt_count = 0
+        # A bit for each of the last turns.
+        self._immediate = 0
+        self._has_waited_long = False
+        self._delays_s = inf, -inf
+
+
+def _is_one_small_record(headers: Sequence[BatchHeader]) -> bool:
+    """Whether a request shows that the client had nothing else to send, whatever its timestamps mean."""
+    header = headers[0]
+    is_one = len(headers) == 1 and not header[Field.LAST_OFFSET_DELTA]
+    return is_one and header[Field.LENGTH] < _SMALL_BYTES
