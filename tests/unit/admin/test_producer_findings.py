@@ -36,3 +36,19 @@ def test_a_connector_is_told_its_own_setting(changes, remedy):
 def test_the_cause_has_the_rate_unless_the_broker_is_too_old_to_tell():
     assert described().cause.endswith("That allows 16 requests a second.")
     assert described(requests_per_second=0).cause.endswith("waits for a WAL upload.")
+
+
+def test_a_waiting_client_is_told_its_cost_and_the_setting_for_free_requests():
+    found = described(
+        client_id="faststream", waits_for_each_write=True, window_requests=2, requests_per_second=40
+    )
+    assert '"faststream"' in found.cause
+    assert "gets 20 a second" in found.cause
+    assert "263 USD a month" in found.cause
+    assert "diskless.wal.puts.per.second=1000" in found.remedy
+
+
+def test_a_broker_that_uploads_at_once_blames_the_store():
+    found = described(waits_for_each_write=True, puts_per_second=1000)
+    assert "the store and the commit are slow" in found.cause
+    assert "=1000" not in found.remedy

@@ -36,6 +36,8 @@ async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster
     async with running_console(coordinated_cluster._endpoints) as visitor:
         kinds = ("plain untiered", "orders tiered", "clicks diskless", "events coordinated")
         pages = [await visitor.until("/", "Everything is up", "Broker 2 up", *kinds)]
+        plots = await visitor.until("/", "Throughput up to", "PUTs of WAL files up to")
+        assert "up to 0" not in plots.text.partition("Time to an acknowledgement")[2][:12]
         for name, place in {
             "plain": "on disks",
             "clicks": "in WAL files",

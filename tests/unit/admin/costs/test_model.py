@@ -3,11 +3,12 @@
 from dataclasses import replace
 
 import pytest
-from aquifer.broker.v1.broker_log_service_pb2 import LogUsage
+from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, RecentTraffic, WalLimits
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
 from aquifer_admin.costs.extents import Extent, combine
-from aquifer_admin.costs.model import DEFAULT_WAL_LIMITS, MONTH_S, Assumptions, estimate_costs
-from aquifer_admin.costs.rates import NoEstimate
+from aquifer_admin.costs.model import DEFAULT_WAL_LIMITS, Assumptions, estimate_costs
+from aquifer_admin.costs.prices import MONTH_S
+from aquifer_admin.costs.rates import NoEstimate, Rate
 from aquifer_admin.costs.sources import BrokerUsage
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.views.lookup import Clusters
@@ -108,6 +109,34 @@ def test_each_broker_or_worker_adds_its_uploads():
     said = " ".join(estimate_costs(found, now_ms=NOW_MS).assumed)
     assert "over 3 broker(s)" in said
     assert "4 partly filled WAL files a second, for 52.56 USD a month" in said
+
+
+def test_a_young_topic_is_priced_at_its_measured_rate():
+    growth = {"since_ms": NOW_MS - 30_000, "start_offset": 0, "size_bytes": GIB}
+    found = extents({"t": (DISKLESS, log(growth=growth))})
+
+    def costs(window_ms):
+        rate = Rate(records_per_s=1024, bytes_per_s=MIB, window_ms=window_ms)
+        return estimate_costs(found, now_ms=NOW_MS, measured={str(id_of("t")): rate})
+
+    assert costs(2_000).topics[0].no_estimate is NoEstimate.TOO_LITTLE_DATA
+    assert costs(20_000).topics[0].estimate.rate.bytes_per_s == MIB
+    assert "priced at their current rate" in " ".join(costs(20_000).assumed)
+
+
+@pytest.mark.parametrize(
+    ("usual_per_s", "more_per_s", "said"),
+    [(4, 30 - 12, "30.0 files a second in all"), (1000, 0, "which would cost 394.20 USD")],
+)
+def test_measured_uploads_are_priced_unless_requests_are_free(usual_per_s, more_per_s, said):
+    usual = extents({"t": (DISKLESS, log())})
+    limits = WalLimits(puts_per_second=usual_per_s, file_bytes=8 * MIB, segment_ms=600_000)
+    periods = [{"start_ms": 0, "wal_puts": 450}, {"start_ms": 15_000}]
+    traffic = {0: RecentTraffic(period_ms=15_000, periods=periods)}
+    found = replace(usual, wal_limits=[limits], traffic=traffic)
+    more = priced(found)["t"].current.puts - priced(usual)["t"].current.puts
+    assert more == pytest.approx(more_per_s * MONTH_S, abs=1)
+    assert said in " ".join(estimate_costs(found, now_ms=NOW_MS).assumed)
 
 
 def test_an_untiered_topic_pays_for_replicas_and_traffic():

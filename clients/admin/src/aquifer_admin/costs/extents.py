@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
-from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, WalLimits
+from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, RecentTraffic, WalLimits
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config._linked import link_of
@@ -194,12 +194,14 @@ class Extents:
         topics: by name and id.
         wal_limits: of the brokers that answered.
         notices: what is missing from the figures, and why; one sentence each.
+        traffic: of the same brokers, by id, if all topics were read.
     """
 
     topics: Sequence[TopicExtents]
     clusters: Clusters
     wal_limits: Sequence[WalLimits] = ()
     notices: Sequence[str] = ()
+    traffic: Mapping[int, RecentTraffic] = field(default_factory=dict)
 
 
 async def read_extents(
@@ -289,6 +291,7 @@ def combine(
         topics=sorted(found, key=lambda topic: (topic.name, topic.topic_id)),
         clusters=clusters,
         wal_limits=[broker.wal_limits for broker in brokers if broker.wal_limits is not None],
+        traffic={broker.broker_id: broker.traffic for broker in brokers if broker.traffic},
         notices=notices if knows_segments or not topics else [*notices, METADATA_TOPIC_NOTICE],
     )
 
@@ -373,7 +376,7 @@ def _partition(
         untiered_bytes,
         _growth(remote, log, end, untiered_bytes),
         log,
-        Pending._make(getattr(remote or _NO_SEGMENTS, field) for field in Pending._fields),
+        Pending._make(getattr(remote or _NO_SEGMENTS, name) for name in Pending._fields),
     )
 
 

@@ -11,11 +11,17 @@ from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_admin.cluster.retention import ADVISED_LOCAL_MS, Limit, Retention
 from aquifer_admin.costs.extents import Extents, Kind, TopicExtents
-from aquifer_admin.costs.prices import DEFAULT_PRICES, GIB, Prices
-from aquifer_admin.costs.rates import RELIABLE_WINDOW_MS, NoEstimate, WriteRate, write_rate
+from aquifer_admin.costs.prices import DEFAULT_PRICES, FREE_PUTS_PER_S, GIB, MONTH_S, Prices
+from aquifer_admin.costs.rates import (
+    RELIABLE_WINDOW_MS,
+    NoEstimate,
+    Rate,
+    WriteRate,
+    wal_puts_per_s,
+    write_rate,
+)
 from aquifer_admin.costs.storage import projected_bytes
 
-MONTH_S: Final = 730 * 3600
 DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, segment_ms=600_000)
 """The broker's defaults, for when no broker reports its own."""
 
@@ -153,19 +159,23 @@ def estimate_costs(
     *,
     only: Collection[str] | None = None,
     now_ms: int | None = None,
+    measured: Mapping[str, Rate] | None = None,
 ) -> Costs:
-    """Prices topics, or `only` those with some names, without any call. `extents` must have all topics."""
+    """Prices topics, or `only` those with some names, without any call. `extents` must have all topics.
+
+    `measured` has current rates by topic id, for the topics whose records are too young to tell one.
+    """
     cluster = _Cluster(extents, prices, assumptions or Assumptions())
     now_ms = SystemClock().now_ms() if now_ms is None else now_ms
     loads, omitted = [], []
     for topic in extents.topics:
-        rate = write_rate(topic, now_ms)
+        rate = write_rate(topic, now_ms, (measured or {}).get(topic.topic_id))
         if isinstance(rate, WriteRate):
             loads.append(cluster.load_of(topic, rate))
         elif only is None or topic.name in only:
             omitted.append(TopicCost(extents=topic, no_estimate=rate))
     sharing = {kind: [load for load in loads if load.topic.kind is kind] for kind in _DISKLESS}
-    writers = {kind: _WalWriters(cluster.limits, kind, sharing[kind]) for kind in _DISKLESS}
+    writers = {kind: cluster.writers(kind, sharing) for kind in _DISKLESS}
     loads = [load for load in loads if only is None or load.topic.name in only]
     estimates = [(load, cluster.estimate(load, writers)) for load in loads]
     estimates.sort(key=lambda pair: -pair[1].current.total_cost)
@@ -198,8 +208,12 @@ def estimate_costs(
 class _WalWriters:
     """The uploads of one diskless mode. Its topics share them, and pay in proportion to their bytes."""
 
-    def __init__(self, limits: WalLimits, kind: Kind, members: Sequence[_Load]) -> None:
+    def __init__(
+        self, limits: WalLimits, kind: Kind, members: Sequence[_Load], measured_per_s: float = 0
+    ) -> None:
+        """`measured_per_s` counts where it is above the usual rate, as while producers are behind."""
         self._limits = limits
+        self._measured_per_s = measured_per_s
         self._kind = kind
         self._members = {member.topic.topic_id for member in members}
         # Each shard that gets batches writes its own mirror.
@@ -222,7 +236,8 @@ class _WalWriters:
         if load.topic.topic_id not in self._members:
             bytes_per_s += load.rate.bytes_per_s
             batches_per_s += load.rate.batches_per_s
-        paced = min(batches_per_s, load.brokers * self._limits.puts_per_second)
+        measured_per_s = 0 if load.topic.is_apache_kafka else self._measured_per_s
+        paced = min(batches_per_s, max(load.brokers * self._limits.puts_per_second, measured_per_s))
         files = max(paced, bytes_per_s / self._limits.file_bytes)
         mirror = (
             min(files, _MIRROR_PUTS_PER_S) * self._shards if self._kind is Kind.COORDINATED else 0
@@ -252,7 +267,24 @@ class _Cluster:
         self._assumptions = assumptions
         views = extents.clusters.views
         self._by_cluster = {view: _Brokers.of(view.snapshot.brokers) for view in views}
-        self.limits = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
+        self.limits = reported = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
+        self._puts_per_s = wal_puts_per_s(extents.traffic.values())
+        self._has_free_requests = reported.puts_per_second >= FREE_PUTS_PER_S
+        if self._has_free_requests:
+            self.limits = WalLimits(
+                puts_per_second=DEFAULT_WAL_LIMITS.puts_per_second,
+                file_bytes=reported.file_bytes,
+                segment_ms=reported.segment_ms,
+            )
+
+    def writers(self, kind: Kind, sharing: Mapping[Kind, Sequence[_Load]]) -> _WalWriters:
+        """The uploads of a mode. Brokers count those of both together, so modes that are written share them equally."""
+        written = [
+            mode for mode, loads in sharing.items() if any(load.rate.bytes_per_s for load in loads)
+        ]
+        counts = kind in written and not (self._has_free_requests or self._assumptions.brokers)
+        measured_per_s = self._puts_per_s / len(written) if counts else 0
+        return _WalWriters(self.limits, kind, sharing[kind], measured_per_s)
 
     def load_of(self, topic: TopicExtents, rate: WriteRate) -> _Load:
         settings = _settings(topic, rate)
@@ -306,6 +338,16 @@ class _Cluster:
                 f"Diskless writes are spread over {writers} broker(s), counting each worker of a unit (--brokers)."
                 f" Each uploads up to {puts_per_s:g} partly filled WAL files a second, for {cost:,.2f} {self._prices.currency} a month."
             )
+            if self._has_free_requests:
+                cost = self._prices.of_requests(puts=self._puts_per_s * MONTH_S, gets=0)
+                texts.append(
+                    "That is the rate for a store that bills requests. These brokers are set up for free ones, and upload"
+                    f" {self._puts_per_s:,.1f} files a second now, which would cost {cost:,.2f} {self._prices.currency} a month."
+                )
+            elif self._puts_per_s > writers * puts_per_s and not self._assumptions.brokers:
+                texts.append(
+                    f"In the last minutes they uploaded {self._puts_per_s:,.1f} files a second in all, so that rate is used."
+                )
         if unasked := [load.topic for load in loads if not load.topic.has_settings]:
             is_assumed = any(topic.layout is None for topic in unasked)
             replicas = f"{_USUAL_REPLICAS} replicas" if is_assumed else "replicas"
@@ -316,7 +358,12 @@ class _Cluster:
             )
         if any(load.topic.remote_bytes is None for load in loads):
             texts.append("Records in segments are taken to be as large as those on the brokers.")
-        if any((load.rate.window_ms or RELIABLE_WINDOW_MS) < RELIABLE_WINDOW_MS for load in loads):
+        if names := [load.topic.name for load in loads if load.rate.is_measured]:
+            texts.append(
+                f"Topics with less than an hour of records ({_listed(names)}) are priced at their current rate."
+            )
+        averaged = (load.rate for load in loads if not load.rate.is_measured)
+        if any((rate.window_ms or RELIABLE_WINDOW_MS) < RELIABLE_WINDOW_MS for rate in averaged):
             texts.append(
                 "Some write rates rest on less than an hour, because older records are deleted."
             )

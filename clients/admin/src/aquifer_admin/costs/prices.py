@@ -15,6 +15,9 @@ from aquifer_core.text.escaping import shortened
 PRICES_VARIABLE: Final = "AQUIFER_ADMIN_PRICES"
 """Environment variable with the path of a price file."""
 GIB: Final = 2**30
+MONTH_S: Final = 730 * 3600
+FREE_PUTS_PER_S: Final = 1000
+"""The `diskless.wal.puts.per.second` of brokers on a store whose requests are free."""
 _HIGHEST_PRICE: Final = 1e12
 
 

@@ -1,14 +1,18 @@
 """The write rate of a topic, or why its records do not tell one."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
+
+from aquifer.broker.v1.broker_log_service_pb2 import RecentTraffic
 
 from aquifer_admin.costs.extents import PartitionExtents, TopicExtents
 
 RELIABLE_WINDOW_MS: Final = 3_600_000
 _SHORTEST_WINDOW_MS: Final = 60_000
+_SHORTEST_MEASURED_MS: Final = 10_000
+_PUTS_WINDOW_MS: Final = 300_000
 
 
 class NoEstimate(StrEnum):
@@ -28,6 +32,15 @@ class NoEstimate(StrEnum):
         return "too little data; a write rate needs an hour of records"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rate:
+    """What was written per second in the last `window_ms`. Transaction markers count as records."""
+
+    records_per_s: float
+    bytes_per_s: float
+    window_ms: int
+
+
 class PartitionRate(NamedTuple):
     """What a partition gains per second, and one copy of what it holds today."""
 
@@ -42,16 +55,20 @@ class WriteRate:
     Attributes:
         batches_per_s: one per record, unless the broker knows that there are fewer.
         window_ms: the longest time over which a partition was averaged; None for an empty topic.
+        is_measured: the records do not reach back far enough, so this is the rate that was just measured.
     """
 
     bytes_per_s: float
     batches_per_s: float
     window_ms: int | None
     partitions: Sequence[PartitionRate]
+    is_measured: bool = False
 
 
-def write_rate(topic: TopicExtents, now_ms: int) -> WriteRate | NoEstimate:
-    """An empty topic has the rate 0. Any other needs a partition whose records reach back far enough."""
+def write_rate(
+    topic: TopicExtents, now_ms: int, measured: Rate | None = None
+) -> WriteRate | NoEstimate:
+    """An empty topic has the rate 0. Any other needs a partition whose records reach back far enough, or a measured rate."""
     if topic.why_segments_unknown:
         return NoEstimate.SEGMENTS_UNKNOWN
     if topic.disk_bytes is None and not topic.remote_bytes:
@@ -70,12 +87,45 @@ def write_rate(topic: TopicExtents, now_ms: int) -> WriteRate | NoEstimate:
             batches_per_s += growth.records / max(1, records_per_batch) / window_s
         partitions.append(PartitionRate(bytes_per_s, partition.retained_bytes))
     if not longest_ms and any(partition.retained_bytes for partition in partitions):
-        return NoEstimate.TOO_LITTLE_DATA
+        if measured is None or measured.window_ms < _SHORTEST_MEASURED_MS:
+            return NoEstimate.TOO_LITTLE_DATA
+        return _from_measured(topic, measured)
     return WriteRate(
         bytes_per_s=sum(partition.bytes_per_s for partition in partitions),
         batches_per_s=batches_per_s,
         window_ms=longest_ms or None,
         partitions=partitions,
+    )
+
+
+def wal_puts_per_s(brokers: Iterable[RecentTraffic]) -> float:
+    """Returns the rate of WAL uploads of all brokers in the last five minutes. A period that has not ended is left out."""
+    total = 0.0
+    for traffic in brokers:
+        if not traffic.periods:
+            continue
+        *ended, current = traffic.periods
+        since_ms = max(traffic.since_ms, current.start_ms - _PUTS_WINDOW_MS)
+        puts = sum(one.wal_puts for one in ended if one.start_ms + traffic.period_ms > since_ms)
+        total += 1000 * puts / max(traffic.period_ms, current.start_ms - since_ms)
+    return total
+
+
+def _from_measured(topic: TopicExtents, measured: Rate) -> WriteRate:
+    """Divides a topic's rate among its partitions as their records are divided."""
+    total_bytes = sum(partition.retained_bytes for partition in topic.partitions)
+    partitions, batches_per_s = [], 0.0
+    for partition in topic.partitions:
+        share = partition.retained_bytes / total_bytes
+        partitions.append(PartitionRate(share * measured.bytes_per_s, partition.retained_bytes))
+        records_per_batch = partition.log.records_per_batch if partition.log else 1
+        batches_per_s += share * measured.records_per_s / max(1, records_per_batch)
+    return WriteRate(
+        bytes_per_s=measured.bytes_per_s,
+        batches_per_s=batches_per_s,
+        window_ms=measured.window_ms,
+        partitions=partitions,
+        is_measured=True,
     )
 
 

@@ -31,6 +31,7 @@ class BrokerUsage:
     broker_id: int
     logs: dict[tuple[str, int], broker_pb2.LogUsage] = field(default_factory=dict)
     wal_limits: broker_pb2.WalLimits | None = None
+    traffic: broker_pb2.RecentTraffic | None = None
     problem: str | None = None
 
 
@@ -48,6 +49,8 @@ async def read_broker_usage(session: Session, broker: BrokerInfo, topic: str) ->
                 async for page in pages:
                     found.logs |= {(log.topic_id, log.partition): log for log in page.logs}
                     found.wal_limits = page.wal_limits if page.HasField("wal_limits") else None
+                    if page.HasField("traffic"):
+                        found.traffic = page.traffic
         except AquiferError as error:
             problem = "upgrade it to this release" if is_unsupported(error) else error.message
             return BrokerUsage(broker_id=broker.broker_id, problem=problem)

@@ -11,12 +11,14 @@ from aquifer_core.text.amounts import as_bytes
 from aquifer_rpc.convert.health import finding_from_pb
 
 from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.costs.prices import DEFAULT_PRICES, FREE_PUTS_PER_S, MONTH_S
 from aquifer_admin.health.processes import BrokerState, State
 from aquifer_admin.services.broker import Broker
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import if_supported
 
 _MAX_LINES: Final = 20
+_USUAL: Final = "diskless.wal.puts.per.second"
 _CAP: Final = "diskless.wal.max.puts.per.second"
 _SOURCE_TASK: Final = re.compile(r"connector-producer-(?P<connector>.+)-\d+")
 # The largest round batch that the default `max.request.size` and `max.message.bytes` admit.
@@ -58,6 +60,8 @@ async def read_findings(session: Session, brokers: Sequence[BrokerState]) -> lis
 
 def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
     """Says what holds a producer back, and which settings help."""
+    if producer.waits_for_each_write:
+        return _describe_waiting(producer, broker_id)
     remedy = _client_remedy(producer)
     if producer.broker_setting:
         remedy += (
@@ -80,6 +84,29 @@ def describe_producer(producer: pb.ProducerBehind, broker_id: int) -> Finding:
         f" for a WAL upload.{rate}",
         remedy,
     )
+
+
+def _describe_waiting(producer: pb.ProducerBehind, broker_id: int) -> Finding:
+    """Says what a client that waits for each write gets, what that costs, and how to avoid the wait."""
+    puts_per_s = producer.requests_per_second / max(1, producer.window_requests)
+    cause = (
+        f'producer "{producer.client_id}" ({producer.principal} at {producer.host}) waits for each write'
+        f" on broker {broker_id}, and gets {puts_per_s:.0f} a second there."
+    )
+    remedy = "Let the application send on without waiting for each result."
+    if producer.puts_per_second >= FREE_PUTS_PER_S:
+        cause += (
+            f" The broker uploads each at once ({_USUAL}), but the store and the commit are slow."
+        )
+        remedy += " `aquifer store check` shows the time of a PUT."
+    else:
+        cost = DEFAULT_PRICES.of_requests(puts=puts_per_s * MONTH_S, gets=0)
+        cause += f" Each needs a WAL upload, which comes to {cost:,.0f} {DEFAULT_PRICES.currency} a month at a cloud's list price."
+        remedy += f" If the store's requests are free, set {_USUAL}={FREE_PUTS_PER_S} on the brokers instead."
+    if producer.broker_setting:
+        remedy += f" {producer.broker_setting} limits the broker to {producer.puts_per_second:g} uploads a second."
+    subject = f"producer {producer.client_id}"
+    return FindingCode.PRODUCER_BEHIND.found(subject, cause, remedy)
 
 
 def _client_remedy(producer: pb.ProducerBehind) -> str:

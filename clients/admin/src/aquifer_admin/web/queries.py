@@ -37,6 +37,8 @@ from aquifer_admin.views.groups import GroupClusters, Groups, find_group_cluster
 from aquifer_admin.wal.pins import Pin, coordinated_pins, leader_pins
 from aquifer_admin.web.attention import findings
 from aquifer_admin.web.group_rows import GroupDetail, GroupRow, read_detail, read_rows
+from aquifer_admin.web.history import TrafficHistory
+from aquifer_admin.web.plots import Plot, plots_of
 from aquifer_admin.web.readings import SLOW_S, WAIT_S, Reading, Readings
 from aquifer_admin.web.traffic import Traffic, TrafficMeter
 
@@ -64,6 +66,7 @@ class Usage:
     extents: Extents
     costs: Costs
     traffic: Traffic
+    plots: Sequence[Plot]
     partitions: int
     remote_bytes: int | None
     wal_bytes: int | None
@@ -84,6 +87,7 @@ class Queries:
         self._of_topics = Readings()
         self._of_groups = Readings()
         self._traffic = TrafficMeter()
+        self._history = TrafficHistory()
         self._partitions = 0
         self._has_nodes = False
         self._read_replica: ReadReplicaState | None = None
@@ -267,7 +271,7 @@ class Queries:
         self._partitions = sum(len(topic.partitions) for topic in extents.topics)
         self._has_nodes = has_broker_nodes(extents.clusters.nodes.snapshot)
         # In a thread, so that pages are served while thousands of topics are priced.
-        return await asyncio.to_thread(_usage, extents, self._prices, self._traffic)
+        return await asyncio.to_thread(_usage, extents, self._prices, self._traffic, self._history)
 
 
 def current_traffic(usage: Reading[Usage]) -> Traffic | None:
@@ -276,7 +280,7 @@ def current_traffic(usage: Reading[Usage]) -> Traffic | None:
     return found.traffic if found else None
 
 
-def _usage(extents: Extents, prices: Prices, meter: TrafficMeter) -> Usage:
+def _usage(extents: Extents, prices: Prices, meter: TrafficMeter, history: TrafficHistory) -> Usage:
     def total(sizes: list[int | None]) -> int | None:
         known = [size for size in sizes if size is not None]
         return sum(known) if known or not sizes else None
@@ -287,10 +291,13 @@ def _usage(extents: Extents, prices: Prices, meter: TrafficMeter) -> Usage:
         for view in extents.clusters.of_kafka
         if not view.is_asked
     }
+    now_ms = SystemClock().now_ms()
+    traffic = meter.measure(extents.topics, now_ms, report_ages_ms)
     return Usage(
         extents=extents,
-        traffic=meter.measure(extents.topics, SystemClock().now_ms(), report_ages_ms),
-        costs=estimate_costs(extents, prices),
+        traffic=traffic,
+        plots=plots_of(history.add(extents.traffic, now_ms)),
+        costs=estimate_costs(extents, prices, measured=traffic.topics),
         partitions=sum(len(topic.partitions) for topic in extents.topics),
         remote_bytes=None
         if is_partial

@@ -11,6 +11,7 @@ from aquifer_core.text.redaction import without_url_passwords
 
 from aquifer_admin.output.values import as_count, as_money, as_text, counted
 from aquifer_admin.web.group_rows import assignment_text
+from aquifer_admin.web.plots import HEIGHT, WIDTH
 
 
 def load_templates() -> jinja2.Environment:
@@ -40,7 +41,12 @@ def load_templates() -> jinja2.Environment:
         "assignment": assignment_text,
         "in_units": _in_units,
     }
-    environment.globals |= {"url": url, "group_url": _group_url}
+    environment.globals |= {
+        "url": url,
+        "group_url": _group_url,
+        "plot_width": WIDTH,
+        "plot_height": HEIGHT,
+    }
     for name in environment.list_templates():
         environment.get_template(name)
     return environment

@@ -9,20 +9,12 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from aquifer_admin.costs.extents import PartitionExtents, TopicExtents
+from aquifer_admin.costs.rates import Rate
 
 _SHORTEST_WINDOW_MS: Final = 1_000
 _WINDOW_MS: Final = 60_000
 _LONGEST_WINDOW_MS: Final = 180_000
 _SAMPLE_DISTANCE_MS: Final = 15_000
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Rate:
-    """What was written per second in the last `window_ms`. Transaction markers count as records."""
-
-    records_per_s: float
-    bytes_per_s: float
-    window_ms: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -51,6 +51,7 @@ async def read(queries: Queries) -> dict[str, Any]:
         "usage": usage,
         "traffic": (traffic := current_traffic(usage)),
         "is_measuring": traffic is not None and traffic.is_pending,
+        "plots": usage.current.value.plots if usage.current.value else None,
         "has_no_nodes": has_no_nodes,
         "findings": findings(needed, health.value),
     }

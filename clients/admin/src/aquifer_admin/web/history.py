@@ -1,0 +1,88 @@
+"""The last hour of the cluster's traffic, from what the brokers remember."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from aquifer.broker.v1.broker_log_service_pb2 import RecentTraffic, TrafficPeriod
+
+HOUR_MS: Final = 3_600_000
+_SHORTEST_MS: Final = 2_000
+"""A period that has only just begun has no rate yet."""
+
+
+class Point(NamedTuple):
+    """The traffic of all brokers in the period that ends at `end_ms`. The times are None without a Produce request."""
+
+    end_ms: int
+    written_bytes_per_s: float
+    read_bytes_per_s: float
+    puts_per_s: float
+    median_ms: float | None
+    p99_ms: float | None
+
+
+class TrafficHistory:
+    """Adds up the brokers' periods. It also remembers them, so that those of a broker that has stopped stay. Calls must not overlap."""
+
+    def __init__(self) -> None:
+        # By start, and then by the broker's id and its own start.
+        self._periods: defaultdict[int, dict[tuple[int, int], TrafficPeriod]] = defaultdict(dict)
+        self._since_ms: int | None = None
+
+    def add(self, brokers: Mapping[int, RecentTraffic], now_ms: int) -> list[Point]:
+        """Takes a reading, and returns the points of the last hour, oldest first. There are none if no broker has reported."""
+        if not (period_ms := max((traffic.period_ms for traffic in brokers.values()), default=0)):
+            return []
+        for broker_id, traffic in brokers.items():
+            self._since_ms = min(self._since_ms or now_ms, traffic.since_ms)
+            for period in traffic.periods:
+                # A copy, because a part of a message keeps the whole in memory.
+                kept = self._periods[period.start_ms][broker_id, traffic.since_ms] = TrafficPeriod()
+                kept.CopyFrom(period)
+        since_ms = max(self._since_ms or now_ms, now_ms - HOUR_MS)
+        starts = range(since_ms - since_ms % period_ms, now_ms - _SHORTEST_MS, period_ms)
+        for start_ms in self._periods.keys() - set(starts):
+            del self._periods[start_ms]
+        return [
+            _point(
+                list(self._periods[start_ms].values()),
+                range(max(start_ms, self._since_ms or 0), min(start_ms + period_ms, now_ms)),
+            )
+            for start_ms in starts
+        ]
+
+
+def _point(periods: Sequence[TrafficPeriod], time_ms: range) -> Point:
+    seconds = max(len(time_ms), _SHORTEST_MS) / 1000
+    median_ms, p99_ms = _quantiles_ms((period.acknowledgements for period in periods), (0.5, 0.99))
+    return Point(
+        end_ms=time_ms.stop,
+        written_bytes_per_s=sum(period.written_bytes for period in periods) / seconds,
+        read_bytes_per_s=sum(period.read_bytes for period in periods) / seconds,
+        puts_per_s=sum(period.wal_puts for period in periods) / seconds,
+        median_ms=median_ms,
+        p99_ms=p99_ms,
+    )
+
+
+def _quantiles_ms(
+    histograms: Iterable[Mapping[int, int]], shares: Sequence[float]
+) -> list[float | None]:
+    counts: Counter[int] = Counter()
+    for histogram in histograms:
+        counts.update(histogram)
+    durations_us = sorted(counts)
+    reached = list(accumulate(map(counts.__getitem__, durations_us)))
+    return [
+        next(
+            (
+                duration_us / 1000
+                for duration_us, count in zip(durations_us, reached, strict=True)
+                if count >= share * reached[-1]
+            ),
+            None,
+        )
+        for share in shares
+    ]
