@@ -27,6 +27,8 @@ s3:
   existingSecret: ""
   accessKey: ""
   secretKey: ""
+  # Set this for a store of your own, whose requests cost nothing. Brokers then upload each diskless batch at once.
+  freeRequests: false
 
 gcs:
   bucket: ""

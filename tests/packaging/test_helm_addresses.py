@@ -62,6 +62,13 @@ def test_two_addresses_outlive_all_pods(tmp_path, values, is_secure):
     assert len(surviving) >= 2
 
 
+def test_only_free_requests_make_brokers_upload_at_once(stateless, tmp_path):
+    store = {"endpoint": "http://minio:9000", "existingSecret": "s3", "freeRequests": True}
+    for release, expected in ((stateless, 4), (render(broker=STATELESS, s3=store), 1000)):
+        configs = [config_of(release, pod, tmp_path) for pod in brokers(release)]
+        assert {config.values["diskless.wal.puts.per.second"] for config in configs} == {expected}
+
+
 def test_a_named_broker_is_stateless_and_outwaits_dns_caches(stateless, tmp_path):
     pod = pods_of(stateless, "named")[1]
     config = config_of(stateless, pod, tmp_path)

@@ -326,6 +326,16 @@ def test_the_longest_release_names_stay_valid_and_distinct():
         ({"s3": ENDPOINT}, "s3.existingSecret"),
         ({"s3": ENDPOINT | {"accessKey": "a"}}, "s3.secretKey"),
         ({"s3": {"existingSecret": "a"}}, "s3.endpoint"),
+        (
+            {
+                "s3": {
+                    "endpoint": "https://s3.eu-west-1.amazonaws.com",
+                    "existingSecret": "a",
+                    "freeRequests": True,
+                }
+            },
+            "s3.freeRequests",
+        ),
         ({"gcs": {"bucket": "b"}}, "exactly one of s3.endpoint"),
         ({"azure": {"existingSecret": "a"}}, "azure.existingSecret"),
         ({"security": {"enabled": False}, "tls": {"existingSecret": "a"}}, "security.enabled"),

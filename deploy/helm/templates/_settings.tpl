@@ -60,6 +60,9 @@ METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- if ne (len $named) 1 -}}
 {{- fail "set exactly one of s3.endpoint, gcs.bucket and azure.account" -}}
 {{- end -}}
+{{- if and .Values.s3.freeRequests (or (not .Values.s3.endpoint) (contains ".amazonaws.com" .Values.s3.endpoint)) -}}
+{{- fail "s3.freeRequests is for a store of your own; Amazon, Google and Azure bill each request, so remove it" -}}
+{{- end -}}
 {{ first $named }}
 {{- end }}
 
@@ -240,6 +243,9 @@ aquifer.metadata.endpoints: {{ include "aquifer.address" (list . "metadata") }}
 aquifer.manager.endpoints: {{ include "aquifer.managers" . }}
 aquifer.broker.log.service.listener: 0.0.0.0:7400
 aquifer.log.format: json
+{{- if .Values.s3.freeRequests }}
+diskless.wal.puts.per.second: 1000
+{{- end }}
 {{- if include "aquifer.zones" . }}
 broker.rack: $(POD_ZONE)
 replica.selector.class: org.apache.kafka.common.replica.RackAwareReplicaSelector

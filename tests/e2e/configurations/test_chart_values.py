@@ -38,7 +38,13 @@ RELEASES = {
             "pullSecrets": [{"name": "registry"}],
         },
         "database": {"existingSecret": "postgres", "secretKey": "uri"},
-        "s3": {"endpoint": _S3, "bucket": "kafka", "region": "us-east-1", "existingSecret": "s3"},
+        "s3": {
+            "endpoint": _S3,
+            "bucket": "kafka",
+            "region": "us-east-1",
+            "existingSecret": "s3",
+            "freeRequests": True,
+        },
         "zones": {"names": ["eu-west-1a"], "storageReplicas": 2, "source": "node"},
         "security": {
             "identities": ["dashboard viewer cert:dashboard-*.example.com"],

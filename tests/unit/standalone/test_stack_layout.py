@@ -44,6 +44,23 @@ def test_one_coordinator_serves_the_brokers_by_default(build, changes, expected)
     assert ("coordinator" in describe(stack)) == bool(expected)
 
 
+@pytest.mark.parametrize(
+    ("store", "given", "expected"),
+    [
+        (Store.EMBEDDED, {}, "1000"),
+        (Store.EXISTING, {}, None),
+        (Store.EMBEDDED, {"diskless.wal.puts.per.second": "4"}, "4"),
+        (Store.EMBEDDED, {"diskless.wal.max.puts.per.second": "10"}, None),
+    ],
+)
+def test_brokers_upload_at_once_only_to_the_stacks_own_store(
+    build, tmp_path, store, given, expected
+):
+    build(backends=Backends(store=store, database=Database.EXISTING), broker=given)
+    properties = load_properties(tmp_path / "broker-1.properties")
+    assert properties.get("diskless.wal.puts.per.second") == expected
+
+
 def test_a_negative_count_is_refused(build):
     with pytest.raises(InvalidConfigurationError, match="coordinators=-1: use 0 or more"):
         build(coordinators=-1)

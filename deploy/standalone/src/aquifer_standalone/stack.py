@@ -38,6 +38,9 @@ from aquifer_standalone.supervisor import Supervisor
 BUCKET: Final = "aquifer"
 STATELESS: Final = MappingProxyType({"broker.stateless": "true"})
 """Properties of a stateless broker, for `StackSettings.broker` or `Stack.add_broker`."""
+FREE_REQUESTS: Final = MappingProxyType({"diskless.wal.puts.per.second": "1000"})
+"""Properties of a broker that uploads each batch at once. They are the default with a store that the stack runs."""
+_MAX_PUTS: Final = "diskless.wal.max.puts.per.second"
 _ACCESS_KEY: Final = "aquifer"
 # Longer than draining and sending the last telemetry takes.
 _STOP_GRACE_S: Final = 45.0
@@ -553,6 +556,11 @@ class Stack:
             stop_grace_s=_STOP_GRACE_S,
         )
 
+    @property
+    def _has_free_requests(self) -> bool:
+        """Whether nobody pays for the store's requests, because this stack runs it."""
+        return self.settings.backends.store is not Store.EXISTING
+
     def _broker_properties(self, number: int) -> dict[str, str]:
         broker_id = number + 1
         listener = f"PLAINTEXT://{self.address('broker', number)}"
@@ -582,6 +590,9 @@ class Stack:
             )
         if self.settings.metadata_topic:
             del properties["remote.log.metadata.manager.class.name"]
+        given = {*self.settings.broker, *self._added_properties.get(broker_id, {})}
+        if self._has_free_requests and _MAX_PUTS not in given:
+            properties |= FREE_REQUESTS
         return properties | dict(self.settings.broker)
 
 

@@ -109,6 +109,11 @@ class ZonedStack(Stack):
         spec = super()._broker_spec(number)
         return replace(spec, ports=(*spec.ports, self._ports["replication"][number]))
 
+    @property
+    def _has_free_requests(self) -> bool:
+        """Its store stands for a cloud's."""
+        return False
+
     def _broker_properties(self, number: int) -> dict[str, str]:
         clients, brokers = self.address("broker", number), self.address("replication", number)
         listeners = "PLAINTEXT://{},REPLICATION://{}".format
