@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
@@ -8,11 +8,12 @@ python -m bench clouds          needs Azurite and fake-gcs-server; its parts are
 python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
 python -m bench merge           its parts are replay and compaction, which take about five minutes each
 python -m bench link            compares a link with MirrorMaker 2; AQUIFER_BENCH_MIB sets its size
+python -m bench near            needs MinIO; its parts are waiting, waiting_far, idle and roll
 python -m bench rebuild         AQUIFER_BENCH_SEGMENTS sets its size
 python -m bench replica         its parts are cold and many
 python -m bench everyday        takes an hour; a part is a side (everyday.leader), a load (everyday.paced_30p) or both (everyday.leader_paced_30p)
 
-AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far`, `kafka`, `kafka_start` and `replica`.
+AQUIFER_BENCH_ROUNDS=1 replaces the three rounds of `clouds`, `everyday`, `far`, `kafka`, `kafka_start`, `near` and `replica`.
 
 The file is written after every part. A part that fails is reported, the others continue, and the
 exit code is not zero.
@@ -52,6 +53,7 @@ from bench.membership import measure as measure_membership
 from bench.merge import PARTS as MERGE_PARTS
 from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
+from bench.near import PARTS as NEAR_PARTS
 from bench.new_broker import measure as measure_new_broker
 from bench.pauses import measure as measure_pauses
 from bench.rebuild import measure as measure_rebuild
@@ -92,6 +94,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "takeover": {"": measure_takeover},
     "conversion": {"": measure_conversion},
     "link": {"": measure_link},
+    "near": dict(NEAR_PARTS),
     "new_broker": {"": measure_new_broker},
     "pauses": {"": measure_pauses},
     "transactions": {"": measure_transactions},
@@ -120,6 +123,7 @@ LONG = frozenset(
         "takeover",
         "everyday",
         "metadata_topic",
+        "near",
         "new_broker",
         "pauses",
         "far",

@@ -37,6 +37,8 @@ _BROKER_TIMERS = {
     "log.segment.delete.delay.ms": "1000",
     "group.initial.rebalance.delay.ms": "0",
 }
+# These upload at once, as on a store whose requests are free. The brokers with disks keep the default pace.
+_STATELESS = {"broker.stateless": "true", "diskless.wal.puts.per.second": "1000"}
 _ACLS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "allow.everyone.if.no.acl.found": "true",
@@ -215,7 +217,7 @@ class Cluster:
 
     def _properties(self, name):
         properties = _BROKER_TIMERS | {
-            **({"node.id": name[-1]} if name in self.disks else {"broker.stateless": "true"}),
+            **({"node.id": name[-1]} if name in self.disks else _STATELESS),
             "listeners": f"PLAINTEXT://{self.address(name)}",
             "log.dirs": str(self.folder(name)),
             "auto.create.topics.enable": "false",

@@ -110,6 +110,12 @@ async def _write_more(life):
         await life.write()
 
 
+async def _write_one_by_one(life):
+    """Makes 50 WAL files, within a second where brokers upload at once. Elsewhere the producer counts as waiting."""
+    for _ in range(50):
+        await asyncio.gather(life.send([life.new_record()]), asyncio.sleep(0.02))
+
+
 async def _await_merge(life):
     while not life.site.places.is_merged(life.log.records[0].token):
         await asyncio.sleep(0.5)
@@ -191,6 +197,7 @@ STATES = {
     "tiered": State(TIERED, f"{_BUCKET}, disks, replicas, tiered, segments", (_tier(2),)),
     "leader_based": State({"diskless.enable": "true"}, f"{_BUCKET}, disks, replicas"),
     "in_wal_files": State(COORDINATED, _BUCKET),
+    "in_many_wal_files": State(COORDINATED, _BUCKET, (_write_one_by_one,)),
     "rolled": State(COORDINATED | _TWO_HOURS, f"{_BUCKET}, segments", (_tier(1),)),
     "merged": State(COORDINATED, f"{_BUCKET}, segments", (_tier(FAN_IN), _await_merge)),
     "compacted": State(

@@ -7,7 +7,7 @@ from bench.rounds import round_count
 
 
 def test_a_part_is_a_side_a_load_or_a_pair():
-    assert len(everyday.chosen_pairs(everyday.PARTS)) == 14
+    assert len(everyday.chosen_pairs(everyday.PARTS)) == 17
     assert {side for side, _ in everyday.chosen_pairs(["leader"])} == {"leader"}
     assert {load for _, load in everyday.chosen_pairs(["paced_30p"])} == {"paced_30p"}
     assert everyday.chosen_pairs(["classic_paced_30p"]) == [("classic", "paced_30p")]

@@ -73,5 +73,9 @@ def _ratios():
     rolling = "coordinated_rolling_1000p_{}ack_ms_p99".format
     yield "coordinated_p99_rolling_over_between_rolls", rolling(""), rolling("between_rolls_")
     for side in SIDES[1:]:
-        for name, figure in (("unpaced", "unpaced_30p_mb_s"), ("p50", "paced_30p_ack_ms_p50")):
+        for name, figure in (
+            ("unpaced", "unpaced_30p_mb_s"),
+            ("p50", "paced_30p_ack_ms_p50"),
+            ("cores", "paced_30p_cores"),
+        ):
             yield f"{side}_{name}_over_kafka", f"{side}_{figure}", f"kafka_{figure}"

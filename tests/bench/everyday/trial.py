@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import psutil
+from aquifer_standalone.backends import Backends, Store
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.stack import Stack, StackSettings
 from aquifer_standalone.supervisor import Supervisor
@@ -42,7 +43,8 @@ _DISKLESS = {
     "leader": {"diskless.enable": "true"},
     "coordinated": {"diskless.enable": "true", "diskless.mode": "coordinator"},
 }
-SIDES = ("kafka", "classic", *_DISKLESS)
+SIDES = ("kafka", "classic", *_DISKLESS, "minio")
+"""The last is a coordinated topic on MinIO with no delay, where brokers upload at once."""
 
 COORDINATED_LOADS = ("rolling_1000p", "paced_10000p")
 """The other sides do not run them."""
@@ -61,7 +63,10 @@ _JVM = ("-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
 async def measure_trial(installation, side, load, rounds):
     """For each round: throughput, latencies, errors, cores by role, and for a diskless side its uploads."""
     async with _cluster(installation, side, load) as (cluster, supervisor):
-        config = {"min.insync.replicas": "2", **_DISKLESS.get(side, {})}
+        config = {
+            "min.insync.replicas": "2",
+            **_DISKLESS.get("coordinated" if side == "minio" else side, {}),
+        }
         await asyncio.to_thread(
             create_topic, cluster.bootstrap, _TOPIC, load.partitions, config, _BROKERS
         )
@@ -131,7 +136,11 @@ async def _cluster(installation, side, load):
             # Kafka's default; the standalone stack shortens it.
             broker = {"log.retention.check.interval.ms": "300000"}
             broker["diskless.segment.ms"] = str(load.segment_s * 1000)
-            settings = StackSettings(data_dir=folder, brokers=_BROKERS, broker=broker)
+            backends = Backends(store=Store.MINIO if side == "minio" else Store.EMBEDDED)
+            await asyncio.to_thread(folder.chmod, 0o755)
+            settings = StackSettings(
+                data_dir=folder, brokers=_BROKERS, broker=broker, backends=backends
+            )
             running = cluster = (ZonedStack if side in _DISKLESS else Stack)(settings)
             supervisor = cluster.supervisor
         async with running:
