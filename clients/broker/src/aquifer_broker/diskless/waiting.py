@@ -47,6 +47,12 @@ class Turns:
         "requests",
         "started_s",
     )
+    _count: int
+    _prompt_count: int
+    _immediate: int
+    """A bit for each of the last turns."""
+    _has_waited_long: bool
+    _delays_s: tuple[float, float]
 
     def __init__(self) -> None:
         self.started_s = self._answered_s = -inf
@@ -122,9 +128,7 @@ class Turns:
         self._answered_s = now_s
 
     def _start_again(self) -> None:
-        self._count = self._prompt_count = 0
-        # A bit for each of the last turns.
-        self._immediate = 0
+        self._count = self._prompt_count = self._immediate = 0
         self._has_waited_long = False
         self._delays_s = inf, -inf
 
