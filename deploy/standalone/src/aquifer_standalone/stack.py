@@ -558,7 +558,7 @@ class Stack:
 
     @property
     def _has_free_requests(self) -> bool:
-        """Whether nobody pays for the store's requests, because this stack runs it."""
+        """Whether the store's requests are free, because this stack runs it."""
         return self.settings.backends.store is not Store.EXISTING
 
     def _broker_properties(self, number: int) -> dict[str, str]:

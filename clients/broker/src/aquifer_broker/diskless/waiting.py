@@ -3,7 +3,7 @@
 Such a client has no backlog that a request could show, yet the time between uploads is all that limits it. A steady load with one
 request in flight also sends right after each response. The difference is that it went on creating records while it waited.
 
-A waiting client that also writes to other brokers is away for a while between some of its requests, but sends the others at once.
+A waiting client that also writes to other brokers pauses before some of its requests on this connection, but sends the others at once.
 """
 
 from collections.abc import Sequence

@@ -361,7 +361,7 @@ class WalWriter:
         It also waits briefly for the rest of the requests that it has begun, and for those that it expects.
         Their records would else wait for a whole further interval.
 
-        Where files may follow each other closely, it gathers more while the last file is under way or the event loop is busy.
+        At a high upload rate, the file stays open while the previous one awaits its results or the event loop is busy.
         Otherwise the work for each file would take the time that the batches need.
         """
         self._timer = None

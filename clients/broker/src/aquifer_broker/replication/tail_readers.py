@@ -24,7 +24,7 @@ class TailReaders:
 
     @property
     def are_present(self) -> bool:
-        """Whether a fetch is under way, or has just been."""
+        """Whether a fetch is in progress, or ended within `_LINGER_S`."""
         return self._fetches > 0 or self._now_s() - self._last_s < _LINGER_S
 
     async def __aenter__(self) -> None:

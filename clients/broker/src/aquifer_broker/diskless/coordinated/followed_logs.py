@@ -41,7 +41,7 @@ _DOWN_AFTER_S: Final = 15.0
 _IDLE_S: Final = 60.0
 _RETRY_S: Final = 0.5
 _REST_S: Final = 1.0
-"""The time between requests for updates while nobody needs them. Several rounds then share a response."""
+"""The time between requests for updates while no consumer reads. One response then covers several journal rounds."""
 _RESUME_S: Final = 0.5
 _MIRRORED_TOGETHER: Final = 256
 _STEP_BYTES: Final = 256 << 10

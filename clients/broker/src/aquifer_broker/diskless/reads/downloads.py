@@ -30,7 +30,7 @@ _MAX_SPARSENESS: Final = 4
 # Lets the file's producers and consumers be served first. Neither waits for this delay.
 _AHEAD_DELAY_S: Final = 0.1
 _MAX_FILES_AHEAD: Final = 512
-"""With more downloads under way, a new file is left to its first reader. Consumers would else queue behind them."""
+"""The most files that are prefetched at once. Further files are downloaded on demand, so that fetches do not queue behind prefetches."""
 
 Failure = AquiferError | TimeoutError
 

@@ -55,7 +55,7 @@ class ChunkReader:
 
     @property
     def is_far(self) -> bool:
-        """Whether another request to the store costs more time than a chunk that nobody reads."""
+        """Whether the store's latency is high enough to justify reading ahead after a seek."""
         return self._read_ahead.is_far
 
     @asynccontextmanager

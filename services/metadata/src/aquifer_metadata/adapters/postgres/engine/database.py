@@ -387,7 +387,7 @@ class Database:
 
     async def _release(self, connection: AsyncConnection, changes_before: int) -> None:
         """Returns a connection to the pool even if the caller is cancelled, so that it does not leak."""
-        # With shares nobody waits for the pool, and so for a connection that is kept.
+        # With reserved connections, callers wait on a semaphore and not in the pool, so a kept connection cannot block them.
         may_keep = self._share is not None and not (self._lifetime.is_over or self._seen.is_pooled)
         if not (may_keep and changes_before == self._seen.changes and self._kept.keep(connection)):
             await asyncio.shield(self._start_release(connection))
