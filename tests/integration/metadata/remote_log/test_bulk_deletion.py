@@ -78,14 +78,16 @@ def statements(monkeypatch):
     seen, execute, rows = [], AsyncConnection.execute, DriverStatement.rows
 
     def counted(connection, statement, *arguments, **options):
-        if "pg_notify" not in str(statement):  # sent in the background, also for earlier writes
-            seen.append(statement)
+        seen.append(statement)
         return execute(connection, statement, *arguments, **options)
 
+    def counted_rows(statement, *arguments):
+        if "pg_notify" not in statement.text:  # sent in the background, also for earlier writes
+            seen.append(statement)
+        return rows(statement, *arguments)
+
     monkeypatch.setattr(AsyncConnection, "execute", counted)
-    monkeypatch.setattr(
-        DriverStatement, "rows", lambda own, *rest: seen.append(own) or rows(own, *rest)
-    )
+    monkeypatch.setattr(DriverStatement, "rows", counted_rows)
     return seen
 
 
