@@ -239,4 +239,4 @@ async def test_a_long_listing_deletes_only_with_a_fresh_permission(world, monkey
         return stream()
 
     monkeypatch.setattr(world.files, "stream", stream_after_the_change)
-    assert await world.collect(use(0)) == set(range(1, 41))
+    assert await world.collect(use(40)) == set(range(1, 41))

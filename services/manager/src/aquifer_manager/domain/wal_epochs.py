@@ -114,6 +114,9 @@ class EpochCollector:
         if listing is None or self._is_due(listing, use):
             listing = self._listing = await self._list(use, store, mirror)
             self._count(listing)
+            # A listing can take minutes, in which the database may have been replaced.
+            if (use := await self._read_use()) is None or use.cluster_id != listing.use.cluster_id:
+                return
         try:
             await self._delete_free(use, listing, store, mirror)
         finally:
