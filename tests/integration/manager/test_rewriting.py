@@ -7,9 +7,11 @@ import pytest
 from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManager
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.ids import KafkaUuid
 from aquifer_manager.domain.rewrite import task
 from aquifer_manager.domain.rewrite.inputs import Inputs
 from aquifer_manager.domain.rewrite.replacer import Replacer
+from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 from fixtures.clients.kafka_clients import CLIENT_DEADLINE_S, in_thread
@@ -234,6 +236,29 @@ async def test_an_idle_partition_erases_a_key_and_keeps_its_tombstone_for_delete
         assert await cluster.why() is None
         await cluster.json("aquifer topics alter t --set cleanup.policy=compact,delete")
         await eventually(lambda: not cluster.stored_ids())
+
+
+@pytest.mark.wide
+async def test_an_erased_value_leaves_a_copy_without_a_manifest_once_expiration_resumes(
+    tmp_path, metadata_dsn, monkeypatch
+):
+    async with rewritten_topic(tmp_path, metadata_dsn, monkeypatch, *COMPACT[:2]) as cluster:
+        await cluster.json(PAUSE)
+        producer = await in_thread(cluster.producer)
+        await cluster.send(producer, (b"a", b"secret"), (b"b", b"kept"))
+        await cluster.until_tiered(1)
+        log = cluster.objects_with(b"secret")[0]
+        stray = log.with_name(f"{0:020}-{KafkaUuid.random()}.log")
+        store = FilesystemObjectStore(cluster.store)
+        await store.put(str(stray.relative_to(cluster.store)), log.read_bytes())
+        await store.close()
+        await cluster.send(producer, (b"a", None), (b"c", b"last"))
+        await cluster.until_tiered(3)
+        assert stray.exists()
+
+        await cluster.json(RESUME)
+        await eventually(lambda: not cluster.objects_with(b"secret"))
+        assert table(await cluster.everything()) == {b"b": b"kept", b"c": b"last"}
 
 
 @pytest.mark.wide

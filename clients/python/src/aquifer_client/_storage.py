@@ -143,9 +143,13 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         request = pb.DeleteLogSegmentDataRequest(metadata=convert.segment_metadata_to_pb(metadata))
         await call_unary(self._stub.DeleteLogSegmentData, request, affinity=_affinity(metadata))
 
-    async def delete_remains(self, topic_id_partition: TopicIdPartition) -> None:
-        """Erases every segment that the store still has of a partition, if its topic is deleted for good. An older service keeps them."""
-        request = pb.DeleteRemainsRequest(topic_id_partition=convert.tip_to_pb(topic_id_partition))
+    async def delete_remains(
+        self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
+    ) -> None:
+        """Erases a partition's objects that metadata does not list, as `PartitionErasure` describes. An older service keeps them."""
+        request = pb.DeleteRemainsRequest(
+            topic_id_partition=convert.tip_to_pb(topic_id_partition), superseded=superseded
+        )
         deadline_s = self._connection.config.stream_deadline_s
         try:
             await call_unary(self._stub.DeleteRemains, request, deadline_s=deadline_s)

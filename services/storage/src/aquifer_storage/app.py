@@ -203,7 +203,14 @@ async def running_server(
                 bulk_listing=BulkListing(
                     objects, keys, open_store or partial(_bulk_store, settings)
                 ),
-                remains=Remains(deleting, keys, storage, purge, metadata.disposal)
+                remains=Remains(
+                    deleting,
+                    keys,
+                    storage,
+                    purge,
+                    metadata.disposal,
+                    sweeper=_leftover_sweeper(settings, backend, limits, metadata),
+                )
                 if metadata
                 else None,
                 read_only=settings.read_only,
@@ -492,6 +499,18 @@ def upload_sweeping(
     )
 
 
+def _leftover_sweeper(
+    settings: StorageSettings, objects: Store, limits: WorkLimits, metadata: MetadataView | None
+) -> LeftoverSweeper:
+    return LeftoverSweeper(
+        LimitedObjectStore(objects, limits, Work.DELETE),
+        objects,
+        ObjectKeys(settings.key_prefix),
+        older_than_s=settings.copying.sweep_objects_after_s,
+        metadata=metadata,
+    )
+
+
 def leftover_sweeping(
     settings: StorageSettings,
     objects: Store,
@@ -503,13 +522,7 @@ def leftover_sweeping(
 ) -> SupervisedLoop:
     """Build the sweep of objects left by failed copies."""
     copying = settings.copying
-    sweeper = LeftoverSweeper(
-        LimitedObjectStore(objects, limits, Work.DELETE),
-        objects,
-        ObjectKeys(settings.key_prefix),
-        older_than_s=copying.sweep_objects_after_s,
-        metadata=metadata,
-    )
+    sweeper = _leftover_sweeper(settings, objects, limits, metadata)
 
     async def sweep() -> int:
         if purge is not None:

@@ -374,3 +374,48 @@ async def test_the_sweep_keeps_data_whose_offsets_a_rebuild_has_given_again(
     await LeftoverSweeper(store, store, ObjectKeys(), older_than_s=-60, metadata=view).sweep()
     await store.close()
     assert tmp_path / "store" / ObjectKeys().of(late).log in services.files(".log")
+
+
+async def test_only_superseded_data_of_a_partition_is_deleted_at_any_age(services, tmp_path):
+    """It may hold values that compaction has erased."""
+    root, state = tmp_path / "store", RemoteLogSegmentState
+    async with services.storage() as storage:
+        live = await services.tier(storage)
+        where = live.topic_id_partition
+
+        async def stored(*states, start_offset=live.start_offset, partition=where):
+            segment = builders.segment(partition=partition, start_offset=start_offset)
+            if states:
+                await services.metadata.add_remote_log_segment_metadata(segment.metadata)
+            copy = await copied(storage, segment)
+            for each in states[1:]:
+                await services.move(copy, each)
+            return copy
+
+        started, deleting = state.COPY_SEGMENT_STARTED, state.DELETE_SEGMENT_STARTED
+        superseded = [
+            await stored(),
+            await stored(started, deleting, state.DELETE_SEGMENT_FINISHED),
+        ]
+        elsewhere = (await services.tier(storage)).topic_id_partition
+        assert elsewhere != where
+        kept = [
+            live,
+            await stored(started),
+            await stored(start_offset=live.end_offset + 1),
+            await stored(partition=elsewhere),
+        ]
+        for segment in (*superseded, *kept):
+            (root / ObjectKeys().of(segment).manifest).unlink()
+        await stored()  # Only a scrub deletes a segment that has its manifest.
+        (root / ObjectKeys().of(builders.segment(partition=where).metadata).log).write_bytes(
+            b"of another program"
+        )
+        before = set(services.files(".log"))
+
+        await storage.delete_remains(where)
+        assert set(services.files(".log")) == before
+        for _ in range(2):
+            await storage.delete_remains(where, superseded=True)
+            gone = before - set(services.files(".log"))
+            assert gone == {root / ObjectKeys().of(each).log for each in superseded}

@@ -92,9 +92,13 @@ class Store:
         storage.writer._owner = SimpleNamespace(of_topic=lambda _: asyncio.sleep(0, owner))
         return KEYS.of(await copied(storage, builders.segment(partition=PARTITION)))
 
-    async def delete_remains(self):
+    def remains(self, metadata=None):
         purge = TrashPurge(self.objects, self, KEYS, self.clock)
-        await Remains(self.objects, KEYS, self.process(), purge, self.ask).delete(PARTITION)
+        sweeper = LeftoverSweeper(self.objects, self, KEYS, older_than_s=1, metadata=metadata)
+        return Remains(self.objects, KEYS, self.process(), purge, self.ask, sweeper=sweeper)
+
+    async def delete_remains(self):
+        await self.remains().delete(PARTITION)
 
     async def trashed(self, segment=SEGMENT):
         storage = self.process()
@@ -560,3 +564,19 @@ async def test_data_without_a_manifest_stays_in_a_store_that_another_cluster_use
     await store.delete_remains()
 
     assert await store.keys() == stored
+
+
+async def test_data_in_the_trash_or_of_a_restored_topic_is_not_superseded(store):
+    """Neither has a manifest at its own key, and metadata counts both as deleted."""
+
+    async def never(*_):
+        return False
+
+    metadata = SimpleNamespace(is_live=never, is_in_progress=never, may_be_only_copy=never)
+    await store.trashed()
+    before = await store.keys()
+    await store.remains(metadata).delete_superseded(PARTITION)
+    assert await store.keys() == before
+    [restored] = await store.restore()
+    await store.remains(metadata).delete_superseded(PARTITION)
+    await store.assert_readable(restored)

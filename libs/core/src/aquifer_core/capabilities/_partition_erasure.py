@@ -9,6 +9,11 @@ from aquifer_core.ids import TopicIdPartition
 class PartitionErasure(Protocol):
     """Finds a partition's objects by listing the store."""
 
-    async def delete_remains(self, topic_id_partition: TopicIdPartition) -> None:
-        """Erases every segment that the store still has of a partition, whole or not, if its topic is deleted for good. Idempotent."""
+    async def delete_remains(
+        self, topic_id_partition: TopicIdPartition, *, superseded: bool = False
+    ) -> None:
+        """Erases every segment that the store still has of a partition, whole or not, if its topic is deleted for good. Idempotent.
+
+        With `superseded`, it erases a live partition's data that has no manifest and whose offsets are in other segments.
+        """
         ...

@@ -37,6 +37,7 @@ _LISTING_DEADLINE_S: Final = 600.0
 _OWNER_DEADLINE_S: Final = 5.0
 _MAX_DISPOSALS: Final = 100
 _LIVE: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
+_DELETED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED
 
 
 class GrpcMetadataView:
@@ -185,9 +186,16 @@ class GrpcMetadataView:
         return await record_deletions(self._log, topic_id_partition, ids, step)
 
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
+        return await self._state(segment_id) == _LIVE
+
+    async def is_in_progress(self, segment_id: RemoteLogSegmentId) -> bool:
+        return await self._state(segment_id) not in (None, _LIVE, _DELETED)
+
+    async def _state(self, segment_id: RemoteLogSegmentId) -> int | None:
+        """Returns a segment's latest state, or None if metadata has no history of it."""
         request = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
         events = (await call_unary(self._log.GetSegmentHistory, request)).events
-        return bool(events) and events[-1].to_state == _LIVE
+        return events[-1].to_state if events else None
 
     async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
         """The segment's end is unknown, so every later offset of the partition counts.
@@ -195,8 +203,7 @@ class GrpcMetadataView:
         Its leader epoch is unknown too. If its first offset was written after a rebuild, the rebuild may have assigned that offset
         again.
         """
-        history = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
-        if (await call_unary(self._log.GetSegmentHistory, history)).events:
+        if await self._state(segment_id) is not None:
             return False
         where = convert.tip_to_pb(segment_id.topic_id_partition)
         try:

@@ -126,8 +126,8 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         self, request: pb.DeleteRemainsRequest, context: Context
     ) -> pb.DeleteRemainsResponse:
         partition = convert.tip_from_pb(request.topic_id_partition)
-        if self._remains:  # Without the metadata service, nothing proves that they are unwanted.
-            await self._remains.delete(partition)
+        if remains := self._remains:  # Without the metadata service, nothing proves them unwanted.
+            await (remains.delete_superseded if request.superseded else remains.delete)(partition)
         return pb.DeleteRemainsResponse()
 
     async def DescribeSegment(

@@ -531,6 +531,11 @@ class DeleteRemainsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TOPIC_ID_PARTITION_FIELD_NUMBER: _builtins.int
+    SUPERSEDED_FIELD_NUMBER: _builtins.int
+    superseded: _builtins.bool
+    """The partition is live and compacted. Only data without a manifest is erased, if no copy of it is running and other segments
+    have its offsets. An older service erases nothing of a live partition.
+    """
     @_builtins.property
     def topic_id_partition(self) -> _partition_pb2.TopicIdPartition:
         """The partition."""
@@ -539,10 +544,11 @@ class DeleteRemainsRequest(_message.Message):
         self,
         *,
         topic_id_partition: _partition_pb2.TopicIdPartition | None = ...,
+        superseded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic_id_partition", b"topic_id_partition"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["superseded", b"superseded", "topic_id_partition", b"topic_id_partition"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

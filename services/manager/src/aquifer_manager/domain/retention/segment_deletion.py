@@ -107,12 +107,14 @@ class SegmentDeletion:
             self._failures.failed(segment, error)
             raise
 
-    async def delete_remains(self, partition: TopicIdPartition) -> None:
-        """Deletes a partition's objects that metadata does not list, if its topic is deleted for good."""
+    async def delete_remains(
+        self, partition: TopicIdPartition, *, superseded: bool = False
+    ) -> None:
+        """Deletes a partition's objects that metadata does not list, as `PartitionErasure` describes."""
         if isinstance(self._storage, PartitionErasure):
             if self._require_store:
                 await self._require_store()
-            await self._storage.delete_remains(partition)
+            await self._storage.delete_remains(partition, superseded=superseded)
 
     async def finish(
         self,

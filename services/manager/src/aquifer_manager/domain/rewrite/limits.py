@@ -55,6 +55,11 @@ class Limits:
             grace_ms=max(config.file_delete_delay_ms, _MIN_GRACE_MS),
         )
 
+    @property
+    def has_erasure_deadline(self) -> bool:
+        """Whether the topic asks for erased values to leave sooner than they do by default."""
+        return self.config.compact and self.compaction_lag_ms < _MAX_COMPACTION_LAG_MS
+
     def fitting(self, stretches: Sequence[Stretch], first: int, span_ms: int) -> Sequence[Stretch]:
         """The most adjacent stretches from this index on that fit in one segment; at least one."""
         chosen: list[Stretch] = []

@@ -10,6 +10,7 @@ from dataclasses import replace
 import structlog
 from aquifer_core.capabilities.segment_replacement import Replacement, SegmentReplacement
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
+from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
@@ -81,3 +82,10 @@ class Replacer:
     async def roll_back(self, output: RemoteLogSegmentMetadata) -> None:
         """Deletes an output unless it was committed."""
         await self._deletion.roll_back(output)
+
+    async def delete_superseded(self, partition: TopicIdPartition) -> bool:
+        """Deletes the stray copies of a compacted partition's segments. Returns False if something forbids compaction for now."""
+        if await self.metadata.replacement_obstacle(partition, compacts=True):
+            return False
+        await self._deletion.delete_remains(partition, superseded=True)
+        return True

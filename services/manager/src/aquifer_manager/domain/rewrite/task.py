@@ -142,8 +142,11 @@ class RewriteTask:
         if obstacle:
             _check_not_stuck(assignment, backlog, obstacle, now_ms)
         elif backlog.due:
-            return await self._rewrite(backlog)
-        elif backlog.log.released_offset > copied_offset:
+            outcome = await self._rewrite(backlog)
+            if outcome.actions:
+                await self._delete_superseded(backlog)
+            return outcome
+        elif backlog.log.released_offset > copied_offset and await self._delete_superseded(backlog):
             work.rewrite_wait = RewriteWait(
                 config=assignment.config,
                 new_segments=new_segments + backlog.copies_wanted,
@@ -152,6 +155,17 @@ class RewriteTask:
                 trim_ms=now_ms + trim_interval_ms(backlog.limits),
             )
         return TaskOutcome()
+
+    async def _delete_superseded(self, backlog: Backlog) -> bool:
+        """Deletes the copies that a crash or a lost region has left without a manifest, and returns False if that must be tried again.
+
+        They may hold erased values, and storage's own sweep takes up to two days.
+        """
+        tip = backlog.log.topic_id_partition
+        return (
+            not backlog.limits.has_erasure_deadline
+            or await self._parts.replacer.delete_superseded(tip)
+        )
 
     async def _rewrite(self, backlog: Backlog) -> TaskOutcome:
         run, stretches = RewriteRun(self._parts, backlog), backlog.compaction

@@ -1,13 +1,14 @@
 """Deletes the objects of failed copies: those left by a crash, and those the store wrote after their deletion.
 
 An object is ours if it has our stamp, or our mark beside it; its key proves nothing. It is unwanted if it has no manifest, is not in the
-trash, and is older than any copy may take. Unproven objects are logged and left alone.
+trash, and is older than any copy may take. Unproven objects are logged and left alone. A compacted partition cannot wait that long, so there
+metadata takes the place of age: a copy is recorded before its first upload.
 
 Deletion takes two sweeps, so it needs neither a lock nor a current listing. The first creates a mark under the manifest's key, which fails if
 a manifest exists and makes any late copy fail, then deletes the other objects. The second deletes the mark once that is old too.
 """
 
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,6 +19,7 @@ from aquifer_core.errors import (
     PreconditionError,
     RemoteResourceNotFoundError,
 )
+from aquifer_core.ids import TopicIdPartition
 
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.manifest.codec import LARGEST_MARK_BYTES
@@ -88,7 +90,7 @@ class LeftoverSweeper:
         examples: list[str] = []
         failure: AquiferError | None = None
         trash = TrashCursor(TrashEntries(self._objects, self._keys))
-        async for group in self._groups():
+        async for group in self._groups(self._keys.prefix):
             if group.newest_ms >= newest_ms or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
                 continue
             if await trash.has(group.keys):
@@ -107,6 +109,33 @@ class LeftoverSweeper:
             raise failure
         return swept
 
+    async def sweep_partition(
+        self, partition: TopicIdPartition, repair_pins: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Deletes a partition's leftover data of any age, if no copy of it is running and other segments have its offsets.
+
+        The markers stay for `sweep`, because they fail late writes.
+        """
+        if self._metadata is None:
+            return
+        folder = self._keys.folder_of(partition)
+        trash = TrashCursor(TrashEntries(self._objects, self._keys), folder)
+        async for group in self._groups(self._keys.prefix + folder):
+            keys = group.keys
+            has_data = group.listed_keys != [keys.manifest]
+            if not has_data or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
+                continue
+            await repair_pins()
+            if (
+                not await trash.has(keys)
+                and not await self._metadata.is_in_progress(self._keys.segment_id_of(keys))
+                and not await self._is_needed(keys)
+                and await self._is_ours(group)
+                and await self._is_only_marker(group, self._manifests.abandon(keys, SWEEP_REASON))
+            ):
+                await self._objects.delete((keys.log, keys.indexes))
+                logger.info("leftovers_swept", keys=group.listed_keys)
+
     async def _is_ours(self, group: _Group) -> bool:
         for key in group.listed_keys:
             if key != group.keys.manifest and not await self._objects.is_stamped(key):
@@ -115,10 +144,10 @@ class LeftoverSweeper:
                 )
         return True
 
-    async def _groups(self) -> AsyncIterator[_Group]:
+    async def _groups(self, prefix: str) -> AsyncIterator[_Group]:
         """Groups objects by segment; a segment's keys are adjacent in the listing."""
         group: _Group | None = None
-        async for listed in self._objects.list_objects(self._keys.prefix):
+        async for listed in self._objects.list_objects(prefix):
             base = self._keys.base_of(listed.key)
             if base is None:
                 continue

@@ -57,5 +57,8 @@ class MetadataView(BulkDeletion, Protocol):
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
         """Whether a segment is in COPY_SEGMENT_FINISHED."""
 
+    async def is_in_progress(self, segment_id: RemoteLogSegmentId) -> bool:
+        """Whether a segment's copy or deletion has started and not finished."""
+
     async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
         """Whether metadata has never heard of a segment, and lacks offsets that it may hold."""

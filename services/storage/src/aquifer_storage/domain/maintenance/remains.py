@@ -1,4 +1,4 @@
-"""Deletes what the store still has of an erased partition once its recorded segments are gone.
+"""Deletes the objects that metadata does not list, of a partition that is erased or compacted.
 
 A lost region leaves data without a manifest, and an interrupted restore leaves segments that it had not recorded yet.
 A topic's id proves nothing, because an operator can create a topic with the id of another cluster's.
@@ -13,6 +13,7 @@ from aquifer_core.errors import CorruptSegmentError, PreconditionError, RemoteRe
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
+from aquifer_storage.domain.maintenance.leftover_sweeper import LeftoverSweeper
 from aquifer_storage.domain.manifest.codec import decode_manifest
 from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.object_key import ObjectKeys, SegmentKeys, keys_of_base
@@ -36,7 +37,10 @@ class Remains:
         storage: RemoteStorage,
         purge: TrashPurge,
         ask: AskDisposal,
+        *,
+        sweeper: LeftoverSweeper,
     ) -> None:
+        self._sweeper = sweeper
         self._objects = objects
         self._keys = keys
         self._storage = storage
@@ -55,6 +59,11 @@ class Remains:
         async with aclosing(deletions) as results:
             async for _ in results:
                 pass
+
+    async def delete_superseded(self, partition: TopicIdPartition) -> None:
+        """Deletes a live partition's data that has no manifest and whose offsets are in other segments. It may hold erased values."""
+        await self._storage.require_identity()
+        await self._sweeper.sweep_partition(partition, self._purge.repair_pins)
 
     async def _unwanted(
         self, partition: TopicIdPartition
