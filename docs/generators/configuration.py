@@ -9,7 +9,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
+from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS
 from aquifer_core.config.definitions import INT_MAX, LONG_MAX, Definition
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_rpc.process.environment import NESTED_DELIMITER

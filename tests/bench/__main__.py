@@ -31,14 +31,13 @@ from pathlib import Path
 
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
-from bench.audit import measure as measure_audit
 from bench.authorization import measure as measure_authorization
+from bench.batch_coordinator.coordinator import measure as measure_coordinator
+from bench.batch_coordinator.membership import measure as measure_membership
+from bench.batch_coordinator.new_broker import measure as measure_new_broker
+from bench.batch_coordinator.takeover import measure as measure_takeover
 from bench.clouds import PARTS as CLOUD_PARTS
 from bench.compaction import measure as measure_compaction
-from bench.console import measure as measure_console
-from bench.conversion import measure as measure_conversion
-from bench.coordinator import measure as measure_coordinator
-from bench.deletion import measure as measure_deletion
 from bench.diskless import PARTS as DISKLESS_PARTS
 from bench.e2e import measure as measure_e2e
 from bench.everyday import parts as everyday
@@ -47,26 +46,27 @@ from bench.growth import measure as measure_growth
 from bench.kafka.plugin import measure as measure_kafka
 from bench.kafka.replicas import measure as measure_kafka_replicas
 from bench.kafka.start import measure as measure_kafka_start
-from bench.link import measure as measure_link
 from bench.manager.parts import PARTS as MANAGER_PARTS
-from bench.membership import measure as measure_membership
-from bench.merge import PARTS as MERGE_PARTS
 from bench.metadata.service import measure as measure_metadata
 from bench.metadata.topic import measure as measure_metadata_topic
 from bench.near import PARTS as NEAR_PARTS
-from bench.new_broker import measure as measure_new_broker
+from bench.operations.audit import measure as measure_audit
+from bench.operations.console import measure as measure_console
+from bench.operations.conversion import measure as measure_conversion
+from bench.operations.deletion import measure as measure_deletion
+from bench.operations.link import measure as measure_link
+from bench.operations.merge import PARTS as MERGE_PARTS
+from bench.operations.rebuild import measure as measure_rebuild
+from bench.operations.trash import measure as measure_trash
 from bench.pauses import measure as measure_pauses
-from bench.rebuild import measure as measure_rebuild
 from bench.replica import PARTS as REPLICA_PARTS
 from bench.replication import measure as measure_replication
 from bench.share import measure as measure_share
 from bench.sign_in import measure as measure_sign_in
 from bench.storage import measure as measure_storage
 from bench.stores import PARTS as STORE_PARTS
-from bench.takeover import measure as measure_takeover
 from bench.tracing import measure as measure_tracing
 from bench.transactions import measure as measure_transactions
-from bench.trash import measure as measure_trash
 from rich.console import Console
 from rich.table import Table
 

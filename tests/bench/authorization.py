@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
-from aquifer_broker.config.security_keys import AUTHORIZER
+from aquifer_broker.config.keys.security_keys import AUTHORIZER
 from aquifer_broker.protocol.codec import decode_response, encode_request
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.access import AccessChange
@@ -22,7 +22,7 @@ from aquifer_metadata.settings import DatabaseSettings, MetadataSettings
 from aquifer_rpc.channel import connect
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
 from fixtures.api_requests import error_codes
 from fixtures.broker.logs import client_batch

@@ -15,9 +15,9 @@ import builders
 import psutil
 from aquifer_client import GrpcRemoteStorageManager
 from aquifer_rpc.process.allocator import keep_freed_memory
-from aquifer_standalone.emulators import Azurite, FakeGcsServer
 from aquifer_standalone.ports import LOOPBACK, hold_port
 from aquifer_standalone.readiness import grpc_serving
+from aquifer_standalone.servers.emulators import Azurite, FakeGcsServer
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 from azure.storage.blob import BlobClient

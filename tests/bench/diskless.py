@@ -18,7 +18,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import psutil
-from aquifer_broker.config.diskless_keys import DISKLESS_DEFINITIONS
+from aquifer_broker.config.keys.diskless_keys import DISKLESS_DEFINITIONS
 from aquifer_rpc.telemetry import semconv
 from aquifer_standalone.stack import BUCKET, StackSettings
 from aquifer_standalone.trace_collector import TraceCollector

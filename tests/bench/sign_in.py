@@ -18,7 +18,7 @@ from aquifer_metadata.app import running_server
 from aquifer_metadata.settings import DatabaseSettings, MetadataSettings
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
 from fixtures.broker.process import running, write_properties
 from fixtures.clients.bearer_login import oauth_properties, sign_in

@@ -22,7 +22,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc.process.allocator import keep_freed_memory
 from aquifer_standalone.ports import LOOPBACK, hold_ports
 from aquifer_standalone.readiness import S3Target, grpc_serving
-from aquifer_standalone.s3 import EmbeddedS3
+from aquifer_standalone.servers.s3 import EmbeddedS3
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 from aquifer_standalone.trace_collector import TraceCollector

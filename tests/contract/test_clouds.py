@@ -9,7 +9,7 @@ from aquifer_client import GrpcRemoteStorageManager
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.settings import GrpcServerSettings
-from aquifer_standalone.emulators import FakeGcsServer
+from aquifer_standalone.servers.emulators import FakeGcsServer
 from aquifer_storage.adapters.cloud.options import AzureOptions, GcsOptions
 from aquifer_storage.adapters.s3.errors import RefusedByStoreError
 from aquifer_storage.app import running_server

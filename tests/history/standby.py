@@ -9,9 +9,9 @@ from pathlib import Path
 import psycopg
 from aquifer_standalone.life import launcher_argv
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.process import ChildProcess
 from aquifer_standalone.programs import run_program
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from fixtures.polling import eventually
 from history.cluster import RECOVERY_S
 from psycopg.conninfo import make_conninfo

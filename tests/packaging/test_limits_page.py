@@ -5,7 +5,7 @@ import pkgutil
 import re
 
 import pytest
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
+from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS
 from aquifer_core import bounds
 from aquifer_core.bounds.bound import Bound
 from fixtures.deployment.members import ROOT

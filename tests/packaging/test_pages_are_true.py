@@ -11,8 +11,8 @@ import pytest
 import typer
 from aquifer_admin.cli import app
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
-from aquifer_broker.config.remote_keys import STORAGE_PREFIX
+from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS
+from aquifer_broker.config.keys.remote_keys import STORAGE_PREFIX
 from aquifer_broker.tiering.plugin_properties import plugin_properties
 from aquifer_client import RemoteRoleConfig
 from aquifer_coordinator.settings import CoordinatorSettings

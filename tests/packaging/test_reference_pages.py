@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
+from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_rpc.process.environment import load_settings
 from aquifer_rpc.telemetry import semconv

@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from aquifer_broker.config.security_keys import AUTHORIZER
+from aquifer_broker.config.keys.security_keys import AUTHORIZER
 from aquifer_standalone.kafka.cluster import KafkaSettings
 from aquifer_standalone.stack import StackSettings
 from confluent_kafka import (

@@ -2,7 +2,7 @@
 
 import psutil
 from aquifer_core.cluster_metadata.lag import LagKind
-from aquifer_metadata.adapters.postgres.cluster.group_lag import SqlGroupLagStore
+from aquifer_metadata.adapters.postgres.coordination.group_lag import SqlGroupLagStore
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from fixtures.metadata.lag_rounds import add_groups, add_topics, lag_round, spread
 from fixtures.metadata.table_reads import execute

@@ -31,7 +31,7 @@ from aquifer_metadata.adapters.postgres.remote_log.pruning import PRUNE
 from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_values
 from aquifer_metadata.adapters.postgres.remote_log.runs import RUNS, RunRequest, run_values
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
 from bench.metadata.databases import (
     CACHE,

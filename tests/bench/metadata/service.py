@@ -29,8 +29,8 @@ from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.convert import tip_to_pb
 from aquifer_standalone.ports import LOOPBACK, hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.readiness import grpc_serving
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 from bench.metadata.databases import (

@@ -8,8 +8,8 @@ import aiohttp
 import psycopg
 import pytest
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
-from aquifer_standalone.postgres_programs import preferred_programs
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres_programs import preferred_programs
 from fixtures.apache_kafka.mirror_maker import CONNECT, connect_properties
 from fixtures.applications.processes import JVM, installed, java_application
 from fixtures.applications.traffic import Feed

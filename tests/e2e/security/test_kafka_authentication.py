@@ -4,7 +4,7 @@ import asyncio
 import ssl
 
 import pytest
-from aquifer_broker.config.security_keys import AUTHORIZER
+from aquifer_broker.config.keys.security_keys import AUTHORIZER
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_broker.security.mechanisms import log_in
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic

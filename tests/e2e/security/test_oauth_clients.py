@@ -7,7 +7,7 @@ import time
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
-from aquifer_broker.config.security_keys import AUTHORIZER
+from aquifer_broker.config.keys.security_keys import AUTHORIZER
 from fixtures.clients.bearer_login import OAUTH_MODULE, PACKAGE, oauth_properties
 from fixtures.clients.kafka_security import User, acl
 from fixtures.clients.openid_provider import CLIENT_SECRETS

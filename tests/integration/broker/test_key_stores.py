@@ -6,7 +6,7 @@ import subprocess
 import tempfile
 
 import pytest
-from aquifer_broker.protocol.tls import ListenerTls
+from aquifer_broker.protocol.listener.tls import ListenerTls
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.errors import InvalidConfigurationError
 from fixtures.clients.bearer_login import is_served

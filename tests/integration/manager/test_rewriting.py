@@ -242,7 +242,9 @@ async def test_an_idle_partition_erases_a_key_and_keeps_its_tombstone_for_delete
 async def test_an_erased_value_leaves_a_copy_without_a_manifest_once_expiration_resumes(
     tmp_path, metadata_dsn, monkeypatch
 ):
-    async with rewritten_topic(tmp_path, metadata_dsn, monkeypatch, *COMPACT[:2]) as cluster:
+    async with rewritten_topic(
+        tmp_path, metadata_dsn, monkeypatch, *COMPACT[:2], linked=True
+    ) as cluster:
         await cluster.json(PAUSE)
         producer = await in_thread(cluster.producer)
         await cluster.send(producer, (b"a", b"secret"), (b"b", b"kept"))

@@ -7,9 +7,9 @@ from aquifer_core.cluster_metadata.topology import GroupOffset, TopicPartition
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
-from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
 from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
+from aquifer_metadata.adapters.postgres.coordination.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from sqlalchemy import text

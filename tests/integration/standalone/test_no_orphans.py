@@ -15,8 +15,8 @@ _SUPERVISOR = textwrap.dedent("""
     import asyncio, json, sys
     from pathlib import Path
     from aquifer_standalone.ports import hold_port
-    from aquifer_standalone.postgres import EmbeddedPostgres
-    from aquifer_standalone.s3 import EmbeddedS3
+    from aquifer_standalone.servers.postgres import EmbeddedPostgres
+    from aquifer_standalone.servers.s3 import EmbeddedS3
     from aquifer_standalone.supervisor import Supervisor
 
     async def main(root):

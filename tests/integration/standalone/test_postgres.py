@@ -12,10 +12,10 @@ import psutil
 import psycopg
 import pytest
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
-from aquifer_standalone.postgres_programs import preferred_programs
 from aquifer_standalone.process import ChildProcess, ProcessState
 from aquifer_standalone.readiness import postgres_ready, tcp_open
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres_programs import preferred_programs
 from fixtures.metadata.postgres import debian_programs
 from fixtures.polling import eventually
 

@@ -11,7 +11,7 @@ import pytest
 from aquifer_standalone.ports import LoopbackPort, hold_ports
 from aquifer_standalone.process import ChildProcess, ProcessState
 from aquifer_standalone.readiness import S3Target, s3_writable, tcp_open
-from aquifer_standalone.s3 import PORT_COUNT, EmbeddedS3
+from aquifer_standalone.servers.s3 import PORT_COUNT, EmbeddedS3
 from fixtures.polling import eventually
 from minio import Minio
 from minio.error import S3Error

@@ -15,7 +15,7 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
-from aquifer_metadata.domain import leadership, placement
+from aquifer_metadata.domain.partitions import leadership, placement
 
 SEEDS = range(50)
 CLASSIC, DISKLESS = {}, {"diskless.enable": "true"}

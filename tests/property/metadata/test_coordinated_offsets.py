@@ -26,8 +26,8 @@ from aquifer_metadata.adapters.postgres.cluster.change_log import (
     current_version,
     initialize_cluster,
 )
-from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.coordination.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from hypothesis import HealthCheck, given, settings

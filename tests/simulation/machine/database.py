@@ -18,7 +18,7 @@ import psycopg
 from aquifer_metadata.adapters.postgres.engine.database import DatabaseOptions
 from aquifer_metadata.adapters.postgres.schema import migrate
 from aquifer_standalone.life import launcher_argv
-from aquifer_standalone.postgres_programs import wheel_programs
+from aquifer_standalone.servers.postgres_programs import wheel_programs
 from aquifer_standalone.unprivileged import unprivileged_user
 from psycopg import pq, waiting
 

@@ -13,7 +13,7 @@ from aquifer_core.cluster_metadata.topology import (
     TopicInfo,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_metadata.servicer.cluster_change_parts import change_parts, change_to_pb
+from aquifer_metadata.servicer.cluster.cluster_change_parts import change_parts, change_to_pb
 from aquifer_rpc.cluster_parts import whole_changes
 from aquifer_rpc.convert.cluster import topic_to_pb, update_from_pb
 

@@ -3,7 +3,7 @@
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.bounds import stored
 from aquifer_core.errors import ErrorReason
-from aquifer_metadata.servicer.cluster_responses import MESSAGE_BYTES, fit_results
+from aquifer_metadata.servicer.cluster.cluster_responses import MESSAGE_BYTES, fit_results
 
 REASON = max(ErrorReason, key=len).value
 

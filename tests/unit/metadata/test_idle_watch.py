@@ -9,8 +9,8 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.watch_poll import WatchPoll
-from aquifer_metadata.adapters.postgres.remote_log.segment_watch import SqlSegmentWatches
-from aquifer_metadata.adapters.postgres.remote_log.watch_pages import WatchPages
+from aquifer_metadata.adapters.postgres.remote_log.watching.segment_watch import SqlSegmentWatches
+from aquifer_metadata.adapters.postgres.remote_log.watching.watch_pages import WatchPages
 
 
 @pytest.fixture

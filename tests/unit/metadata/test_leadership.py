@@ -22,7 +22,7 @@ from aquifer_core.errors import (
     StaleLeaderEpochError,
 )
 from aquifer_core.ids import KafkaUuid
-from aquifer_metadata.domain import leadership
+from aquifer_metadata.domain.partitions import leadership
 
 PARTITION = PartitionInfo(
     partition=0, replicas=(1, 2, 3), isr=(1, 2), leader=1, leader_epoch=4, partition_epoch=9

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError
-from aquifer_metadata.domain.placement import check_assignments, spread
+from aquifer_metadata.domain.partitions.placement import check_assignments, spread
 from aquifer_metadata.domain.topic_names import check_topic_name, collision_name
 
 

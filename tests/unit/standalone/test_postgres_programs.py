@@ -7,8 +7,8 @@ import pytest
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_metadata.adapters.postgres.engine import server
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
-from aquifer_standalone.postgres_programs import (
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres_programs import (
     OLDEST_SUPPORTED,
     preferred_programs,
     record_programs,

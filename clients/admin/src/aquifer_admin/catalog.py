@@ -37,7 +37,15 @@ COMMANDS: Final = {
     "metadata": "Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
 }
 """The first paragraph of each one's help. Its module in `commands` has an `app`, which has a help text only if it is a group."""
-_ELSEWHERE: Final = {"console": "serve_console"}
+_ELSEWHERE: Final = {
+    "console": "serve_console",
+    **{name: f"commands.security.{name}" for name in ("access", "acls", "users")},
+}
+
+
+def module_of(command: str) -> str:
+    """The full name of the module that has a command."""
+    return f"aquifer_admin.{_ELSEWHERE.get(command, f'commands.{command}')}"
 
 
 def needed_by(arguments: Sequence[str]) -> tuple[str, ...]:
@@ -57,9 +65,7 @@ def build_app(loaded: tuple[str, ...]) -> typer.Typer:
         if name not in loaded:
             app.add_typer(typer.Typer(), name=name, help=summary)
             continue
-        module = importlib.import_module(
-            f"aquifer_admin.{_ELSEWHERE.get(name, f'commands.{name}')}"
-        )
+        module = importlib.import_module(module_of(name))
         if module.app.info.help:
             app.add_typer(module.app, name=name)
         else:

@@ -20,18 +20,18 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.tls.contexts import new_context
 
 from aquifer_standalone.backends import Backends, Database, Store
-from aquifer_standalone.emulators import Azurite, Emulator, FakeGcsServer
 from aquifer_standalone.kafka.cluster import KafkaCluster, KafkaSettings
 from aquifer_standalone.kept_text import kept_text
-from aquifer_standalone.minio_server import MinioServer
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort, fixed_ports, hold_ports, release_all
-from aquifer_standalone.postgres import EmbeddedPostgres
-from aquifer_standalone.postgres_programs import preferred_programs
 from aquifer_standalone.process import ChildProcess
 from aquifer_standalone.readiness import grpc_serving, kafka_serving, tcp_open
-from aquifer_standalone.s3 import PORT_COUNT as S3_PORT_COUNT
-from aquifer_standalone.s3 import EmbeddedS3
 from aquifer_standalone.security.credentials import Credentials
+from aquifer_standalone.servers.emulators import Azurite, Emulator, FakeGcsServer
+from aquifer_standalone.servers.minio_server import MinioServer
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres_programs import preferred_programs
+from aquifer_standalone.servers.s3 import PORT_COUNT as S3_PORT_COUNT
+from aquifer_standalone.servers.s3 import EmbeddedS3
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 

@@ -66,20 +66,20 @@ from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_clu
 from aquifer_metadata.adapters.postgres.cluster.clocks import SqlClockStore
 from aquifer_metadata.adapters.postgres.cluster.configs import SqlConfigStore
 from aquifer_metadata.adapters.postgres.cluster.defaults import change_due_defaults
-from aquifer_metadata.adapters.postgres.cluster.group_lag import SqlGroupLagStore
-from aquifer_metadata.adapters.postgres.cluster.group_states import SqlGroupStateStore
-from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.cluster.health import PartitionHealth
 from aquifer_metadata.adapters.postgres.cluster.metadata_topic import SqlMetadataTopicStore
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
 from aquifer_metadata.adapters.postgres.cluster.older_processes import record_older_processes
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
-from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
-from aquifer_metadata.adapters.postgres.cluster.transactions import SqlTransactionStore
 from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.conversion.driver import ConversionDriver
 from aquifer_metadata.adapters.postgres.conversion.store import SqlConversionStore
+from aquifer_metadata.adapters.postgres.coordination.group_lag import SqlGroupLagStore
+from aquifer_metadata.adapters.postgres.coordination.group_states import SqlGroupStateStore
+from aquifer_metadata.adapters.postgres.coordination.groups import SqlGroupStore
+from aquifer_metadata.adapters.postgres.coordination.transaction_log import SqlTransactionLog
+from aquifer_metadata.adapters.postgres.coordination.transactions import SqlTransactionStore
 from aquifer_metadata.adapters.postgres.engine.change_marks import PRUNE_INTERVAL_S, MarkPruner
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
@@ -111,7 +111,7 @@ from aquifer_metadata.domain.rollback import RollbackDetector
 from aquifer_metadata.domain.trash import TrashPolicy
 from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
 from aquifer_metadata.servicer.audit_servicer import AuditServicer
-from aquifer_metadata.servicer.cluster_metadata_servicer import (
+from aquifer_metadata.servicer.cluster.cluster_metadata_servicer import (
     ClusterMetadataServicer,
     ClusterStores,
 )

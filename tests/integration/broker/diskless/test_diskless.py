@@ -208,7 +208,7 @@ async def test_stock_clients_follow_switches_both_ways_within_one_leader_epoch(c
 async def test_a_connection_has_many_small_requests_in_flight_up_to_a_limit(
     cluster, store_responds, monkeypatch
 ):
-    monkeypatch.setattr("aquifer_broker.protocol.server.MAX_PENDING_WEIGHT", 150)
+    monkeypatch.setattr("aquifer_broker.protocol.listener.server.MAX_PENDING_WEIGHT", 150)
     topic = await cluster.create(1, diskless_enable="true")
     buffer = cluster.nodes[1].services.wal_writers[Sequencer.LEADER].buffer
     await send_produce(topic, client_batch())

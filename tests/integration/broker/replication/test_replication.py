@@ -4,7 +4,7 @@ import asyncio
 import datetime
 
 import pytest
-from aquifer_broker.config.replication_keys import RACK_AWARE_SELECTOR
+from aquifer_broker.config.keys.replication_keys import RACK_AWARE_SELECTOR
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.peers.messages import REQUEST_HEADER, RequestKind
 from aquifer_broker.protocol.versions import ApiKey

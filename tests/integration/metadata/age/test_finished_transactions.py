@@ -1,6 +1,6 @@
 """Periodic work reads the transactional ids that it concerns, and not a week's finished ones."""
 
-from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
+from aquifer_metadata.adapters.postgres.coordination.transaction_log import SqlTransactionLog
 from aquifer_metadata.adapters.postgres.recovery import decisions
 from fixtures.metadata.database_work import counted_database, work_of
 from sqlalchemy import text

@@ -10,7 +10,7 @@ from aquifer_core.errors import ConcurrentUpdateError, NotLeaderError
 from aquifer_core.journal.rounds import Round
 from aquifer_core.journal.store import Lease
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
-from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
+from aquifer_metadata.adapters.postgres.coordination.transaction_log import SqlTransactionLog
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_shards
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore

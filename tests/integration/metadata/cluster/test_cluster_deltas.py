@@ -32,9 +32,9 @@ from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.app import running_server
-from aquifer_metadata.domain import homes
-from aquifer_metadata.domain.routing import Routing
-from aquifer_metadata.servicer import cluster_change_parts, cluster_watch_messages
+from aquifer_metadata.domain.partitions import homes
+from aquifer_metadata.domain.partitions.routing import Routing
+from aquifer_metadata.servicer.cluster import cluster_change_parts, cluster_watch_messages
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream
 from aquifer_rpc.cluster_parts import watch_request, whole_changes

@@ -14,8 +14,8 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_manager.adapters.audit_follower import AuditFollower
 from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.domain.audit import Audits
-from aquifer_metadata.adapters.postgres.cluster.group_lag import SqlGroupLagStore
-from aquifer_metadata.adapters.postgres.cluster.groups import SqlGroupStore
+from aquifer_metadata.adapters.postgres.coordination.group_lag import SqlGroupLagStore
+from aquifer_metadata.adapters.postgres.coordination.groups import SqlGroupStore
 from aquifer_metadata.adapters.postgres.engine.change_marks import (
     MarkPruner,
     Subject,

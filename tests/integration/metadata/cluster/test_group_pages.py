@@ -21,7 +21,7 @@ from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transac
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_metadata.adapters.postgres.client_text import ClientText
-from aquifer_metadata.adapters.postgres.cluster import transaction_log
+from aquifer_metadata.adapters.postgres.coordination import transaction_log
 from aquifer_rpc import group_pages
 from aquifer_rpc.channel import connect
 from fixtures.broker.cluster_steps import coordinated_by, create, register

@@ -21,7 +21,7 @@ from aquifer_metadata.adapters.postgres.cluster.updates import membership
 from aquifer_metadata.adapters.postgres.engine import transaction_slices
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.app import running_server
-from aquifer_metadata.domain.homes import Rehoming
+from aquifer_metadata.domain.partitions.homes import Rehoming
 from aquifer_rpc.channel import connect
 from fixtures.broker.cluster_steps import STATELESS_FEATURES, broker_epochs, new_process, snapshot
 from fixtures.metadata.metadata_service import metadata_settings, set_lease_ends

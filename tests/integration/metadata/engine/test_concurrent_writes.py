@@ -6,7 +6,7 @@ from dataclasses import replace
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction
 from aquifer_core.errors import ConcurrentUpdateError, InvalidRequestError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_metadata.adapters.postgres.cluster.transaction_log import SqlTransactionLog
+from aquifer_metadata.adapters.postgres.coordination.transaction_log import SqlTransactionLog
 from sqlalchemy import text
 
 

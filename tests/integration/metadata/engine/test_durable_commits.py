@@ -13,7 +13,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database, Databas
 from aquifer_metadata.app import running_server
 from aquifer_rpc.channel import connect
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
 from fixtures.metadata.cluster_calls import create, register
 from fixtures.metadata.metadata_service import metadata_settings

@@ -14,10 +14,10 @@ import pytest
 from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_metadata.app import running_server
-from aquifer_standalone import postgres as embedded
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.programs import run_program
+from aquifer_standalone.servers import postgres as embedded
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from contract.remote_log_metadata.steps import brought_to, found
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.network import TcpProxy

@@ -30,7 +30,7 @@ from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from contract.remote_log_metadata.steps import brought_to, changes, found
 from fixtures.metadata.metadata_service import metadata_settings, set_lease_ends
 from fixtures.network import TcpProxy

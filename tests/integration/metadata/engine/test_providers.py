@@ -20,7 +20,7 @@ from aquifer_metadata.app import running_server
 from aquifer_rpc import group_pages
 from aquifer_rpc.channel import connect
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from fixtures.broker.cluster_steps import coordinated_by, create, register
 from fixtures.deployment.members import ROOT
 from fixtures.metadata.metadata_service import metadata_settings

@@ -13,7 +13,7 @@ from aquifer_admin.costs.sources import BrokerUsage
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.views.lookup import Clusters
 from aquifer_admin.web.templating import load_templates
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
+from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
 from aquifer_core.cluster_metadata.topology import BrokerInfo, PartitionInfo, TopicInfo
 from aquifer_core.ids import KafkaUuid

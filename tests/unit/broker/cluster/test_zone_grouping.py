@@ -8,8 +8,8 @@ import pytest
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_core.cluster_metadata.topology import BrokerInfo, ClusterUpdate, Endpoint
 from aquifer_core.cluster_metadata.zones import by_zone, zone_leader
-from aquifer_metadata.domain.leadership import created
-from aquifer_metadata.domain.placement import spread
+from aquifer_metadata.domain.partitions.leadership import created
+from aquifer_metadata.domain.partitions.placement import spread
 
 
 def place(zones, factor):

@@ -5,7 +5,7 @@ import socket
 import pytest
 from aquifer_broker.app.listening import advertised_endpoints
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
+from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.plugins import check_plugins
 from aquifer_broker.config.suite_tls import client_tls, role_tls
 from aquifer_client import RemoteRoleConfig

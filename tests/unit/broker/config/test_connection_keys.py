@@ -2,7 +2,7 @@
 
 import pytest
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.protocol.admission import ConnectionLimits
+from aquifer_broker.protocol.listener.admission import ConnectionLimits
 from aquifer_core.errors import InvalidConfigurationError
 
 REQUIRED = {"node.id": "1", "aquifer.metadata.endpoints": "127.0.0.1:1"}

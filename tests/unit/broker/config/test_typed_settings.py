@@ -8,7 +8,7 @@ from typing import Annotated, get_type_hints
 import aquifer_broker
 import pytest
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME
+from aquifer_broker.config.keys.broker_keys import DEFINITIONS_BY_NAME
 from aquifer_broker.config.settings import keys_of
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_core.config.definitions import ConfigType

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.config.group_keys import GROUP_BROKER_DEFINITIONS
+from aquifer_broker.config.keys.group_keys import GROUP_BROKER_DEFINITIONS
 from aquifer_broker.coordination.assigned.values import GroupType, Heartbeat
 from aquifer_broker.coordination.classic.values import (
     GroupSettings,

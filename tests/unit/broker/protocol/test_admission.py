@@ -12,8 +12,8 @@ from pathlib import Path
 from socket import create_connection
 
 import pytest
-from aquifer_broker.protocol.admission import Admission, ConnectionLimits, Slot
-from aquifer_broker.protocol.tls import ListenerTls
+from aquifer_broker.protocol.listener.admission import Admission, ConnectionLimits, Slot
+from aquifer_broker.protocol.listener.tls import ListenerTls
 from aquifer_core.bounds.connections import LOGINS_IN_PROGRESS, REQUESTS_BEFORE_LOGIN
 from fixtures.broker.listener import Listeners, connection_count, require_login, under_both_loops
 from fixtures.polling import eventually

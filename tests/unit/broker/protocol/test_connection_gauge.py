@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from aquifer_broker.protocol.client import Client, Reply
+from aquifer_broker.protocol.listener.server import KafkaServer
 from aquifer_broker.protocol.request_budget import RequestBudget
-from aquifer_broker.protocol.server import KafkaServer
 from aquifer_core.runtime.limits import WeightedSemaphore
 from fixtures.broker.listener import connection_count
 from fixtures.polling import eventually

@@ -5,8 +5,8 @@ import socket
 from contextlib import suppress
 
 import pytest
+from aquifer_broker.protocol.listener.server import KafkaServer
 from aquifer_broker.protocol.request_budget import RequestBudget
-from aquifer_broker.protocol.server import KafkaServer
 from aquifer_core.runtime.limits import WeightedSemaphore
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import uvloop
-from aquifer_broker.protocol.tls import ListenerTls
+from aquifer_broker.protocol.listener.tls import ListenerTls
 from aquifer_core.errors import InvalidConfigurationError
 from cryptography.hazmat.primitives import serialization
 from fixtures.tls_authority import Authority, Pair, TlsFolder

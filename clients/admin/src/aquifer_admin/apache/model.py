@@ -106,7 +106,7 @@ class ApacheTopic:
 
     @property
     def is_gone(self) -> bool:
-        """Whether nothing but its segments is info."""
+        """Whether nothing but its segments is known."""
         return self.is_left and self.settings is None
 
     @property

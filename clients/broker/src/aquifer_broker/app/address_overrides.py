@@ -8,7 +8,7 @@ from typing import Final
 import structlog
 from aquifer_rpc.process.supervised import SupervisedLoop
 
-from aquifer_broker.protocol.admission import Admission
+from aquifer_broker.protocol.listener.admission import Admission
 
 logger = structlog.get_logger(__name__)
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.protocol.channel import KafkaChannel
-from aquifer_broker.protocol.server import KafkaServer
+from aquifer_broker.protocol.listener.server import KafkaServer
 
 _STEP_S: Final = 0.1
 _REFUSING_S: Final = 0.5

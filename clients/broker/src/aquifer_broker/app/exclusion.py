@@ -12,7 +12,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.peers.client import Peer
-from aquifer_broker.protocol.server import KafkaServer
+from aquifer_broker.protocol.listener.server import KafkaServer
 from aquifer_broker.protocol.versions import ApiKey
 
 logger = structlog.get_logger(__name__)

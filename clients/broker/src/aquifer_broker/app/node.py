@@ -70,7 +70,7 @@ from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
-from aquifer_broker.protocol.server import KafkaServer
+from aquifer_broker.protocol.listener.server import KafkaServer
 from aquifer_broker.replication.departure import DEPARTURE_FEATURE
 from aquifer_broker.security.components import Security
 from aquifer_broker.transactions.requests import TOPIC_IDS_FEATURE

@@ -20,9 +20,9 @@ from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.parts import Foundation
 from aquifer_broker.cluster.id_claim import acquire_id
 from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_broker.config.keys.remote_keys import GRPC_STORAGE_MANAGER
 from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
-from aquifer_broker.config.remote_keys import GRPC_STORAGE_MANAGER
 from aquifer_broker.handlers.remote_log import RemoteLog
 from aquifer_broker.read_replica.clients import ReadReplicaClient, SourceClient, check_storage
 from aquifer_broker.read_replica.health import ReadHealth
@@ -111,7 +111,7 @@ async def start_read_replica(
     )
     running.push_async_callback(partitions.close)
     await enter(partitions.loop)
-    base.partitions.catch_up_tails = partitions.catch_up
+    base.partitions.catch_up_followed = partitions.catch_up
     # It offers no log to copy, but answers probes and `aquifer status`.
     logs = BrokerLogs(lambda _: None, storage)
     name, channels = (

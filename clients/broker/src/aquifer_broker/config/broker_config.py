@@ -12,11 +12,13 @@ from aquifer_core.config.topic import DEFAULT_PROPERTIES
 from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import KafkaUuid
 
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS, definition_of
-from aquifer_broker.config.connection_keys import limited_listener, parse_connection_limits
-from aquifer_broker.config.diskless_keys import derived_diskless_values
 from aquifer_broker.config.fallbacks import with_fallbacks
-from aquifer_broker.config.group_keys import check_group_configs
+from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS, definition_of
+from aquifer_broker.config.keys.connection_keys import limited_listener, parse_connection_limits
+from aquifer_broker.config.keys.diskless_keys import derived_diskless_values
+from aquifer_broker.config.keys.group_keys import check_group_configs
+from aquifer_broker.config.keys.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
+from aquifer_broker.config.keys.security_keys import listener_of
 from aquifer_broker.config.listeners import (
     Listener,
     parse_host_port,
@@ -25,14 +27,12 @@ from aquifer_broker.config.listeners import (
 )
 from aquifer_broker.config.oauth import is_login_key
 from aquifer_broker.config.read_replica import with_read_replica_settings
-from aquifer_broker.config.remote_keys import METADATA_PREFIX, STORAGE_PREFIX
 from aquifer_broker.config.security import SecurityConfig, parse_security
-from aquifer_broker.config.security_keys import listener_of
 from aquifer_broker.config.settings import fields_from, missing_setting
 from aquifer_broker.config.stateless import STATELESS, WORKERS, check_stateless, log_dirs
 from aquifer_broker.config.suite_tls import check_tls
 from aquifer_broker.log.config import LogConfig, parse_server_defaults
-from aquifer_broker.protocol.admission import ConnectionLimits
+from aquifer_broker.protocol.listener.admission import ConnectionLimits
 
 _Settings = TypeVar("_Settings")
 _EVERYWHERE: Final = ("0.0.0.0", "::")

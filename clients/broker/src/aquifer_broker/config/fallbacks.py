@@ -6,9 +6,9 @@ from typing import Any, Final
 from aquifer_core.config.definitions import parse_all, refusal
 from aquifer_core.errors import InvalidConfigurationError
 
-from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME
+from aquifer_broker.config.keys.broker_keys import DEFINITIONS_BY_NAME
+from aquifer_broker.config.keys.replication_keys import REPLICATION_DEFINITIONS
 from aquifer_broker.config.listeners import parse_listeners
-from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
 
 # Release 0.1.0 ignored these keys, and Kafka accepts more values for them than this broker.
 _LENIENT_KEYS: Final = (

@@ -11,7 +11,7 @@ from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.config.jaas import TRUST_OPTIONS
-from aquifer_broker.config.oauth_keys import (
+from aquifer_broker.config.keys.oauth_keys import (
     HANDLER_KEY,
     HANDLERS,
     JWKS_URL,

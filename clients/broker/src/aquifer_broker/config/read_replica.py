@@ -7,7 +7,7 @@ from typing import Final
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.config.definitions import refusal
 
-from aquifer_broker.config.remote_keys import GRPC_METADATA_MANAGER, GRPC_STORAGE_MANAGER
+from aquifer_broker.config.keys.remote_keys import GRPC_METADATA_MANAGER, GRPC_STORAGE_MANAGER
 from aquifer_broker.config.stateless import STATELESS
 
 REPLICA_TOPICS: Final = "aquifer.read.replica.topics"

@@ -10,15 +10,15 @@ from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.config.jaas import parse_jaas
-from aquifer_broker.config.oauth import OAuthSettings, parse_oauth
-from aquifer_broker.config.oauth_keys import OAUTHBEARER
-from aquifer_broker.config.principals import PrincipalMapper
-from aquifer_broker.config.security_keys import (
+from aquifer_broker.config.keys.oauth_keys import OAUTHBEARER
+from aquifer_broker.config.keys.security_keys import (
     LISTENER_DEFINITIONS,
     MAX_REAUTH,
     MECHANISMS,
     listener_of,
 )
+from aquifer_broker.config.oauth import OAuthSettings, parse_oauth
+from aquifer_broker.config.principals import PrincipalMapper
 from aquifer_broker.config.settings import fields_from
 
 _UNSUPPORTED: Final = re.compile(

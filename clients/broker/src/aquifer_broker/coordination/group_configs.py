@@ -8,7 +8,7 @@ from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.cluster.view import ClusterView
-from aquifer_broker.config.group_keys import group_value
+from aquifer_broker.config.keys.group_keys import group_value
 from aquifer_broker.coordination.assigned.values import GroupType, MembershipSettings
 from aquifer_broker.coordination.limits import MAX_STORED_ID_LENGTH
 

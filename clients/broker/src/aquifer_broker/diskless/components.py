@@ -21,7 +21,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.topic_kind import Sequencer, kind_of_log
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import release, telemetry
-from aquifer_broker.diskless.coordinated.shards import ShardLinks
+from aquifer_broker.diskless.coordinated.shards import ShardSessions
 from aquifer_broker.diskless.leader_based import reports
 from aquifer_broker.diskless.leader_based.components import LeaderBasedComponents, Register
 from aquifer_broker.diskless.leader_based.leader import Append
@@ -115,10 +115,10 @@ class DisklessComponents:
                 store=store, committer=self._leader_based.committer, on_stored=self._register
             )
         }
-        self._shards: ShardLinks | None = None
+        self._shards: ShardSessions | None = None
         if coordinated is not None:
             downloads = WalDownloads(coordinated.store, self.cache, tasks)
-            self._shards = ShardLinks(
+            self._shards = ShardSessions(
                 coordinated.clients,
                 view=view,
                 partitions=partitions,

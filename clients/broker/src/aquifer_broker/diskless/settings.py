@@ -6,7 +6,7 @@ from typing import Annotated
 
 from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
 
-from aquifer_broker.config.diskless_keys import (
+from aquifer_broker.config.keys.diskless_keys import (
     DEFAULT_CAP_PER_S,
     DEFAULT_SINGLE_REQUEST_CAP_PER_S,
     MAX_PUTS_PER_SECOND,

@@ -12,10 +12,10 @@ import structlog
 from aquifer_core.bounds.connections import REQUESTS_BEFORE_LOGIN
 from aquifer_core.errors import AquiferError
 
-from aquifer_broker.protocol.admission import Admission, Slot
 from aquifer_broker.protocol.client import DEFAULT_WEIGHT, Client, Deferred, Reply
 from aquifer_broker.protocol.connection import ConnectionState
 from aquifer_broker.protocol.framing import CHUNK_BYTES, SIZE_BYTES, FrameTooLargeError
+from aquifer_broker.protocol.listener.admission import Admission, Slot
 from aquifer_broker.protocol.request_budget import RequestBudget
 from aquifer_broker.protocol.write_turns import WriteScheduler, slices_of
 

@@ -184,7 +184,7 @@ class SourcePartitions:
             if now_s - opened.read_s > _IDLE_S or not (
                 self._hosted(tip) and self._is_served_here(tip)
             ):
-                self._partitions.discard_tail(opened.hosted, reopen=False)
+                self._partitions.discard_followed(opened.hosted, reopen=False)
                 del self._open[tip]
                 hosted = opened.hosted
                 is_checked = hosted.leader_epoch >= hosted.epoch_floor

@@ -53,7 +53,7 @@ _Slot = str | KafkaUuid
 """What a topic is hosted under: its name, or its id while it is hidden. No request can name the latter."""
 
 CatchUp = Callable[[Collection[TopicIdPartition]], Awaitable[Collection[TopicIdPartition]]]
-"""Waits until tails have all that the journal had at the call; returns the partitions that do not."""
+"""Waits until followed logs have all that the journal had at the call; returns the partitions that do not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,7 +77,7 @@ class HostedPartitions:
     Attributes:
         awaited: Logs that are not hosted yet because remote storage may have records that they
             lost.
-        catch_up_tails: Set if this broker can reach batch coordinators, or is a read replica's.
+        catch_up_followed: Set if this broker can reach batch coordinators, or is a read replica's.
         catch_up_linked: The same for the partitions that a link copies.
     """
 
@@ -100,7 +100,7 @@ class HostedPartitions:
             max_lag_s: `replica.lag.time.max.ms`.
         """
         self.awaited = AwaitedLogs()
-        self.catch_up_tails: CatchUp | None = None
+        self.catch_up_followed: CatchUp | None = None
         self.catch_up_linked: CatchUp | None = None
         self.readers = TailReaders()
         self._remote_storage = remote_storage
@@ -113,7 +113,7 @@ class HostedPartitions:
         self._applied: dict[TopicIdPartition, tuple[PartitionInfo, LogConfig]] = {}
         # By topic, the partitions to apply; None for all.
         self._dirty: dict[_Slot, set[int] | None] = {}
-        # Tails to open although their home is elsewhere.
+        # Followed logs to open although their home is elsewhere.
         self._demanded: set[TopicIdPartition] = set()
         # Topics as they were before they left their slots.
         self._deleted: list[TopicInfo] = []
@@ -153,7 +153,7 @@ class HostedPartitions:
         self._checked_listeners.append(listener)
 
     def hosted(self) -> Collection[Partition]:
-        """All partitions with a replica or a tail on this broker."""
+        """All partitions with a replica or a followed log on this broker."""
         return tuple(self._hosted.values())
 
     def replicas(self) -> list[Replica]:
@@ -161,7 +161,7 @@ class HostedPartitions:
         return [hosted for hosted in self._hosted.values() if isinstance(hosted, Replica)]
 
     def get(self, topic: str, partition: int) -> Partition | None:
-        """A partition with a replica or a tail here."""
+        """A partition with a replica or a followed log here."""
         return self._hosted.get((topic, partition))
 
     def find(self, topic_id_partition: TopicIdPartition) -> Partition | None:
@@ -210,7 +210,7 @@ class HostedPartitions:
     def serving(
         self, topic: str, partition: int, expected_epoch: int = -1
     ) -> Partition | ErrorCode:
-        """As `leader`, but any tail of a coordinated partition will do as well."""
+        """As `leader`, but any followed log of a coordinated partition will do as well."""
         hosted = self._hosted.get((topic, partition))
         if hosted is None or not (hosted.is_leader or hosted.role is Role.READER):
             return self._why_not(topic, partition)
@@ -227,12 +227,12 @@ class HostedPartitions:
         return self.serving(topic, partition, expected_epoch)
 
     async def catch_up(self, topics: Iterable[tuple[str, Iterable[int]]]) -> set[tuple[str, int]]:
-        """Gives the coordinated partitions among these a tail with all that was acknowledged before the call.
+        """Gives the coordinated partitions among these a followed log with all that was acknowledged before the call.
 
         Returns:
             Those for which that failed.
         """
-        if self.catch_up_tails is None:
+        if self.catch_up_followed is None:
             return set()
         wanted: set[TopicIdPartition] = set()
         linked: set[TopicIdPartition] = set()
@@ -243,7 +243,7 @@ class HostedPartitions:
                 (linked if is_being_copied(topic.configs) else wanted).update(named)
                 for partition in named if is_coordinated(topic.configs) else ():
                     self._demand(partition)
-        behind = await self.catch_up_tails(wanted) if wanted else ()
+        behind = await self.catch_up_followed(wanted) if wanted else ()
         if linked:
             catch_up = self.catch_up_linked
             behind = [*behind, *(await catch_up(linked) if catch_up else linked)]
@@ -306,7 +306,7 @@ class HostedPartitions:
             self.loop.wake()
 
     def host_read_only(self, log: RemoteOnlyLog) -> ReadOnlyPartition | None:
-        """Adds an inactive partition of a read replica, until `discard_tail`; None if its topic is gone."""
+        """Adds an inactive partition of a read replica, until `discard_followed`; None if its topic is gone."""
         tip = log.topic_id_partition
         if (info := self._current(tip, is_hidden=False)) is None:
             return None
@@ -315,15 +315,15 @@ class HostedPartitions:
         return hosted
 
     def reconsider(self, hosted: Partition) -> None:
-        """Lets a partition whose tail has caught up start to serve or to lead."""
+        """Lets a partition whose followed log has caught up start to serve or to lead."""
         was_leader = hosted.is_leader
         self._start_if_ready(hosted)
         if hosted.is_leader != was_leader:
             for listener in self._listeners:
                 listener.on_hosted(hosted)
 
-    def discard_tail(self, hosted: Partition, *, reopen: bool) -> None:
-        """Stops serving a tail at once, and deletes it. The partition's home always gets an empty one."""
+    def discard_followed(self, hosted: Partition, *, reopen: bool) -> None:
+        """Stops serving a followed log at once, and deletes it. The partition's home always gets an empty one."""
         tip = hosted.topic_id_partition
         if self.find(tip) is hosted:
             self._notify_stopped(tip, was_hosted=self._forget(tip), deleted=False)
@@ -557,7 +557,7 @@ class HostedPartitions:
         if self._node_id not in info.replicas and not has_readers:
             await self._remove(topic_id_partition)
             return
-        host = self._host_tail if config.is_coordinated else self._host
+        host = self._host_followed if config.is_coordinated else self._host
         try:
             if await host(topic_id_partition, info, config):
                 self._applied[topic_id_partition] = (info, config)
@@ -567,10 +567,10 @@ class HostedPartitions:
             if may_begin_again and self._logs.accept_loss(topic_id_partition):
                 self._mark(key[0], [key[1]])
 
-    async def _host_tail(
+    async def _host_followed(
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
-        """As `_host`, for a coordinated partition. It stays until `discard_tail`, wherever its home moves."""
+        """As `_host`, for a coordinated partition. It stays until `discard_followed`, wherever its home moves."""
         key = _key_of(topic_id_partition, config)
         if (hosted := self._hosted.get(key)) is None:
             log = await self._logs.create_tail(topic_id_partition, config)

@@ -10,7 +10,7 @@ from aquifer_core.errors import InvalidRequestError
 from aquifer_rpc.auth.audit import audit
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.config.oauth_keys import OAUTHBEARER
+from aquifer_broker.config.keys.oauth_keys import OAUTHBEARER
 from aquifer_broker.config.principals import subject_of
 from aquifer_broker.config.security import SecurityConfig
 from aquifer_broker.protocol.client import ANONYMOUS, Authentication, Client, Reply

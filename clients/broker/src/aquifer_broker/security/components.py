@@ -13,12 +13,12 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.config.jaas import TRUST_OPTIONS
+from aquifer_broker.config.keys.oauth_keys import OAUTHBEARER
 from aquifer_broker.config.oauth import is_login_key
-from aquifer_broker.config.oauth_keys import OAUTHBEARER
 from aquifer_broker.config.principals import subject_of
 from aquifer_broker.peers.client import SendRequest
 from aquifer_broker.protocol.client import ANONYMOUS, Client
-from aquifer_broker.protocol.tls import ListenerTls
+from aquifer_broker.protocol.listener.tls import ListenerTls
 from aquifer_broker.security.authentication import Authenticator
 from aquifer_broker.security.cache import AccessCache
 from aquifer_broker.security.users import StaticUsers

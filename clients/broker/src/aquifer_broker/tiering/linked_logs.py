@@ -134,7 +134,7 @@ class LinkedLogs:
         for followed in list(self._logs.values()):
             partition = followed.partition
             if not (partition.was_read or partition.is_assigned):
-                self._partitions.discard_tail(partition, reopen=False)
+                self._partitions.discard_followed(partition, reopen=False)
             partition.was_read = False
 
     async def _follow(self) -> None:

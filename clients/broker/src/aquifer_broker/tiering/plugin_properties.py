@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.remote_keys import (
+from aquifer_broker.config.keys.remote_keys import (
     GRPC_METADATA_MANAGER,
     GRPC_STORAGE_MANAGER,
     METADATA_PREFIX,

@@ -2,7 +2,7 @@ from dataclasses import replace
 
 import pytest
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.remote_keys import GRPC_METADATA_MANAGER, STORAGE_PREFIX
+from aquifer_broker.config.keys.remote_keys import GRPC_METADATA_MANAGER, STORAGE_PREFIX
 from aquifer_broker.tiering.manager.announcement import difference
 from aquifer_broker.tiering.plugin_properties import plugin_properties, shares_cluster_database
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig

@@ -220,7 +220,7 @@ class FollowedLogs:
 
     def _discard(self, followed: FollowedLog, *, reopen: bool) -> None:
         self.remove(followed.log.topic_id_partition)
-        self._partitions.discard_tail(followed.partition, reopen=reopen)
+        self._partitions.discard_followed(followed.partition, reopen=reopen)
 
     def _mark_dirty(self, key: LogKey) -> None:
         self._needed_s = self._now_s()

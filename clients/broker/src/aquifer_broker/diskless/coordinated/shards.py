@@ -28,14 +28,14 @@ from aquifer_broker.replication.partition import Partition
 _RESTARTS: Final = 32
 
 
-class ShardLink(NamedTuple):
+class ShardSession(NamedTuple):
     """What a broker keeps for one shard."""
 
     committer: CoordinatorCommitter
     logs: FollowedLogs
 
 
-class ShardLinks:
+class ShardSessions:
     """Implements `Committer` for all shards, and follows their journals. A shard costs nothing until this broker uses it.
 
     Its loops begin once `may_start` is set, and end with `tasks`.
@@ -64,14 +64,14 @@ class ShardLinks:
         self._downloads = downloads
         self._max_stalled_batches = max_stalled_batches
         self._restarts = asyncio.Semaphore(_RESTARTS)
-        self._links: dict[int, ShardLink] = {}
+        self._sessions: dict[int, ShardSession] = {}
         self._hosted: dict[TopicIdPartition, int] = {}
         partitions.add_listener(LeadershipListener(on_hosted=self._add, on_stopped=self._remove))
-        partitions.catch_up_tails = self._catch_up
+        partitions.catch_up_followed = self._catch_up
 
-    def of(self, shard: int) -> ShardLink:
-        """Returns the link to a shard, which it starts on first use."""
-        if (link := self._links.get(shard)) is None:
+    def of(self, shard: int) -> ShardSession:
+        """Returns the session with a shard, which it starts on first use."""
+        if (session := self._sessions.get(shard)) is None:
             client = self._clients.of(shard)
             logs = FollowedLogs(
                 shard,
@@ -85,20 +85,20 @@ class ShardLinks:
             committer = CoordinatorCommitter(
                 client, self._tasks, logs.note_acknowledged, self._max_stalled_in_shard
             )
-            link = self._links[shard] = ShardLink(committer, logs)
+            session = self._sessions[shard] = ShardSession(committer, logs)
             self._tasks.start(self._run(logs.loops))
-        return link
+        return session
 
     def is_failing(self, shard: int) -> bool:
         """Whether the latest request to a shard's owner, to commit or to follow logs, has failed."""
-        link = self._links.get(shard)
-        return link is not None and (link.committer.is_failing or link.logs.is_failing)
+        session = self._sessions.get(shard)
+        return session is not None and (session.committer.is_failing or session.logs.is_failing)
 
     def refusal(self, partitions: Iterable[TopicIdPartition]) -> CommitResult | None:
         refusals = {
             shard: refusal
-            for shard, link in self._links.items()
-            if (refusal := link.committer.refusal())
+            for shard, session in self._sessions.items()
+            if (refusal := session.committer.refusal())
         }
         if not refusals:
             return None
@@ -112,11 +112,11 @@ class ShardLinks:
             self.of(shard).committer.commit(of_shard)
 
     def abandon(self, stored: Coordinates) -> None:
-        for link in self._links.values():
-            link.committer.abandon(stored)
+        for session in self._sessions.values():
+            session.committer.abandon(stored)
 
     def _max_stalled_in_shard(self) -> float:
-        others = len(self._links) - 1
+        others = len(self._sessions) - 1
         return max(1, self._max_stalled_batches // others) if others > 0 else inf
 
     def _add(self, partition: Partition) -> None:
@@ -130,7 +130,7 @@ class ShardLinks:
 
     def _remove(self, partition: TopicIdPartition, _is_deleted: bool) -> None:
         if (shard := self._hosted.pop(partition, None)) is not None:
-            self._links[shard].logs.remove(partition)
+            self._sessions[shard].logs.remove(partition)
 
     async def _catch_up(self, partitions: Collection[TopicIdPartition]) -> set[TopicIdPartition]:
         by_shard: defaultdict[int, list[TopicIdPartition]] = defaultdict(list)

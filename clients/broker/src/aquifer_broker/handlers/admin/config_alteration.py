@@ -19,9 +19,9 @@ from aquifer_core.errors import (
 from aquifer_core.text.escaping import shortened
 
 from aquifer_broker.cluster.ports import ConfigResource
-from aquifer_broker.config.broker_keys import DEFINITIONS_BY_NAME, definition_of
 from aquifer_broker.config.config_text import config_text
-from aquifer_broker.config.group_keys import check_group_configs
+from aquifer_broker.config.keys.broker_keys import DEFINITIONS_BY_NAME, definition_of
+from aquifer_broker.config.keys.group_keys import check_group_configs
 from aquifer_broker.config.topic_config import check_not_internal, validate_topic_configs
 from aquifer_broker.coordination.group_configs import config_name
 from aquifer_broker.handlers.admin.config_resources import no_topic, resource_type

@@ -15,10 +15,10 @@ from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.config.broker_keys import BROKER_DEFINITIONS
 from aquifer_broker.config.config_text import config_text
-from aquifer_broker.config.connection_keys import listener_limit_definition
-from aquifer_broker.config.group_keys import GROUP_DEFINITIONS
+from aquifer_broker.config.keys.broker_keys import BROKER_DEFINITIONS
+from aquifer_broker.config.keys.connection_keys import listener_limit_definition
+from aquifer_broker.config.keys.group_keys import GROUP_DEFINITIONS
 from aquifer_broker.log.config import parse_server_defaults
 
 

@@ -10,7 +10,7 @@ from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError, UnavailableError
 from kio.schema.errors import ErrorCode
 
-from aquifer_broker.config.group_keys import reset_duration_ms
+from aquifer_broker.config.keys.group_keys import reset_duration_ms
 from aquifer_broker.coordination.assigned.assignors import PartitionKey
 from aquifer_broker.coordination.assigned.values import GroupType
 from aquifer_broker.coordination.limits import in_turns

@@ -9,8 +9,8 @@ import structlog
 from aquifer_core.health.findings import Finding
 from aquifer_rpc.auth.exposure import is_loopback
 
+from aquifer_broker.config.keys.oauth_keys import JWKS_URL
 from aquifer_broker.config.oauth import OAuthSettings
-from aquifer_broker.config.oauth_keys import JWKS_URL
 from aquifer_broker.security.oauth.exchange import BearerExchange
 from aquifer_broker.security.oauth.provider import ProviderKeys
 from aquifer_broker.security.oauth.tokens import TokenValidator

@@ -6,7 +6,7 @@ from typing import Final
 
 from aquifer_core.errors import InvalidRequestError
 
-from aquifer_broker.config.oauth_keys import OAUTHBEARER
+from aquifer_broker.config.keys.oauth_keys import OAUTHBEARER
 from aquifer_broker.security.oauth.tokens import TokenRefusedError, TokenValidator
 
 _FIRST_MESSAGE: Final = re.compile(

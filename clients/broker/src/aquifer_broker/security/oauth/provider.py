@@ -19,8 +19,8 @@ from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.zeroes import error_counter
 from opentelemetry import metrics, trace
 
+from aquifer_broker.config.keys.oauth_keys import JWKS_URL
 from aquifer_broker.config.oauth import KeySource
-from aquifer_broker.config.oauth_keys import JWKS_URL
 from aquifer_broker.security.oauth.download import Download, read_file
 from aquifer_broker.security.oauth.key_set import KeySet, Thumbprints
 

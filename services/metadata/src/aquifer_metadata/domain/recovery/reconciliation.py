@@ -20,7 +20,7 @@ from aquifer_core.config.topic import (
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal._shards import FIRST_SHARD
 
-from aquifer_metadata.domain import leadership
+from aquifer_metadata.domain.partitions import leadership
 from aquifer_metadata.domain.recovery.ports import LogReport
 from aquifer_metadata.domain.topic_names import collision_name
 

@@ -49,7 +49,7 @@ class TrashEntry:
         deleted_ms: When it was deleted, by the storage service's clock.
         keep_ms: How long it stays.
         cluster_digest: Names the cluster that deleted it.
-        is_linked: It had been restored before, so its manifest names another segment's data objects.
+        was_restored: It had been restored before, so its manifest names another segment's data objects.
         modified_ms: When the entry was written, by the store's clock; 0 unless it was listed.
         is_pinned: The listing had a pin for its data.
         earlier: The keys of the entries that earlier attempts to delete the segment have left.
@@ -63,7 +63,7 @@ class TrashEntry:
     keep_ms: int
     reason: str
     cluster_digest: str
-    is_linked: bool = False
+    was_restored: bool = False
     modified_ms: int = 0
     is_pinned: bool = False
     earlier: tuple[str, ...] = ()
@@ -93,7 +93,7 @@ class TrashEntries:
         """Returns the key of an entry's object."""
         fields = (
             *(entry.end_offset, entry.stored_bytes, entry.deleted_ms, entry.keep_ms),
-            *(entry.reason, entry.cluster_digest, "linked" if entry.is_linked else "own"),
+            *(entry.reason, entry.cluster_digest, "linked" if entry.was_restored else "own"),
         )
         return self._folder + self._stem(entry.keys) + ".".join(map(str, fields))
 
@@ -197,7 +197,7 @@ class TrashEntries:
                     keep_ms=int(name["keep"]),
                     reason=name["reason"],
                     cluster_digest=name["cluster"],
-                    is_linked=name["kind"] == "linked",
+                    was_restored=name["kind"] == "linked",
                     modified_ms=listed.modified_ms,
                     is_pinned=pin == f"{self._folder}{name['base']}.{_PIN}",
                 )

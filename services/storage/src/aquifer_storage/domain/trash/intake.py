@@ -91,7 +91,7 @@ class TrashIntake:
             keep_ms=disposal.keep_ms,
             reason=disposal.reason,
             cluster_digest=cluster_digest(disposal.cluster_id),
-            is_linked=manifest is not None and manifest.origin is not None,
+            was_restored=manifest is not None and manifest.origin is not None,
         )
         # The entry comes first, because the sweep deletes data that has neither.
         await self._objects.put(self._entries.key_of(entry), data)

@@ -144,7 +144,7 @@ class TrashPurge:
             if is_unwanted is False:
                 await self._objects.delete(own_keys)
             return False
-        if entry.is_linked:
+        if entry.was_restored:
             data_keys = await self._origin_keys(entry)
         else:
             pins = [self._entries.pin_of(keys)] if entry.is_pinned or not is_marked else []

@@ -131,7 +131,7 @@ class TrashRestore:
         self, entry: TrashEntry, deleted: Manifest, manifest: Manifest
     ) -> StoredSegment | str:
         origin, own = self._keys.of(deleted.data_metadata), self._keys.of(manifest.metadata)
-        if (entry.is_pinned or entry.is_linked) and (
+        if (entry.is_pinned or entry.was_restored) and (
             holder := await self._entries.other_holder(origin, entry.keys, own)
         ):
             return f"it was restored as {holder}"
@@ -173,7 +173,7 @@ class TrashRestore:
 
     async def _remove(self, entries: Collection[TrashEntry]) -> None:
         """Removes the entries, and then the marks that guard no data."""
-        marks = [entry.keys.manifest for entry in entries if entry.is_linked]
+        marks = [entry.keys.manifest for entry in entries if entry.was_restored]
         own = [key for entry in entries for key in self._entries.all_keys_of(entry)]
         for keys in (own, marks):
             if keys and (failed := await self._deleter.delete(keys)):

@@ -12,8 +12,8 @@ from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, Basis, KnownBou
 from sqlalchemy import Row, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.coordination.group_rewind import ResumedLog
 from aquifer_metadata.adapters.postgres.tables import partition_bounds
 from aquifer_metadata.domain.audit import DeclaredStart, StoredBounds
 

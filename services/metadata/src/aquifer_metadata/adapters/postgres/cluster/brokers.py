@@ -60,9 +60,10 @@ from aquifer_metadata.adapters.postgres.tables import (
     cluster,
     topic_partition,
 )
-from aquifer_metadata.domain import leadership, stateless
+from aquifer_metadata.domain import stateless
 from aquifer_metadata.domain.cluster import BrokerClaim, RenewedLease
 from aquifer_metadata.domain.lease_expiry import LeaseCheck
+from aquifer_metadata.domain.partitions import leadership
 
 _CONCURRENT_CHANGES = 2
 _CONTROLLER_LOCK = 4_919_405_002

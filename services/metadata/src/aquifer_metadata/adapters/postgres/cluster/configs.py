@@ -31,9 +31,9 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
 from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic, topic_partition
-from aquifer_metadata.domain import leadership
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.metadata_topic import check_protected_configs
+from aquifer_metadata.domain.partitions import leadership
 from aquifer_metadata.domain.topic_config import apply_changes, check_link_followed
 
 

@@ -28,7 +28,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of, to_uuid
 from aquifer_metadata.adapters.postgres.remote_log.rows import Columns
 from aquifer_metadata.adapters.postgres.tables import cluster, topic
-from aquifer_metadata.domain import leadership
+from aquifer_metadata.domain.partitions import leadership
 
 _MARKED: Final = RemotePartitionDeleteState.DELETE_PARTITION_MARKED
 _RESERVED: Final = 100

@@ -28,8 +28,9 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 )
 from aquifer_metadata.adapters.postgres.journal.shard_choice import ShardChooser
 from aquifer_metadata.adapters.postgres.tables import topic_partition
-from aquifer_metadata.domain import homes, leadership, placement, stateless
+from aquifer_metadata.domain import stateless
 from aquifer_metadata.domain.new_topics import DefaultCount, configs_with_factor, default_counts
+from aquifer_metadata.domain.partitions import homes, leadership, placement
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

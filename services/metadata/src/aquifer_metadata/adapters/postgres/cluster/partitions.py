@@ -28,7 +28,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.bounds import raise_ends
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
-from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_groups
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     PartitionKey,
     StoredPartition,
@@ -43,13 +42,14 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     update_partitions,
 )
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
+from aquifer_metadata.adapters.postgres.coordination.group_rewind import ResumedLog, rewind_groups
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
 from aquifer_metadata.adapters.postgres.hosted_topics import hosted_topic
 from aquifer_metadata.adapters.postgres.tables import topic_partition
-from aquifer_metadata.domain import homes, leadership, placement
-from aquifer_metadata.domain.routing import Routing
+from aquifer_metadata.domain.partitions import homes, leadership, placement
+from aquifer_metadata.domain.partitions.routing import Routing
 from aquifer_metadata.domain.trash import HiddenPartition
 
 _Request = TypeVar("_Request", bound=IsrChange | ReplicaReport | TopicPartition)

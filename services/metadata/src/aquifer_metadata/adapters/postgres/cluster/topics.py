@@ -70,10 +70,10 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic,
 )
 from aquifer_metadata.adapters.postgres.trash import restoring
-from aquifer_metadata.domain import placement
 from aquifer_metadata.domain.broker_defaults import BrokerDefaults
 from aquifer_metadata.domain.cluster import TopicResults
 from aquifer_metadata.domain.metadata_topic import check_protected_configs, in_use_error
+from aquifer_metadata.domain.partitions import placement
 from aquifer_metadata.domain.topic_names import check_new_name, check_topic_name, collision_name
 from aquifer_metadata.domain.trash import TrashPolicy
 

@@ -25,8 +25,8 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.journal.new_logs import show_shards, start_shards
 from aquifer_metadata.adapters.postgres.journal.shard_choice import ShardChooser
 from aquifer_metadata.adapters.postgres.tables import conversion_report, topic
-from aquifer_metadata.domain import homes
 from aquifer_metadata.domain.conversion.phases import next_phase
+from aquifer_metadata.domain.partitions import homes
 
 logger = structlog.get_logger(__name__)
 

@@ -36,8 +36,8 @@ from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
     take_partition,
 )
 from aquifer_metadata.adapters.postgres.tables import topic
-from aquifer_metadata.domain import homes
 from aquifer_metadata.domain.audit import DeclaredStart
+from aquifer_metadata.domain.partitions import homes
 
 _STARTED: Final = RemoteLogSegmentState.COPY_SEGMENT_STARTED
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED

@@ -26,7 +26,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import source_of
 from aquifer_metadata.adapters.postgres.tables import broker, read_replica, topic, topic_partition
-from aquifer_metadata.domain import homes
+from aquifer_metadata.domain.partitions import homes
 from aquifer_metadata.domain.read_replica.ports import ReadReplicaState
 
 _IS_USED: Final = text("""

@@ -21,7 +21,7 @@ from sqlalchemy import Row, Text, any_, delete, exists, func, literal, select, t
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.transaction_log import (
+from aquifer_metadata.adapters.postgres.coordination.transaction_log import (
     transaction_from_row,
     transaction_values,
 )

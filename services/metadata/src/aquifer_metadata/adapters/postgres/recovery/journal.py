@@ -20,8 +20,11 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres import tables
-from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_saved_groups
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_id_of, to_uuid
+from aquifer_metadata.adapters.postgres.coordination.group_rewind import (
+    ResumedLog,
+    rewind_saved_groups,
+)
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_shards
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.decisions import StoredDecision

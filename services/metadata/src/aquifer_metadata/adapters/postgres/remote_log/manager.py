@@ -37,11 +37,11 @@ from aquifer_metadata.adapters.postgres.remote_log.reads import RemoteLogReads
 from aquifer_metadata.adapters.postgres.remote_log.replacements import SqlReplacements
 from aquifer_metadata.adapters.postgres.remote_log.retention import RemoteLogRetention
 from aquifer_metadata.adapters.postgres.remote_log.runs import RemoteLogRuns
-from aquifer_metadata.adapters.postgres.remote_log.segment_watch import SqlSegmentWatches
 from aquifer_metadata.adapters.postgres.remote_log.summaries import RemoteLogSummaries
 from aquifer_metadata.adapters.postgres.remote_log.task_pauses import SqlTaskPauses
-from aquifer_metadata.adapters.postgres.remote_log.watch import RemoteLogWatch
-from aquifer_metadata.adapters.postgres.remote_log.watch_pages import WatchPages
+from aquifer_metadata.adapters.postgres.remote_log.watching.segment_watch import SqlSegmentWatches
+from aquifer_metadata.adapters.postgres.remote_log.watching.watch import RemoteLogWatch
+from aquifer_metadata.adapters.postgres.remote_log.watching.watch_pages import WatchPages
 from aquifer_metadata.adapters.postgres.remote_log.writes import OnLogStart, RemoteLogWrites
 
 _DAY_MS = 24 * 3600 * 1000

@@ -27,7 +27,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import deleted_topics, known_topics
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
-from aquifer_metadata.adapters.postgres.cluster.group_rewind import ResumedLog, rewind_saved_groups
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import PartitionFactory
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
 from aquifer_metadata.adapters.postgres.cluster.rows import (
@@ -36,9 +35,13 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_hidden_topics,
     load_topics,
 )
+from aquifer_metadata.adapters.postgres.coordination.group_rewind import (
+    ResumedLog,
+    rewind_saved_groups,
+)
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
-from aquifer_metadata.domain import leadership
+from aquifer_metadata.domain.partitions import leadership
 from aquifer_metadata.domain.topic_names import collision_name
 
 # With the known bounds, the audit notices records that have not returned.

@@ -107,7 +107,7 @@ _FATES: Final = text("""
 SELECT id, EXISTS (SELECT FROM deleted_topic WHERE topic_id = id) AS is_kept FROM unnest(CAST(:topic_ids AS uuid[])) id
 WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = id)
 """)
-# A row of a topic that exists is left by release 0.4.0 or earlier, or by a rebuild that has fields the topic alive.
+# A row of a topic that exists is left by release 0.4.0 or earlier, or by a rebuild that has found the topic alive.
 _DUE: Final = text(f"""
 SELECT topic_id FROM deleted_topic d WHERE NOT {DELETION_SUSPENDED}
   AND (kept_until_ms <= least(:now_ms, {DATABASE_NOW_MS}) OR EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id))

@@ -27,8 +27,8 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.transaction_slices import TransactionSlices
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, hosted_topic
-from aquifer_metadata.domain import homes
-from aquifer_metadata.domain.routing import Routing
+from aquifer_metadata.domain.partitions import homes
+from aquifer_metadata.domain.partitions.routing import Routing
 
 _TOPICS_PER_STEP: Final = 500
 _MOVES_PER_STEP: Final = 5_000

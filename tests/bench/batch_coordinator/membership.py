@@ -29,7 +29,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import FOREVER, call_stream
 from aquifer_rpc.cluster_parts import decoded_update, watch_request, whole_changes
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
 from fixtures.broker.cluster_steps import STATELESS_FEATURES, new_process
 from fixtures.metadata.process import free_addresses, running

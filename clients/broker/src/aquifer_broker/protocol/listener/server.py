@@ -10,10 +10,10 @@ import structlog
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.bounds.connections import REQUEST_STALL
 
-from aquifer_broker.protocol.acceptor import Acceptor
-from aquifer_broker.protocol.admission import Admission, ConnectionLimits
 from aquifer_broker.protocol.channel import Dispatch, KafkaChannel
 from aquifer_broker.protocol.client import MAX_PENDING_WEIGHT, Client
+from aquifer_broker.protocol.listener.acceptor import Acceptor
+from aquifer_broker.protocol.listener.admission import Admission, ConnectionLimits
 from aquifer_broker.protocol.request_budget import RequestBudget
 from aquifer_broker.protocol.write_turns import WriteScheduler
 

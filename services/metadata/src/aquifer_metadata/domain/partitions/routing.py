@@ -9,7 +9,7 @@ from dataclasses import replace
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo
 from aquifer_core.cluster_metadata.zones import ZoneChange, by_zone, serving, zone_leader
 
-from aquifer_metadata.domain import leadership
+from aquifer_metadata.domain.partitions import leadership
 
 _Zone = tuple[tuple[int, ...], tuple[int, ...]]
 """The brokers that serve one zone and listener, before and after a change."""

@@ -34,8 +34,8 @@ from aquifer_core.journal.store import ShardInfo
 from aquifer_rpc.channel import connect
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_standalone.ports import LOOPBACK, hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
 from aquifer_standalone.readiness import grpc_serving
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.supervisor import Supervisor
 from bench.metadata.databases import empty_database

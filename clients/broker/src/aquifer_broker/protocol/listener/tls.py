@@ -12,7 +12,7 @@ from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.tls.contexts import new_context
 from aquifer_rpc.tls.files import TlsFiles
 
-from aquifer_broker.protocol.key_stores import KEY_LOCATION, KeyStores, read_key_stores
+from aquifer_broker.protocol.listener.key_stores import KEY_LOCATION, KeyStores, read_key_stores
 
 logger = structlog.get_logger(__name__)
 

@@ -8,9 +8,9 @@ from sqlalchemy import ColumnElement, bindparam, delete, select, text, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster import offset_expiry
-from aquifer_metadata.adapters.postgres.cluster.group_rewind import without_lost_records
 from aquifer_metadata.adapters.postgres.cluster.rows import names_one_of, to_uuid
+from aquifer_metadata.adapters.postgres.coordination import offset_expiry
+from aquifer_metadata.adapters.postgres.coordination.group_rewind import without_lost_records
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import group_offset, topic, topic_partition
 from aquifer_metadata.domain.coordination import check_coordinator

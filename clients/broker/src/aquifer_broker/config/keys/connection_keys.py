@@ -14,7 +14,7 @@ from aquifer_core.config.definitions import (
     refusal,
 )
 
-from aquifer_broker.protocol.admission import ConnectionLimits
+from aquifer_broker.protocol.listener.admission import ConnectionLimits
 
 _CONNECTIONS: Final = "max.connections"
 _PER_IP: Final = "max.connections.per.ip"

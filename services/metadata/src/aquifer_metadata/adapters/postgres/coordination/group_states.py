@@ -12,8 +12,8 @@ from sqlalchemy import Insert, Row, delete, exists, literal, or_, select, tuple_
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.groups import check_coordination
 from aquifer_metadata.adapters.postgres.cluster.rows import has_id_of
+from aquifer_metadata.adapters.postgres.coordination.groups import check_coordination
 from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.tables import group_state, share_state, topic_partition

@@ -23,9 +23,9 @@ from aquifer_core.journal.logs import LogKey, log_key
 from aquifer_rpc.channel import connect
 from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_standalone.ports import hold_port
-from aquifer_standalone.postgres import EmbeddedPostgres
+from aquifer_standalone.servers.postgres import EmbeddedPostgres
 from aquifer_standalone.supervisor import Supervisor
-from bench.coordinator import _services, _tick
+from bench.batch_coordinator.coordinator import _services, _tick
 from bench.metadata.databases import empty_database
 from fixtures.coordinator.commits import TOPIC_ID, commit_of, snapshot_with
 from fixtures.coordinator.services import start_logs

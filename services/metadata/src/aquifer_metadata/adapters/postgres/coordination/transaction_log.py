@@ -19,8 +19,8 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.client_text import ClientText
-from aquifer_metadata.adapters.postgres.cluster.groups import check_coordination
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
+from aquifer_metadata.adapters.postgres.coordination.groups import check_coordination
 from aquifer_metadata.adapters.postgres.engine.batched_update import BatchedUpdate
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import MAX_COUNTER

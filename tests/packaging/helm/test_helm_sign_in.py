@@ -3,7 +3,7 @@
 import ssl
 
 import pytest
-from aquifer_broker.protocol.tls import ListenerTls
+from aquifer_broker.protocol.listener.tls import ListenerTls
 from fixtures.clients.key_stores import PASSWORD, key_store
 from fixtures.deployment.helm import config_of, helm, pods, render
 from fixtures.tls_authority import Authority

@@ -6,8 +6,8 @@ from typing import Final
 from aquifer_core.cluster_metadata.access import SCRAM_HASHES
 from aquifer_core.config.definitions import ConfigType, at_least, define, one_of
 
+from aquifer_broker.config.keys.oauth_keys import HANDLER_KEY, OAUTH_DEFINITIONS, OAUTHBEARER
 from aquifer_broker.config.listeners import PROTOCOLS
-from aquifer_broker.config.oauth_keys import HANDLER_KEY, OAUTH_DEFINITIONS, OAUTHBEARER
 
 MECHANISMS: Final = (*SCRAM_HASHES, "PLAIN", OAUTHBEARER)
 MAX_REAUTH: Final = "connections.max.reauth.ms"

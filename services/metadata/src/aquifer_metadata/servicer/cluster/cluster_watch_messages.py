@@ -13,7 +13,7 @@ from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
 from aquifer_rpc.convert.cluster import topic_to_pb
 
 from aquifer_metadata.domain.ports import ClusterWatch
-from aquifer_metadata.servicer.cluster_change_parts import (
+from aquifer_metadata.servicer.cluster.cluster_change_parts import (
     change_parts,
     change_to_pb,
     partial_topic_to_pb,

@@ -15,8 +15,8 @@ import structlog
 from aquifer_rpc.auth.audit import audit
 from aquifer_rpc.process.sockets import listening_sockets
 
-from aquifer_broker.protocol.admission import Admission, Slot
 from aquifer_broker.protocol.client import ANONYMOUS
+from aquifer_broker.protocol.listener.admission import Admission, Slot
 
 logger = structlog.get_logger(__name__)
 

@@ -14,9 +14,13 @@ from psycopg import sql
 from aquifer_standalone.kept_text import kept_text, write_private
 from aquifer_standalone.life import launcher_argv
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort
-from aquifer_standalone.postgres_programs import programs_of_data, record_programs, wheel_programs
 from aquifer_standalone.programs import run_program
 from aquifer_standalone.readiness import postgres_ready
+from aquifer_standalone.servers.postgres_programs import (
+    programs_of_data,
+    record_programs,
+    wheel_programs,
+)
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.unprivileged import UnprivilegedUser, unprivileged_user
 

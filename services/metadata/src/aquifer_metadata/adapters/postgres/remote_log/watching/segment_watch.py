@@ -12,7 +12,7 @@ from aquifer_core.bounds import services as bounds
 from aquifer_core.ids import TopicIdPartition
 
 from aquifer_metadata.adapters.postgres.engine.watch_poll import WatchPoll
-from aquifer_metadata.adapters.postgres.remote_log.watch_pages import Asked, WatchPages
+from aquifer_metadata.adapters.postgres.remote_log.watching.watch_pages import Asked, WatchPages
 from aquifer_metadata.domain.segment_watch import Cursor, PartitionUpdate
 
 _MAX_BATCH: Final = 500

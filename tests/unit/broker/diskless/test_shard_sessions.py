@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from aquifer_broker.diskless.committer import ProduceOptions
-from aquifer_broker.diskless.coordinated.shards import ShardLinks
+from aquifer_broker.diskless.coordinated.shards import ShardSessions
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.writer import ENTRY_BYTES, WalWriter, WriteRequest
 from aquifer_broker.log.waiters import LogWaiters
@@ -76,7 +76,7 @@ class Owner:
 
 
 class Broker:
-    """A real WAL writer with its links to two shards."""
+    """A real WAL writer with its sessions to two shards."""
 
     def __init__(self, tasks):
         view = SimpleNamespace(
@@ -86,7 +86,7 @@ class Broker:
             broker_epoch=1,
         )
         self.owners, self.files = [Owner(), Owner()], []
-        self.links = ShardLinks(
+        self.sessions = ShardSessions(
             SimpleNamespace(of=self.owners.__getitem__),
             view=view,
             partitions=SimpleNamespace(add_listener=lambda _: None, readers=TailReaders()),
@@ -100,7 +100,7 @@ class Broker:
             node_id=1,
             view=view,
             store=SimpleNamespace(put=lambda *_: asyncio.sleep(0.05)),
-            committer=self.links,
+            committer=self.sessions,
             tasks=tasks,
             on_stored=lambda _, sections: self.files.append(sections),
         )
@@ -182,7 +182,7 @@ def test_a_batch_stays_in_doubt_when_its_resend_is_deferred():
             # The outage is noticed with another batch, while the first waits for its next resend.
             owner.commit = partial(_fail_without, owner.commit, set(owner.committed))
             others = []
-            while not broker.links.of(TROUBLED).committer.is_failing:
+            while not broker.sessions.of(TROUBLED).committer.is_failing:
                 others.append(asyncio.create_task(broker.produce(TROUBLED)))
                 await asyncio.sleep(0.3)
                 assert not produced.done()
@@ -212,7 +212,7 @@ def test_uploads_and_retention_stop_waiting_for_a_frozen_owner_until_it_is_back(
     async def scenario():
         async with running_broker() as broker:
             now_s, owner = asyncio.get_running_loop().time, broker.owners[TROUBLED]
-            tail = _follow_empty_tail(broker.links.of(TROUBLED).logs)
+            tail = _follow_empty_tail(broker.sessions.of(TROUBLED).logs)
 
             async def waits_s():
                 found = []
@@ -224,7 +224,7 @@ def test_uploads_and_retention_stop_waiting_for_a_frozen_owner_until_it_is_back(
                 return found
 
             vars(owner).update(TROUBLES["frozen"])
-            broker.links.may_start.set()
+            broker.sessions.may_start.set()
             assert await waits_s() == [5, 5]
             await asyncio.sleep(10)
             assert await waits_s() == [0, 0]

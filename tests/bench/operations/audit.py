@@ -18,7 +18,7 @@ from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.domain.audit import Audits
 from aquifer_rpc.channel import connect
 from aquifer_standalone.stack import Stack, StackSettings
-from bench.console import PARTITIONS, fill
+from bench.operations.console import PARTITIONS, fill
 from fixtures.polling import eventually
 
 _ROUNDS = 7

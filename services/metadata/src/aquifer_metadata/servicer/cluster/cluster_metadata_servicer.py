@@ -18,9 +18,9 @@ from aquifer_metadata.domain import ports
 from aquifer_metadata.domain.cluster import BrokerClaim, ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.producer_ids import check_block_size
 from aquifer_metadata.domain.trash import HiddenPartition
-from aquifer_metadata.servicer import cluster_requests
-from aquifer_metadata.servicer.cluster_responses import fit_configs, fit_results
-from aquifer_metadata.servicer.cluster_watch_messages import ClusterWatchMessages
+from aquifer_metadata.servicer.cluster import cluster_requests
+from aquifer_metadata.servicer.cluster.cluster_responses import fit_configs, fit_results
+from aquifer_metadata.servicer.cluster.cluster_watch_messages import ClusterWatchMessages
 
 _MAX_NAME_LENGTH = 500
 

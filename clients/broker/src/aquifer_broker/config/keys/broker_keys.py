@@ -12,16 +12,19 @@ from aquifer_core.config.definitions import (
     not_empty,
 )
 
-from aquifer_broker.config.connection_keys import CONNECTION_DEFINITIONS, listener_limit_definition
-from aquifer_broker.config.diskless_keys import DISKLESS_DEFINITIONS
-from aquifer_broker.config.group_keys import GROUP_BROKER_DEFINITIONS
-from aquifer_broker.config.log_keys import LOG_DEFINITIONS
-from aquifer_broker.config.quota_keys import QUOTA_DEFINITIONS
-from aquifer_broker.config.remote_keys import REMOTE_DEFINITIONS
-from aquifer_broker.config.replication_keys import REPLICATION_DEFINITIONS
-from aquifer_broker.config.security_keys import SECURITY_DEFINITIONS
-from aquifer_broker.config.suite_keys import SUITE_DEFINITIONS
-from aquifer_broker.config.transaction_keys import TRANSACTION_DEFINITIONS
+from aquifer_broker.config.keys.connection_keys import (
+    CONNECTION_DEFINITIONS,
+    listener_limit_definition,
+)
+from aquifer_broker.config.keys.diskless_keys import DISKLESS_DEFINITIONS
+from aquifer_broker.config.keys.group_keys import GROUP_BROKER_DEFINITIONS
+from aquifer_broker.config.keys.log_keys import LOG_DEFINITIONS
+from aquifer_broker.config.keys.quota_keys import QUOTA_DEFINITIONS
+from aquifer_broker.config.keys.remote_keys import REMOTE_DEFINITIONS
+from aquifer_broker.config.keys.replication_keys import REPLICATION_DEFINITIONS
+from aquifer_broker.config.keys.security_keys import SECURITY_DEFINITIONS
+from aquifer_broker.config.keys.suite_keys import SUITE_DEFINITIONS
+from aquifer_broker.config.keys.transaction_keys import TRANSACTION_DEFINITIONS
 
 _NODE: Final = (
     define(

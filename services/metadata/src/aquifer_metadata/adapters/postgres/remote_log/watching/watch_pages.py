@@ -19,7 +19,10 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
     segment_from_row,
 )
-from aquifer_metadata.adapters.postgres.remote_log.watch import EVENTS_OF, change_from_event
+from aquifer_metadata.adapters.postgres.remote_log.watching.watch import (
+    EVENTS_OF,
+    change_from_event,
+)
 from aquifer_metadata.domain.segment_watch import Cursor, PartitionUpdate
 
 _FORGOTTEN: Final = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)

@@ -1,0 +1,1 @@
+"""The definitions of the keys of `server.properties`, by subject."""

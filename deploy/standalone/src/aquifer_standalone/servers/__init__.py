@@ -1,0 +1,1 @@
+"""PostgreSQL and the object stores, as supervised processes."""

@@ -1,0 +1,1 @@
+"""The state of group and transaction coordinators."""

@@ -1,0 +1,1 @@
+"""Streams the changes of remote segments to their watchers."""

@@ -1,0 +1,1 @@
+"""Decides which brokers hold, lead and serve each partition."""

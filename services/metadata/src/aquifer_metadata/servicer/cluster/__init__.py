@@ -1,0 +1,1 @@
+"""ClusterMetadataService and the conversion of its messages."""
