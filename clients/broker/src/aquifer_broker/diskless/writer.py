@@ -503,22 +503,21 @@ class WalWriter:
                     write.is_sent = True
                     if predecessor is None and self._has_failed and self._follows_failure(write):
                         predecessor = coordinates
-                    ready.append(
-                        _stored_batch(
-                            (
-                                write.partition,
-                                write.header,
-                                encode_placeholder(write.header, coordinates[0], coordinates[1]),
-                                coordinates,
-                                predecessor,
-                                write.request.options,
-                                partial(self._complete, write),
-                            )
-                        )
-                    )
+                    ready.append(self._to_commit(write, coordinates, predecessor))
                 predecessor = coordinates
         if ready:
             self._committer.commit(sorted(ready, key=_place_in_buffer))
+
+    def _to_commit(
+        self, write: Write, coordinates: Coordinates, predecessor: Coordinates | None
+    ) -> StoredBatch:
+        header, options = write.header, write.request.options
+        file_id, position, _, _ = coordinates
+        placeholder = encode_placeholder(header, file_id, position)
+        on_result = partial(self._complete, write)
+        return _stored_batch(
+            (write.partition, header, placeholder, coordinates, predecessor, options, on_result)
+        )
 
     def _time_out(self, writes: Sequence[Write]) -> None:
         for write in writes:

@@ -146,7 +146,7 @@ class CoordinatorCommitter:
 
     def refusal(self) -> CommitResult | None:
         """Returns the error for new batches after a long outage, or while a shard that is down or slow has its share of the buffer."""
-        if self._failing_since_s < inf and self._loop.time() >= self._failing_since_s + _PATIENCE_S:
+        if self.is_failing and self._loop.time() >= self._failing_since_s + _PATIENCE_S:
             return CommitResult(ErrorCode.kafka_storage_error, self._failure)
         if (self._is_stalled or self.is_failing) and len(self._pending) >= self._max_stalled():
             return _STALLED
@@ -156,14 +156,19 @@ class CoordinatorCommitter:
         """See `Committer`."""
         span = trace.get_current_span()
         for partition, header, placeholder, stored, predecessor, options, on_result in batches:
+            key = log_key(partition.topic_id, partition.partition)
+            has_predecessor = predecessor is not None
+            encoded_predecessor = predecessor.encode() if predecessor else b""
+            log_append_time = partition.topic in options.log_append_time_topics
+            is_last_try = False
             commit = _commit(
                 (
-                    log_key(partition.topic_id, partition.partition),
+                    key,
                     placeholder,
-                    predecessor is not None,
-                    predecessor.encode() if predecessor else b"",
-                    partition.topic in options.log_append_time_topics,
-                    False,
+                    has_predecessor,
+                    encoded_predecessor,
+                    log_append_time,
+                    is_last_try,
                 )
             )
             pending = self._pending[stored] = _Pending(
@@ -171,7 +176,7 @@ class CoordinatorCommitter:
             )
             if header[Field.ATTRIBUTES] & TRANSACTIONAL_MASK:
                 self._prepare_transactional(pending, options.additions.get(partition))
-            if self._failing_since_s < inf:
+            if self.is_failing:
                 self._start_timer(pending)
         self._watch_backlog()
         self._changed.set()
@@ -216,10 +221,10 @@ class CoordinatorCommitter:
 
     async def _send_all(self) -> None:
         try:
-            while self._pending or self._failing_since_s < inf:
+            while self._pending or self.is_failing:
                 self._changed.clear()
                 self._watch_backlog()
-                if self._failing_since_s < inf:
+                if self.is_failing:
                     await asyncio.sleep(_PROBE_S)
                     with trace.use_span(trace.INVALID_SPAN):
                         await self._send((), {})
@@ -260,7 +265,7 @@ class CoordinatorCommitter:
         telemetry.COMMIT_REQUESTS.add(1)
         with telemetry.commit_span(pending.span for pending in due) as span:
             await self._send(due, ids)
-            if self._failing_since_s < inf:
+            if self.is_failing:
                 span.set_status(trace.StatusCode.ERROR, self._failure)
 
     async def _send(self, due: Sequence[_Pending], ids: dict[int, str]) -> None:
@@ -292,8 +297,9 @@ class CoordinatorCommitter:
                 )
                 if has_unverified:
                     self._unverified.pop(pending.producer, None)
+                message = None
                 self._complete(
-                    pending, _commit_result((_OK, None, base_offset, time_ms, log_start_offset))
+                    pending, _commit_result((_OK, message, base_offset, time_ms, log_start_offset))
                 )
             elif code == Code.EARLY:
                 pending.stop_timer()
@@ -310,7 +316,7 @@ class CoordinatorCommitter:
 
     def _note_failure(self, sent: Sequence[_Pending], sent_s: float, error: AquiferError) -> None:
         self._failure = str(error)
-        if self._failing_since_s < inf:
+        if self.is_failing:
             return
         logger.warning("commit_failed", error=self._failure)
         self._failing_since_s = sent_s

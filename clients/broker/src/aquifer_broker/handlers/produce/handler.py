@@ -48,10 +48,10 @@ from aquifer_broker.protocol.messages.produce import (
 )
 from aquifer_broker.protocol.traffic_metrics import produced
 from aquifer_broker.replication.commits import PendingCommits
-from aquifer_broker.replication.replica import Replica
 
 logger = structlog.get_logger(__name__)
 
+_OK: Final = ErrorCode.none
 _ALL: Final = -1
 _ACKS: Final = (0, 1, _ALL)
 # The batches of a run are validated and buffered in one step of the event loop.
@@ -191,19 +191,18 @@ class ProduceHandler:
         diskless: DisklessWrites,
     ) -> list[_Outcome]:
         """Appends the leading batches of a diskless topic in runs, as long as nothing speaks against one. `_append` takes the rest."""
-        topic, kind, view = target.topic, target.kind, self._services.view
+        topic = target.topic
         outcomes: list[_Outcome] = []
-        if not (kind.is_diskless and isinstance(topic, TopicInfo) and call.body.acks in _ACKS):
+        if not (target.kind.is_diskless and isinstance(topic, TopicInfo)):
             return outcomes
-        while (start := len(outcomes)) < len(batches) and not (view.is_draining or target.linked):
+        while (start := len(outcomes)) < len(batches):
             if (config := diskless.config_for_runs(topic)) is None:
                 break
             run = batches[start : start + _RUN_BATCHES]
             headers = await admission.validate_plain([data.records for data in run], config)
             taken = []
             for data, header in zip(run, headers, strict=False):
-                info = topic.partition(data.index)
-                if info is None or kind.has_moved(view, call, topic, info, self._node_id):
+                if self._admission_error(call, target, data):
                     break
                 taken.append((data, header))
             if not taken:
@@ -222,15 +221,24 @@ class ProduceHandler:
         diskless: DisklessWrites,
     ) -> _Outcome:
         body, version = call.request.body, call.request.api_version
-        key, hosted = target.key, self._leader_or_refusal(call, target, data)
+        if code := self._admission_error(call, target, data):
+            return self._refusal(call, target, data.index, code)
+        key, topic = target.key, target.topic
+        assert isinstance(topic, TopicInfo)
+        assert data.records is not None
+        # Any broker takes a diskless batch, with or without a replica.
+        hosted = (
+            None
+            if target.kind.is_diskless
+            else self._services.partitions.leader(topic.name, data.index)
+        )
         if isinstance(hosted, ErrorCode):
             return self._refusal(call, target, data.index, hosted)
-        assert data.records is not None
         try:
             admission.check_repeats(key, data.index)
-            if isinstance(hosted, TopicInfo):
-                config, writer = diskless.destination(hosted)
-                partition = shared_partition(hosted.topic_id.raw, hosted.name, data.index)
+            if hosted is None:
+                config, writer = diskless.destination(topic)
+                partition = shared_partition(topic.topic_id.raw, topic.name, data.index)
             else:
                 config, writer = hosted.log.config, None
                 partition, epoch = hosted.topic_id_partition, hosted.leader_epoch
@@ -238,7 +246,7 @@ class ProduceHandler:
             await diskless.drain(partition, batch, writer)
             if writer is not None:
                 return await diskless.add(call, writer, partition, batch)
-            assert isinstance(hosted, Replica)
+            assert hosted is not None
             acks_all = body.acks == _ALL
             info = await self._services.transactions.appender.append(
                 hosted,
@@ -291,31 +299,29 @@ class ProduceHandler:
             return _Target(key, ErrorCode.unknown_topic_or_partition)
         return _Target(key, ErrorCode.unknown_topic_id)
 
-    def _leader_or_refusal(
+    def _admission_error(
         self, call: Call[ProduceRequest], target: _Target, data: PartitionProduceData
-    ) -> Replica | TopicInfo | ErrorCode:
-        """Finds the replica that takes a batch. For a diskless partition, which needs none here, it returns the topic."""
-        acks = call.request.body.acks
+    ) -> ErrorCode:
+        """Returns why this broker must refuse a batch whatever it contains, or no error. It decides for runs and for single batches."""
+        acks, topic, services = call.body.acks, target.topic, self._services
         if acks not in _ACKS:
             return ErrorCode.invalid_required_acks
         if data.records is None:
             return ErrorCode.invalid_record
-        topic = target.topic
         if not isinstance(topic, TopicInfo):
             return topic
-        if target.linked and topic.partition(data.index):
+        if (info := topic.partition(data.index)) is None:
+            return ErrorCode.unknown_topic_or_partition
+        if target.linked:
             # A sealed topic is about to be writable, so its producers retry.
             is_sealed = target.linked.is_sealed
             return ErrorCode.not_leader_or_follower if is_sealed else ErrorCode.policy_violation
-        services, kind = self._services, target.kind
-        if kind.is_diskless and (info := topic.partition(data.index)) is not None:
-            # With acks=0 a refusal would lose the batch.
-            is_sent_away = acks != 0 and (
-                (services.view.is_draining and services.sends_away(topic, data.index))
-                or kind.has_moved(services.view, call, topic, info, self._node_id)
-            )
-            return ErrorCode.not_leader_or_follower if is_sent_away else topic
-        return self._services.partitions.leader(topic.name, data.index)
+        # With acks=0 a refusal would lose the batch.
+        is_sent_away = acks != 0 and (
+            (services.view.is_draining and services.sends_away(topic, data.index))
+            or target.kind.has_moved(services.view, call, topic, info, self._node_id)
+        )
+        return ErrorCode.not_leader_or_follower if is_sent_away else _OK
 
 
 def _in_window(
