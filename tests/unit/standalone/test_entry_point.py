@@ -7,7 +7,7 @@ _INTERRUPTED_AT_IMPORT = """
 import runpy, signal, sys
 
 def interrupt(event, arguments):
-    if event == "import" and arguments[0] == "aquifer_core.errors":
+    if event == "import" and arguments[0].startswith("aquifer_core"):
         signal.raise_signal(signal.SIGINT)
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
