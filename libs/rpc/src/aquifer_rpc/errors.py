@@ -2,6 +2,8 @@
 
 The code and reason determine the exception class. If a class was raised with another class's reason, the
 metadata key `kind` names it, from the fixed list below.
+
+Only the client retries, because retries at several layers would multiply.
 """
 
 import asyncio

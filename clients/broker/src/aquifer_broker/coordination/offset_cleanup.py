@@ -1,4 +1,9 @@
-"""Expires committed offsets (`offsets.retention.minutes`), and deletes empty groups that have none."""
+"""Expires committed offsets (`offsets.retention.minutes`), and deletes empty groups that have none.
+
+The age of a commit does not show that it is unused, because consumers of a quiet topic may not commit for weeks, so the group's state decides
+too (see `offsets.expiry`). A deletion is fenced like a commit, and checks the age and pending offsets in its own statement, so a concurrent
+commit wins. A group that moves more often than every two checks keeps its offsets.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,6 +1,9 @@
 """Cluster values shared by the broker node and the metadata service.
 
 Internal: applications use the values of `aquifer_client`.
+
+They are separate so that a field for brokers does not change the public API. The service validates requests itself, because a broker must
+accept whatever a newer service sends.
 """
 
 import re

@@ -1,4 +1,7 @@
-"""Tunes Python's garbage collector to skip long-lived objects."""
+"""Tunes Python's garbage collector to skip long-lived objects.
+
+Only a service without large buffers should raise the threshold of the young generation, because one cycle can hold megabytes.
+"""
 
 import asyncio
 import gc

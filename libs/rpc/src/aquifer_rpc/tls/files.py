@@ -1,4 +1,7 @@
-"""TLS files of a server or client, reloaded when they change."""
+"""TLS files of a server or client, reloaded when they change.
+
+The files are polled, because kernel notifications do not work on every mount. Open connections keep their credentials.
+"""
 
 import codecs
 import ssl

@@ -1,4 +1,7 @@
-"""Validates a copy request stream and exposes it as segment data."""
+"""Validates a copy request stream and exposes it as segment data.
+
+The indexes come first and the log last, so a copy needs memory for the indexes and one chunk, and no temporary file.
+"""
 
 from collections import deque
 from collections.abc import AsyncIterator

@@ -1,4 +1,8 @@
-"""A broker's log dirs and the placement of partitions in them."""
+"""A broker's log dirs and the placement of partitions in them.
+
+A missing directory may return with acknowledged records, and two logs cannot be merged once their offsets are reused. So it must be declared
+lost, by an id that is never reused, before its partitions start again.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence

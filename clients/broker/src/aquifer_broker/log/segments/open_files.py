@@ -1,4 +1,8 @@
-"""File descriptor limits: each log keeps one file open, each segment being read up to three."""
+"""File descriptor limits: each log keeps one file open, each segment being read up to three.
+
+Running out of descriptors is not a disk failure, and a restart would meet the same limit. An operation that has changed nothing therefore
+fails with a retriable error. Only exhaustion in the middle of a change takes the log directory offline.
+"""
 
 import errno
 import resource

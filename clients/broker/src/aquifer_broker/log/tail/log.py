@@ -1,4 +1,8 @@
-"""The log of a coordinated partition on one broker."""
+"""The log of a coordinated partition on one broker.
+
+The journal is the durable log, so files would add nothing but a write and index updates for every batch. Entries are still applied to the
+producer state, which DescribeProducers, the last stable offset and a segment's producer snapshot need.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence

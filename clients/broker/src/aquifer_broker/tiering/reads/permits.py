@@ -1,4 +1,8 @@
-"""Fair semaphore for remote reads."""
+"""Fair semaphore for remote reads.
+
+Many cold readers raise the latency of producers on a busy machine, but a fixed limit would starve the readers of a distant store. The limit
+therefore follows the event loop's delay (`aquifer.remote.fetch.max.loop.delay.ms`).
+"""
 
 import asyncio
 import math

@@ -1,4 +1,9 @@
-"""Copies segments into the store."""
+"""Copies segments into the store.
+
+A copy can race with a deletion, so it checks that its log still exists after it has written the manifest, even when it is cancelled.
+A process that is killed before that check can leave a manifest without data. A scrub finds it; the sweep keeps it, because a log that is
+restored from a backup needs it. An index bundle is never overwritten, because replicas with different chunk sizes make different ones.
+"""
 
 import asyncio
 from contextlib import AbstractAsyncContextManager

@@ -7,6 +7,9 @@ and `writes` decides in a transaction, which keeps rejections, retries and overl
 A statement skips locked partitions, so they neither delay the others nor deadlock with it. It reads the snapshot
 from its start, and changes a partition only if the locked row still has that version; every segment change
 increments it, so the snapshot is still valid.
+
+After an unknown outcome the caller gets UNAVAILABLE, and the transaction is not tried: it could tell a leader whose copy had finished that it
+is fenced, and that leader would delete visible data. Stored functions would not do, because old and new services share one schema during an upgrade.
 """
 
 import asyncio

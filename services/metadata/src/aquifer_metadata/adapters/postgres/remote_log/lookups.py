@@ -1,4 +1,8 @@
-"""Finds the finished segment that holds an offset in a leader epoch."""
+"""Finds the finished segment that holds an offset in a leader epoch.
+
+Among several it returns the one with the highest end offset. Kafka's own manager keeps one segment per start offset and epoch, so there
+a later, shorter copy can hide the one that holds the offset.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
