@@ -5,6 +5,7 @@ import re
 import shlex
 import shutil
 import socket
+import struct
 
 import builders
 import pytest
@@ -18,6 +19,8 @@ from aquifer_core.errors import (
     PreconditionError,
     UnavailableError,
 )
+from aquifer_core.formats.batches.batch_layout import LEADER_EPOCH_POSITION
+from aquifer_core.formats.batches.record_batch import iter_headers
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_manager.adapters.store_guard import StoreGuard
 from aquifer_manager.adapters.wal_catalog import GrpcWalCatalog
@@ -419,3 +422,41 @@ async def test_only_superseded_data_of_a_partition_is_deleted_at_any_age(service
             await storage.delete_remains(where, superseded=True)
             gone = before - set(services.files(".log"))
             assert gone == {root / ObjectKeys().of(each).log for each in superseded}
+
+
+@pytest.mark.parametrize(
+    ("live_bytes", "live_epoch", "stray_epoch", "is_kept"),
+    [
+        pytest.param(10_000, 3, 3, True, id="it reaches beyond the log"),
+        pytest.param(20_000, EPOCH_GAP, 3, True, id="a rebuild has given its offsets again"),
+        pytest.param(20_000, 2 * EPOCH_GAP, EPOCH_GAP, True, id="a second rebuild has"),
+        pytest.param(20_000, EPOCH_GAP, EPOCH_GAP, False, id="the same records after a rebuild"),
+        pytest.param(20_000, 3, None, True, id="its end cannot be read"),
+    ],
+)
+@pytest.mark.parametrize("is_daily", [True, False])
+async def test_data_without_a_manifest_goes_only_if_the_log_has_its_last_batch(
+    services, metadata_channel, tmp_path, *, live_bytes, live_epoch, stray_epoch, is_kept, is_daily
+):
+    """A lost region can leave a compacted segment's data beside the first of its inputs."""
+    live = builders.segment(size_bytes=live_bytes, leader_epoch=live_epoch)
+    where = live.metadata.topic_id_partition
+    data = bytearray(builders.log_bytes(20_000, start_offset=live.metadata.start_offset))
+    for _, position, _ in list(iter_headers(memoryview(bytes(data)))):
+        struct.pack_into(">i", data, position + LEADER_EPOCH_POSITION, stray_epoch or 0)
+    key = ObjectKeys().of(builders.segment(partition=where).metadata).log
+    store, view = FilesystemObjectStore(tmp_path / "store"), GrpcMetadataView(metadata_channel)
+    async with services.storage() as storage:
+        await services.metadata.add_remote_log_segment_metadata(live.metadata)
+        await services.move(
+            await copied(storage, live), RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        )
+        await store.put(key, bytes(data) if stray_epoch else bytes(len(data)))
+        if is_daily:
+            await LeftoverSweeper(
+                store, store, ObjectKeys(), older_than_s=-60, metadata=view
+            ).sweep()
+        else:
+            await storage.delete_remains(where, superseded=True)
+    await store.close()
+    assert (tmp_path / "store" / key).exists() == is_kept

@@ -12,6 +12,7 @@ from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import IndexType
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.app import leftover_sweeping
@@ -569,10 +570,10 @@ async def test_data_without_a_manifest_stays_in_a_store_that_another_cluster_use
 async def test_data_in_the_trash_or_of_a_restored_topic_is_not_superseded(store):
     """Neither has a manifest at its own key, and metadata counts both as deleted."""
 
-    async def never(*_):
-        return False
+    async def deleted(_):
+        return RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
 
-    metadata = SimpleNamespace(is_live=never, is_in_progress=never, may_be_only_copy=never)
+    metadata = SimpleNamespace(state_of=deleted)
     await store.trashed()
     before = await store.keys()
     await store.remains(metadata).delete_superseded(PARTITION)

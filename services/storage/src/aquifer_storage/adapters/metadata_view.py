@@ -24,12 +24,14 @@ from aquifer_core.errors import AquiferError, ConcurrentUpdateError, RemoteResou
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.bulk_deletion import record_deletions
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.errors import is_unimplemented
 
+from aquifer_storage.domain.maintenance.last_batch import LastBatch
 from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError
 from aquifer_storage.domain.wal.keys import WalAddress
 
@@ -37,7 +39,6 @@ _LISTING_DEADLINE_S: Final = 600.0
 _OWNER_DEADLINE_S: Final = 5.0
 _MAX_DISPOSALS: Final = 100
 _LIVE: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_COPY_SEGMENT_FINISHED
-_DELETED: Final = segment_pb2.REMOTE_LOG_SEGMENT_STATE_DELETE_SEGMENT_FINISHED
 
 
 class GrpcMetadataView:
@@ -186,25 +187,21 @@ class GrpcMetadataView:
         return await record_deletions(self._log, topic_id_partition, ids, step)
 
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
-        return await self._state(segment_id) == _LIVE
+        return await self.state_of(segment_id) is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
 
-    async def is_in_progress(self, segment_id: RemoteLogSegmentId) -> bool:
-        return await self._state(segment_id) not in (None, _LIVE, _DELETED)
-
-    async def _state(self, segment_id: RemoteLogSegmentId) -> int | None:
-        """Returns a segment's latest state, or None if metadata has no history of it."""
+    async def state_of(self, segment_id: RemoteLogSegmentId) -> RemoteLogSegmentState | None:
         request = log_pb.GetSegmentHistoryRequest(segment_id=convert.segment_id_to_pb(segment_id))
         events = (await call_unary(self._log.GetSegmentHistory, request)).events
-        return events[-1].to_state if events else None
+        return convert.segment_state_from_pb(events[-1].to_state) if events else None
 
-    async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
-        """The segment's end is unknown, so every later offset of the partition counts.
+    async def may_be_only_copy(
+        self, segment_id: RemoteLogSegmentId, start_offset: int, last: LastBatch | None
+    ) -> bool:
+        """Compares the segment's offsets with those of the live segments.
 
-        Its leader epoch is unknown too. If its first offset was written after a rebuild, the rebuild may have assigned that offset
-        again.
+        A merged or compacted segment can reach beyond all that a rebuild has found. So one whose end is unknown stays until the log
+        start has passed its start, and then every later offset of the partition counts.
         """
-        if await self._state(segment_id) is not None:
-            return False
         where = convert.tip_to_pb(segment_id.topic_id_partition)
         try:
             pages = call_stream(
@@ -216,21 +213,28 @@ class GrpcMetadataView:
                 range(segment.start_offset, segment.end_offset + 1)
                 async for page in pages
                 for segment in page.segments
-                if segment.state == _LIVE and not _is_written_after_rebuild(segment, start_offset)
+                if segment.state == _LIVE and not _may_differ(segment, start_offset, last)
             ]
             request = log_pb.GetEarliestLogOffsetRequest(topic_id_partition=where)
-            held.append(range((await call_unary(self._log.GetEarliestLogOffset, request)).offset))
+            log_start = (await call_unary(self._log.GetEarliestLogOffset, request)).offset
         except RemoteResourceNotFoundError:
             return False  # the partition's deletion has finished
-        end_offset = max(start_offset + 1, *(offsets.stop for offsets in held))
+        if last is None and start_offset >= log_start:
+            return True
+        held.append(range(log_start))
+        end_offset = last.offset + 1 if last else max(offsets.stop for offsets in held)
         return bool(without([range(start_offset, end_offset)], held))
 
 
-def _is_written_after_rebuild(segment: segment_pb2.RemoteLogSegmentMetadata, offset: int) -> bool:
-    return offset <= segment.end_offset and any(
-        epoch >= EPOCH_GAP and start <= offset
-        for epoch, start in segment.segment_leader_epochs.items()
-    )
+def _may_differ(
+    segment: segment_pb2.RemoteLogSegmentMetadata, start_offset: int, last: LastBatch | None
+) -> bool:
+    """Whether a live segment may have other records than an unknown one, because a rebuild has assigned their offsets again."""
+    offset = last.offset if last else start_offset
+    epochs = (epoch for epoch, start in segment.segment_leader_epochs.items() if start <= offset)
+    epoch = max(epochs, default=0)
+    is_same = last is not None and epoch == last.leader_epoch
+    return offset <= segment.end_offset and epoch >= EPOCH_GAP and not is_same
 
 
 def _binding(response: pb.GetStoreBindingResponse) -> StoreBinding | None:

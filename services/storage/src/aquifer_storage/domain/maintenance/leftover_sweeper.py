@@ -20,7 +20,10 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.state import RemoteLogSegmentState
+from cachetools import LRUCache
 
+from aquifer_storage.domain.maintenance.last_batch import LastBatch, find_last_batch
 from aquifer_storage.domain.maintenance.metadata_view import MetadataView
 from aquifer_storage.domain.manifest.codec import LARGEST_MARK_BYTES
 from aquifer_storage.domain.manifest.store import ManifestStore
@@ -32,6 +35,8 @@ from aquifer_storage.domain.write.segment_deleter import SWEEP_REASON, has_our_m
 logger = structlog.get_logger(__name__)
 
 _LOGGED_EXAMPLES: Final = 10
+_REMEMBERED_ENDS: Final = 10_000
+_ENDED: Final = (None, RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
 
 
 @dataclass(slots=True)
@@ -40,6 +45,7 @@ class _Group:
 
     keys: SegmentKeys
     manifest_bytes: int | None = None
+    log_bytes: int = 0
     newest_ms: int = 0
     listed_keys: list[str] = field(default_factory=list)
 
@@ -48,6 +54,8 @@ class _Group:
         self.newest_ms = max(self.newest_ms, listed.modified_ms)
         if listed.key.endswith(MANIFEST_SUFFIX):
             self.manifest_bytes = listed.size_bytes
+        elif listed.key == self.keys.log:
+            self.log_bytes = listed.size_bytes
 
 
 class LeftoverSweeper:
@@ -73,6 +81,8 @@ class LeftoverSweeper:
         self._keys = keys
         self._manifests = ManifestStore(objects, keys, cache_bytes=1)
         self._older_than_s = older_than_s
+        # Data that must stay is met again in every sweep.
+        self._ends: LRUCache[tuple[str, int], LastBatch | None] = LRUCache(_REMEMBERED_ENDS)
 
     async def sweep(self) -> int:
         """Sweep once; returns how many listed objects were deleted. Idempotent.
@@ -122,15 +132,14 @@ class LeftoverSweeper:
         trash = TrashCursor(TrashEntries(self._objects, self._keys), folder)
         async for group in self._groups(self._keys.prefix + folder):
             keys = group.keys
-            has_data = group.listed_keys != [keys.manifest]
-            if not has_data or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
+            if not group.log_bytes or (group.manifest_bytes or 0) > LARGEST_MARK_BYTES:
                 continue
             await repair_pins()
             if (
                 not await trash.has(keys)
-                and not await self._metadata.is_in_progress(self._keys.segment_id_of(keys))
-                and not await self._is_needed(keys)
+                and await self._metadata.state_of(self._keys.segment_id_of(keys)) in _ENDED
                 and await self._is_ours(group)
+                and not await self._is_needed(group)
                 and await self._is_only_marker(group, self._manifests.abandon(keys, SWEEP_REASON))
             ):
                 await self._objects.delete((keys.log, keys.indexes))
@@ -163,7 +172,7 @@ class LeftoverSweeper:
     async def _sweep(self, group: _Group) -> int:
         keys = group.keys
         if group.manifest_bytes is None:
-            if await self._is_needed(keys):
+            if await self._is_needed(group):
                 logger.warning("manifest_missing", key=keys.manifest, kept=group.listed_keys)
                 return 0
             if not await self._is_only_marker(group, self._manifests.abandon(keys, SWEEP_REASON)):
@@ -176,13 +185,20 @@ class LeftoverSweeper:
         logger.info("leftovers_swept", keys=group.listed_keys)
         return len(group.listed_keys)
 
-    async def _is_needed(self, keys: SegmentKeys) -> bool:
+    async def _is_needed(self, group: _Group) -> bool:
         """Whether metadata may still need data that has no manifest. A replica of the bucket can get the data long before the manifest."""
-        segment_id, metadata = self._keys.segment_id_of(keys), self._metadata
-        return metadata is not None and (
-            await metadata.is_live(segment_id)
-            or await metadata.may_be_only_copy(segment_id, self._keys.start_offset_of(keys))
-        )
+        if self._metadata is None:
+            return False
+        keys, segment_id = group.keys, self._keys.segment_id_of(group.keys)
+        if (state := await self._metadata.state_of(segment_id)) is not None:
+            return state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
+        if (log := (keys.log, group.log_bytes)) not in self._ends:
+            try:
+                self._ends[log] = await find_last_batch(self._objects, *log)
+            except RemoteResourceNotFoundError:
+                return True  # deleted since it was listed: leave the rest to the next sweep
+        start_offset = self._keys.start_offset_of(keys)
+        return await self._metadata.may_be_only_copy(segment_id, start_offset, self._ends[log])
 
     async def _is_only_marker(self, group: _Group, is_abandoned: Awaitable[bool]) -> bool:
         """Whether the manifest is only the marker of a failed copy or a sweep."""

@@ -8,7 +8,9 @@ from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
+from aquifer_core.state import RemoteLogSegmentState
 
+from aquifer_storage.domain.maintenance.last_batch import LastBatch
 from aquifer_storage.domain.wal.keys import WalAddress
 
 
@@ -57,8 +59,10 @@ class MetadataView(BulkDeletion, Protocol):
     async def is_live(self, segment_id: RemoteLogSegmentId) -> bool:
         """Whether a segment is in COPY_SEGMENT_FINISHED."""
 
-    async def is_in_progress(self, segment_id: RemoteLogSegmentId) -> bool:
-        """Whether a segment's copy or deletion has started and not finished."""
+    async def state_of(self, segment_id: RemoteLogSegmentId) -> RemoteLogSegmentState | None:
+        """A segment's latest state, or None if metadata has no history of it."""
 
-    async def may_be_only_copy(self, segment_id: RemoteLogSegmentId, start_offset: int) -> bool:
-        """Whether metadata has never heard of a segment, and lacks offsets that it may hold."""
+    async def may_be_only_copy(
+        self, segment_id: RemoteLogSegmentId, start_offset: int, last: LastBatch | None
+    ) -> bool:
+        """Whether the log lacks records that an unknown segment may hold. `last` is None if its data cannot be read."""

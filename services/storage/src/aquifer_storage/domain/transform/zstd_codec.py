@@ -68,3 +68,15 @@ def decompress(data: Buffer, size_bytes: int) -> bytes | None:
     except zstandard.ZstdError:
         return None
     return opened if len(opened) == size_bytes else None
+
+
+def first_frame(data: memoryview) -> tuple[int, bytes] | None:
+    """Returns the stored size and the content of the frame at the start of the data; None if no whole frame is there."""
+    if data[: len(zstandard.FRAME_HEADER)] != zstandard.FRAME_HEADER:
+        return None
+    frame = zstandard.ZstdDecompressor().decompressobj()
+    try:
+        content = frame.decompress(data)
+    except zstandard.ZstdError:
+        return None
+    return (len(data) - len(frame.unused_data), content) if frame.eof else None
