@@ -23,8 +23,9 @@ async def finish(site):
     await site.operator.run([["scrub", name] for name in site.damaged])
     await site.operator.run([["scrub", log.name, trash.by_id(log)] for log in _deleted(site)])
     await site.until_healthy()
-    confirmed = await site.insist("metadata", "confirm", "--apply", patience_s=10)
-    await asyncio.sleep(6 * ("resumed" in confirmed.text))  # The bound counts from those deletions.
+    await site.insist("metadata", "confirm", "--apply", patience_s=10)
+    # The bound counts from the deletions that this command, or one just before it, has resumed.
+    await asyncio.sleep(6)
     await _await_retries(site)
     disks.skip(_ERASURE_BOUND_S)
     await _await_erasure(site)
