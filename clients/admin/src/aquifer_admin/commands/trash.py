@@ -216,7 +216,7 @@ def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
     ]
     return stacked(
         table("Deleted topics", _TOPICS, topics),
-        table("Deleted segments", columns, list(map(asdict, segments))),
+        table("Deleted records", columns, list(map(asdict, segments))),
     )
 
 
