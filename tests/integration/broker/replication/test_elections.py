@@ -1,10 +1,12 @@
 """Leadership through shutdowns, lost disks and administrative requests."""
 
+import asyncio
 import shutil
 from contextlib import suppress
 
 import pytest
 from aquifer_broker.log.errors import LogStorageError
+from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.cluster_metadata.topology import NO_LEADER, LogEnd, NewTopic
 from aquifer_core.formats.log_dir.segment_files import CLEAN_SHUTDOWN_NAME
@@ -136,6 +138,7 @@ async def test_reassignments_are_validated_listed_cancelled_and_completed(node_c
     await cluster.stop(3)
     assert await reassign(cluster, [2, 3]) is ErrorCode.none
     await cluster.until(isr=(2, 1))
+    assert cluster.log(2).recovery_point == 1, "a move could end before the new copy is on disk"
     listed = await cluster.request(ApiKey.LIST_PARTITION_REASSIGNMENTS, 0, topics=None)
     [ongoing] = listed.topics[0].partitions
     assert (ongoing.adding_replicas, ongoing.removing_replicas) == ((2, 3), (1,))
@@ -146,6 +149,27 @@ async def test_reassignments_are_validated_listed_cancelled_and_completed(node_c
     await cluster.until(replicas=(2, 3), leader=2)
     assert await cluster.values(2) == await cluster.values(3) == [b"a"]
     await eventually(lambda: cluster.log(1) is None)
+
+
+@pytest.mark.wide
+async def test_a_move_ends_under_steady_writes_although_flushes_are_slow(node_cluster, monkeypatch):
+    cluster, flush = node_cluster, PartitionLog.flush
+
+    async def slow_flush(log):
+        await asyncio.sleep(0.2)
+        await flush(log)
+
+    monkeypatch.setattr(PartitionLog, "flush", slow_flush)
+    await cluster.create(1)
+    await cluster.produce(b"old")
+    assert await reassign(cluster, [1, 2]) is ErrorCode.none
+
+    async def has_joined():
+        await cluster.produce(b"new")
+        return cluster.any.view.topic("t").partition(0).isr == (1, 2)
+
+    await eventually(has_joined, interval_s=0)
+    assert cluster.log(2).recovery_point >= 1
 
 
 async def test_topic_partitions_are_described_in_pages(broker, cluster_metadata):

@@ -219,6 +219,9 @@ class ReplicaFetcher:
             # The leader counts a position as replicated, so a truncation in progress must be durable first.
             self._delay(followed, _MIN_BACKOFF_S)
             return None
+        if follower.must_flush(self._settings.node_id):
+            self._repair(followed, follower.flush)
+            return None
         max_bytes = self._settings.partition_max_bytes
         if rate := throttle.rate_of(follower.partition, self._settings.node_id):
             if (delay_s := rate.delay_s()) > 0:

@@ -1,7 +1,9 @@
 """Changes to a follower's log on its leader's instruction, each fenced by the leader epoch."""
 
 import struct
+import time
 from collections.abc import Callable
+from math import inf
 from typing import Final, Protocol
 
 from aquifer_core.errors import OffsetOutOfRangeError, StaleLeaderEpochError, UnavailableError
@@ -20,6 +22,7 @@ from aquifer_broker.replication.partition import Role
 from aquifer_broker.replication.replica import Replica
 
 _EARLIEST_LOCAL_TIMESTAMP = -4
+_BETWEEN_FLUSHES_S: Final = 1.0
 LOCAL_START_REQUEST: Final = struct.Struct(">16sii")
 """A topic id, a partition and its leader epoch."""
 LOCAL_START_ANSWER: Final = struct.Struct(">qi")
@@ -53,6 +56,8 @@ class FollowerLog:
         self.leader_epoch = partition.leader_epoch
         self._is_closed = False
         self._synced_offset = -1
+        self._leader_high_watermark = self._flushed_offset = -1
+        self._flushed_s = -inf
 
     def close(self) -> None:
         """Ends following: responses still in flight are discarded."""
@@ -75,6 +80,28 @@ class FollowerLog:
             return self.leader_epoch
         epoch = self.log.latest_epoch
         return -1 if epoch is None else epoch
+
+    def must_flush(self, node_id: int) -> bool:
+        """Whether the next fetch may complete a move to this broker, while its copy is not on disk.
+
+        The move then deletes a replica, so a power failure here could lose the whole log. Under steady writes, a replica that flushed
+        before every fetch would never catch up, so the last second's records may stay unflushed, as they may on the leader.
+        """
+        log = self.log
+        return (
+            node_id in self.partition.info.adding_replicas
+            and log.log_end_offset >= self._leader_high_watermark
+            and log.log_end_offset not in (log.recovery_point, self._flushed_offset)
+            and time.monotonic() - self._flushed_s >= _BETWEEN_FLUSHES_S
+        )
+
+    async def flush(self) -> None:
+        """Makes the log durable."""
+        await self.log.flush()
+        self._flushed_offset = self.log.log_end_offset
+        # A flush before the first response does not count, because the catching up is still to come.
+        if self._leader_high_watermark >= 0:
+            self._flushed_s = time.monotonic()
 
     async def mark_synced(self) -> None:
         """Records that the log equals the leader's, which has no record of its own epoch yet."""
@@ -100,7 +127,7 @@ class FollowerLog:
     async def adopt_watermarks(self, high_watermark: int, log_start_offset: int) -> None:
         """Takes over the leader's offsets as far as this log reaches."""
         self._admit()
-        log = self.log
+        log, self._leader_high_watermark = self.log, high_watermark
         if high_watermark > log.high_watermark:
             log.set_high_watermark(high_watermark)
         if log_start_offset > log.log_start_offset:
