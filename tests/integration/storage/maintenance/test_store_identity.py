@@ -1,5 +1,6 @@
 """Storage beside the real metadata service, without a manager: identity, stalled deletions and the sweep."""
 
+import itertools
 import json
 import re
 import shlex
@@ -424,39 +425,38 @@ async def test_only_superseded_data_of_a_partition_is_deleted_at_any_age(service
             assert gone == {root / ObjectKeys().of(each).log for each in superseded}
 
 
-@pytest.mark.parametrize(
-    ("live_bytes", "live_epoch", "stray_epoch", "is_kept"),
-    [
-        pytest.param(10_000, 3, 3, True, id="it reaches beyond the log"),
-        pytest.param(20_000, EPOCH_GAP, 3, True, id="a rebuild has given its offsets again"),
-        pytest.param(20_000, 2 * EPOCH_GAP, EPOCH_GAP, True, id="a second rebuild has"),
-        pytest.param(20_000, EPOCH_GAP, EPOCH_GAP, False, id="the same records after a rebuild"),
-        pytest.param(20_000, 3, None, True, id="its end cannot be read"),
-    ],
-)
-@pytest.mark.parametrize("is_daily", [True, False])
-async def test_data_without_a_manifest_goes_only_if_the_log_has_its_last_batch(
-    services, metadata_channel, tmp_path, *, live_bytes, live_epoch, stray_epoch, is_kept, is_daily
-):
-    """A lost region can leave a compacted segment's data beside the first of its inputs."""
+async def stray_beside_a_live_segment(services, storage, store, live_bytes, epochs):
+    """Returns the key of 20,000 bytes of batches without a manifest, and their partition. Without an epoch, they cannot be read."""
+    live_epoch, stray_epoch = epochs
     live = builders.segment(size_bytes=live_bytes, leader_epoch=live_epoch)
-    where = live.metadata.topic_id_partition
+    await services.metadata.add_remote_log_segment_metadata(live.metadata)
+    await services.move(await copied(storage, live), RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
     data = bytearray(builders.log_bytes(20_000, start_offset=live.metadata.start_offset))
     for _, position, _ in list(iter_headers(memoryview(bytes(data)))):
         struct.pack_into(">i", data, position + LEADER_EPOCH_POSITION, stray_epoch or 0)
+    where = live.metadata.topic_id_partition
     key = ObjectKeys().of(builders.segment(partition=where).metadata).log
+    await store.put(key, bytes(data) if stray_epoch else bytes(len(data)))
+    return key, where
+
+
+async def test_data_without_a_manifest_goes_only_if_the_log_has_its_last_batch(
+    services, metadata_channel, tmp_path
+):
+    """A lost region can leave a compacted segment's data beside the first of its inputs."""
+    cases = {
+        "it reaches beyond the log": (10_000, (3, 3), True),
+        "a rebuild has given its offsets again": (20_000, (EPOCH_GAP, 3), True),
+        "a second rebuild has": (20_000, (2 * EPOCH_GAP, EPOCH_GAP), True),
+        "the same records after a rebuild": (20_000, (EPOCH_GAP, EPOCH_GAP), False),
+        "its end cannot be read": (20_000, (3, None), True),
+    }
     store, view = FilesystemObjectStore(tmp_path / "store"), GrpcMetadataView(metadata_channel)
+    daily = LeftoverSweeper(store, store, ObjectKeys(), older_than_s=-60, metadata=view)
     async with services.storage() as storage:
-        await services.metadata.add_remote_log_segment_metadata(live.metadata)
-        await services.move(
-            await copied(storage, live), RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-        )
-        await store.put(key, bytes(data) if stray_epoch else bytes(len(data)))
-        if is_daily:
-            await LeftoverSweeper(
-                store, store, ObjectKeys(), older_than_s=-60, metadata=view
-            ).sweep()
-        else:
-            await storage.delete_remains(where, superseded=True)
+        for (name, case), is_daily in itertools.product(cases.items(), (True, False)):
+            *layout, is_kept = case
+            key, where = await stray_beside_a_live_segment(services, storage, store, *layout)
+            await (daily.sweep() if is_daily else storage.delete_remains(where, superseded=True))
+            assert (tmp_path / "store" / key).exists() == is_kept, (name, is_daily)
     await store.close()
-    assert (tmp_path / "store" / key).exists() == is_kept
