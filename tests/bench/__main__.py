@@ -3,7 +3,7 @@
 python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
-python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks
+python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks, slow_seeks
 python -m bench clouds          needs Azurite and fake-gcs-server; its parts are azure and gcs
 python -m bench stores          its parts are slow_puts (seven minutes), deletion, and with the emulators deletion_azure and deletion_gcs
 python -m bench merge           its parts are replay and compaction, which take about five minutes each

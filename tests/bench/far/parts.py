@@ -81,6 +81,9 @@ class _Run:
         for _ in self._rounds:
             for topic in topics:
                 await self._consumer_seeks(topic)
+
+    async def slow_seeks(self):
+        topics = await self._four_partitions()
         for topic in topics:
             await self._slow_seeks(topic, "slow")
         environment = self._suite.supervisor.child("storage").spec.env
@@ -235,7 +238,7 @@ class _Run:
         return found
 
 
-PARTS = ("cold_1p", "large_segments", "seeks", "cold_4p", "cold_64p")
+PARTS = ("cold_1p", "large_segments", "seeks", "slow_seeks", "cold_4p", "cold_64p")
 """`seeks` needs its topics unread, and the last leaves background work for 64 partitions behind."""
 
 

@@ -117,8 +117,9 @@ async def measure():
                         )
                 served = await _remote_bytes(installation, jmx.number) - served
                 yield {"tiered_mm2_bytes_from_brokers": served / 2}
-                yield {"promote_100p_s": await _promotion_s(stack)}
                 yield await asyncio.to_thread(_bare_copies, stack, relay)
+                for count in (100, 1000):
+                    yield {f"promote_{count}p_s": await _promotion_s(stack, count)}
 
 
 def _compared(ours, theirs):
@@ -202,18 +203,18 @@ async def _mirror(stack, worker, alias, topic):
     return figures
 
 
-async def _promotion_s(stack):
+async def _promotion_s(stack, partitions):
     """Returns the time from the last write at the source until every partition has taken one here."""
-    move = Move(stack)
-    await asyncio.to_thread(create_topic, move.source, "wide", 100)
-    await asyncio.to_thread(_write, move.source, "wide", 100, 1000)
-    await move.create("--topics=wide")
+    move, topic = Move(stack), f"wide-{partitions}"
+    await asyncio.to_thread(create_topic, move.source, topic, partitions)
+    await asyncio.to_thread(_write, move.source, topic, partitions, 10 * partitions)
+    await move.create(f"--topics={topic}")
     await move.until_caught_up()
     await _until_idle(stack)
-    await asyncio.to_thread(_write, move.source, "wide", 100, 1000)
+    await asyncio.to_thread(_write, move.source, topic, partitions, 10 * partitions)
     written_s = time.monotonic()
     await move.run("promote")
-    await asyncio.to_thread(_write, move.target, "wide", 100, 100)
+    await asyncio.to_thread(_write, move.target, topic, partitions, partitions)
     elapsed_s = time.monotonic() - written_s
     await move.run("delete")
     return elapsed_s
