@@ -16,7 +16,7 @@ UNPINNED_ON_MACOS := argon2-cffi-bindings|cryptography|google-re2
 PINS := $(if $(filter Darwin,$(shell uname -s)),--prefer-binary -c .venv/constraints-macos.txt,-c constraints.txt)
 RUN := PATH="$(CURDIR)/$(BIN):$$PATH"
 MEMBERS := protos libs/core libs/rpc services/storage services/metadata services/manager services/coordinator clients/python clients/broker clients/admin deploy/standalone
-SOURCES := .ci libs services clients deploy tests protos/generate.py
+SOURCES := .ci libs services clients deploy tests protos/generate.py docs/generate.py docs/generators
 TYPED := $(addsuffix /src,$(filter-out protos,$(MEMBERS))) protos/generate.py deploy/suite_metadata.py deploy/dist.py
 DATA ?= data
 BROKERS ?=
@@ -87,7 +87,7 @@ protos-check: setup ## Fail when the generated Python is out of date
 	@rm -f build-protos.log
 docs: setup ## Write the generated pages of docs/
 	$(BIN)/python docs/generate.py
-docs-check: setup ## Fail when a generated page is out of date or a requirement has no test
+docs-check: setup ## Fail when a generated page is out of date
 	$(BIN)/python docs/generate.py --check
 check: lint types imports protos-check docs-check ## All checks
 

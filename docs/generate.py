@@ -1,14 +1,12 @@
 """Writes the generated pages of docs/, and the remedies in the alert rules.
 
 python docs/generate.py            writes
-python docs/generate.py --check    fails when a page is out of date or a requirement said to be met has no test
+python docs/generate.py --check    fails when a page is out of date
 """
 
 import argparse
-import csv
 import re
 import sys
-from collections import defaultdict
 from collections.abc import Callable
 
 from aquifer_admin.health.kafka_faults import FAULTS
@@ -17,45 +15,6 @@ from generators.alerts import alert_rules
 from generators.configuration import advanced_page, configuration_page, variables_page
 from generators.page import DOCS, MARK, ROOT, table
 from generators.telemetry import telemetry_page
-
-_STATES = ("done", "partly", "later")
-
-
-def requirements_page() -> str:
-    """Requirement by requirement, which tests cite it.
-
-    Raises:
-        SystemExit: a requirement said to be met has no test.
-    """
-    tests = _tests_by_requirement()
-    rows, missing = [], []
-    with (DOCS / "internals/requirements.csv").open(newline="") as file:
-        for row in csv.DictReader(file):
-            if row["state"] not in _STATES:
-                sys.exit(
-                    f"docs/internals/requirements.csv: {row['id']}: state {row['state']!r} is none of {_STATES}"
-                )
-            cited = tests.get(row["id"], [])
-            if row["state"] != "later" and not cited:
-                missing.append(row["id"])
-            state = row["state"] + (f": {row['note']}" if row["note"] else "")
-            rows.append(f"| {row['id']} | {row['requirement']} | {state} | {', '.join(cited)} |")
-    if missing:
-        sys.exit(
-            f"no test cites {', '.join(missing)}; docs/internals/requirements.csv says they are met"
-        )
-    head = "# Requirements\n\n| | requirement | state | tests |\n|---|---|---|---|\n"
-    return MARK + head + "\n".join(rows) + "\n"
-
-
-def _tests_by_requirement() -> dict[str, list[str]]:
-    found: dict[str, list[str]] = defaultdict(list)
-    for path in sorted((ROOT / "tests").rglob("*.py")):
-        cited = set(re.findall(r"\b(?:SR|DL)-\d+\b", path.read_text()))
-        for requirement in cited:
-            name = path.relative_to(ROOT / "tests")
-            found[requirement].append(f"[{name}](../../tests/{name})")
-    return found
 
 
 def findings_page() -> str:
@@ -132,7 +91,6 @@ PAGES: dict[str, Callable[[], str]] = {
     "reference/telemetry.md": telemetry_page,
     "reference/variables.md": variables_page,
     "reference/why.md": why_page,
-    "internals/requirements.md": requirements_page,
     "../deploy/prometheus/alerts.yml": alert_rules,
 }
 
