@@ -339,7 +339,7 @@ async def test_deletions_that_kafka_gave_up_are_finished(services):
     async def is_finished():
         return await state(deleted) is RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
 
-    async with services.storage():
+    async with services.storage(stalled_after_s=0.001):
         await eventually(is_finished)
     assert [file.stem[-22:] for file in services.files(".log")] == [str(kept.segment_id.id)]
     assert await state(foreign) is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
@@ -423,6 +423,28 @@ async def test_only_superseded_data_of_a_partition_is_deleted_at_any_age(service
             await storage.delete_remains(where, superseded=True)
             gone = before - set(services.files(".log"))
             assert gone == {root / ObjectKeys().of(each).log for each in superseded}
+
+
+@pytest.mark.wide
+async def test_a_locked_object_holds_up_no_other_superseded_data(services, tmp_path, monkeypatch):
+    delete = FilesystemObjectStore.delete
+
+    async def delete_unless_locked(store, keys):
+        if any(key.endswith(locked.name) for key in keys):
+            raise PreconditionError("the object is locked")
+        await delete(store, keys)
+
+    async with services.storage() as storage:
+        where = (await services.tier(storage)).topic_id_partition
+        (live,) = services.files(".log")
+        for _ in range(3):
+            stray = await copied(storage, builders.segment(partition=where))
+            (tmp_path / "store" / ObjectKeys().of(stray).manifest).unlink()
+        locked = min(set(services.files(".log")) - {live})
+        monkeypatch.setattr(FilesystemObjectStore, "delete", delete_unless_locked)
+        with pytest.raises(PreconditionError, match="the object is locked"):
+            await storage.delete_remains(where, superseded=True)
+    assert set(services.files(".log")) == {live, locked}
 
 
 async def stray_beside_a_live_segment(services, storage, store, live_bytes, epochs):

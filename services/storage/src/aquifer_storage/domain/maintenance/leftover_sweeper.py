@@ -124,10 +124,11 @@ class LeftoverSweeper:
     ) -> None:
         """Deletes a partition's leftover data of any age, if no copy of it is running and other segments have its offsets.
 
-        The markers stay for `sweep`, because they fail late writes.
+        The markers stay for `sweep`, because they fail late writes. A failed deletion is raised after the others were tried.
         """
         if self._metadata is None:
             return
+        failure: AquiferError | None = None
         folder = self._keys.folder_of(partition)
         trash = TrashCursor(TrashEntries(self._objects, self._keys), folder)
         async for group in self._groups(self._keys.prefix + folder):
@@ -142,8 +143,14 @@ class LeftoverSweeper:
                 and not await self._is_needed(group)
                 and await self._is_only_marker(group, self._manifests.abandon(keys, SWEEP_REASON))
             ):
-                await self._objects.delete((keys.log, keys.indexes))
-                logger.info("leftovers_swept", keys=group.listed_keys)
+                try:
+                    await self._objects.delete((keys.log, keys.indexes))
+                except AquiferError as error:
+                    failure = error
+                else:
+                    logger.info("leftovers_swept", keys=group.listed_keys)
+        if failure is not None:
+            raise failure
 
     async def _is_ours(self, group: _Group) -> bool:
         for key in group.listed_keys:
