@@ -19,6 +19,10 @@ import pytest
             "aquifer_broker.coordination.heartbeat.group",
             "aquifer_broker.coordination.assigned.group",
         ),
+        *(
+            (f"aquifer_standalone.{name}", f"aquifer_standalone.servers.{name}")
+            for name in ("emulators", "minio_server", "postgres", "postgres_programs", "s3")
+        ),
     ],
 )
 def test_both_paths_give_one_module(released, now):

@@ -1,7 +1,4 @@
-"""The released path of `aquifer_standalone.servers.postgres`.
-
-`keep_importable` would load `aquifer_core` before the command can handle Ctrl-C.
-"""
+"""The released path of `aquifer_standalone.servers.postgres`."""
 
 import sys
 
