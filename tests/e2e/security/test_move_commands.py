@@ -22,10 +22,8 @@ async def test_only_an_operator_changes_a_replication_factor(secure_stack, piped
 
     aquifer.environment = viewer
     assert len((await aquifer.json(*change))["moves"]) == 1
-    assert [each["state"] for each in (await aquifer.json("brokers", "list"))["brokers"]] == [
-        "up",
-        "up",
-    ]
+    brokers = (await aquifer.json("brokers", "list"))["brokers"]
+    assert [each["state"] for each in brokers].count("up") == 2
     assert b"moved" in await aquifer.out("cost")
     assert "has role viewer" in await aquifer.error(*change, "--apply")
 

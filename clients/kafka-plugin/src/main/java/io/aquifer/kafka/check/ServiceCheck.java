@@ -19,7 +19,8 @@ import java.util.concurrent.TimeUnit;
 
 /** Checks that every endpoint of a manager responds. */
 final class ServiceCheck {
-    private static final long DEADLINE_S = 10;
+    /** The first call also loads gRPC and TLS, which can take ten seconds on a busy host. */
+    private static final long DEADLINE_S = 30;
     private static final String NOBODY = "AAAAAAAAAAAAAAAAAAAAAQ";
     private static final String SEGMENT_BYTES = "log.segment.bytes";
     private static final long DEFAULT_SEGMENT_BYTES = 1L << 30;
