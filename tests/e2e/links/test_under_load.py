@@ -106,7 +106,9 @@ async def test_both_sides_are_equal_after_leader_changes_compaction_and_expiry(
     kafka_installation, kafka_plugin, java_process, tmp_path, has_plugin
 ):
     """Each replica compacts by itself, so only `thinned`, which is linked once its compaction has stopped, is equal byte for byte."""
-    rng, errors, tiering = random.Random(2), [], TIERED if has_plugin else {}
+    # Kafka serves one remote segment in each fetch. With more of them, a comparison on two cores falls behind the load.
+    tiering = TIERED | {"segment_ms": "8000"} if has_plugin else {}
+    rng, errors = random.Random(2), []
     topics = {
         "kept": ROLLING | tiering | {"retention_ms": "-1"},
         "expiring": ROLLING | tiering | {"retention_ms": "20000"},
