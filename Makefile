@@ -85,8 +85,8 @@ protos: setup ## Generate Python from the .proto files
 protos-check: setup ## Fail when the generated Python is out of date
 	@$(RUN) $(BIN)/python protos/generate.py --check > /dev/null 2> build-protos.log || { cat build-protos.log; rm -f build-protos.log; exit 1; }
 	@rm -f build-protos.log
-docs: setup ## Write the generated pages of docs/
-	$(BIN)/python docs/generate.py
+docs: setup ## Write the generated pages of docs/ (BENCH=build/bench.json takes new figures)
+	$(BIN)/python docs/generate.py $(if $(BENCH),--bench "$(BENCH)")
 docs-check: setup ## Fail when a generated page is out of date
 	$(BIN)/python docs/generate.py --check
 check: lint types imports protos-check docs-check ## All checks

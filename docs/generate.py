@@ -2,17 +2,22 @@
 
 python docs/generate.py            writes
 python docs/generate.py --check    fails when a page is out of date
+python docs/generate.py --bench F  first takes the figures from F, the output of `make bench ARGS=manual`
 """
 
 import argparse
 import re
 import sys
 from collections.abc import Callable
+from functools import partial
+from pathlib import Path
 
 from aquifer_admin.health.kafka_faults import FAULTS
 from aquifer_core.health.findings import FindingCode
+from generators import performance
 from generators.alerts import alert_rules
 from generators.configuration import advanced_page, configuration_page, variables_page
+from generators.figures import Figures, record
 from generators.page import DOCS, MARK, ROOT, table
 from generators.telemetry import telemetry_page
 
@@ -82,6 +87,16 @@ def why_page() -> str:
     return MARK + head + "| reason | meaning and remedy |\n|---|---|\n" + "\n".join(lines) + "\n"
 
 
+def _with_figures(page: Callable[[Figures], str]) -> str:
+    return page(Figures.recorded())
+
+
+_MEASURED = {
+    "internals/performance.md": performance.performance_page,
+    "internals/performance-writing.svg": performance.writing_plot,
+    "internals/performance-reading.svg": performance.reading_plot,
+    "../README.md": performance.readme,
+}
 PAGES: dict[str, Callable[[], str]] = {
     "reference/advanced.md": advanced_page,
     "reference/configuration.md": configuration_page,
@@ -91,6 +106,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "reference/telemetry.md": telemetry_page,
     "reference/variables.md": variables_page,
     "reference/why.md": why_page,
+    **{name: partial(_with_figures, page) for name, page in _MEASURED.items()},
     "../deploy/prometheus/alerts.yml": alert_rules,
 }
 
@@ -99,7 +115,11 @@ def main() -> None:
     """Runs the command line."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="compare only")
-    check = parser.parse_args().check
+    parser.add_argument("--bench", type=Path, help="take the figures from this file")
+    arguments = parser.parse_args()
+    check = arguments.check
+    if arguments.bench:
+        record(arguments.bench, *_MEASURED.values())
     for name, page in PAGES.items():
         path, text = (DOCS / name).resolve(), page()
         if not check:

@@ -1,6 +1,7 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
 python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench manual          the run for docs/internals/performance.md, which replaces all figures in the file
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks, slow_seeks
@@ -31,6 +32,7 @@ from pathlib import Path
 
 from aquifer_rpc.settings import LogLevel, LogSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging
+from bench import manual
 from bench.authorization import measure as measure_authorization
 from bench.batch_coordinator.coordinator import measure as measure_coordinator
 from bench.batch_coordinator.membership import measure as measure_membership
@@ -145,6 +147,8 @@ LONG = frozenset(
 )
 """Only measured when named, so that the others finish within ten minutes."""
 OUTPUT = Path("build/bench.json")
+RUN = OUTPUT.with_name("bench-run.json")
+"""It exists only while the output is that of one whole run for the manual, and describes that run."""
 
 
 def main() -> None:
@@ -156,6 +160,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="bench", description=__doc__)
     parser.add_argument("area", nargs="*", metavar="AREA", help=", ".join(AREAS))
     names = parser.parse_args().area or [area for area in AREAS if area not in LONG]
+    if is_manual := names == ["manual"]:
+        manual.check_environment()
+        names = manual.PARTS
     try:
         chosen = [part for name in names for part in _parts(name)]
     except KeyError as error:
@@ -166,9 +173,12 @@ def main() -> None:
             label.removeprefix(prefix) for label, _ in chosen if label.startswith(prefix)
         ]:
             chosen = [each for each in chosen if not each[0].startswith(prefix)]
-            chosen.append((area, partial(measure, shared)))
+            chosen.insert(0, (area, partial(measure, shared)))
     configure_logging(LogSettings(level=LogLevel.ERROR), "bench")
     started = time.monotonic()
+    RUN.unlink(missing_ok=True)
+    if is_manual:
+        OUTPUT.unlink(missing_ok=True)
     figures: dict[str, float] = json.loads(OUTPUT.read_text()) if OUTPUT.exists() else {}
     for area in AREAS.keys() & set(names):
         figures = {key: value for key, value in figures.items() if not key.startswith(f"{area}.")}
@@ -180,6 +190,8 @@ def main() -> None:
     )
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
+    if is_manual:
+        RUN.write_text(json.dumps(manual.description(), indent=2) + "\n")
 
 
 def _parts(name: str) -> Sequence[tuple[str, Measure]]:

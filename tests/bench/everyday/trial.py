@@ -18,6 +18,7 @@ from aquifer_standalone.stack import Stack, StackSettings
 from aquifer_standalone.supervisor import Supervisor
 from aquifer_standalone.zones.stack import ZonedStack, zone_client
 from bench.diskless import _wait_until_idle as wait_until_idle
+from bench.everyday.warm_up import BROKER_PROPERTIES, warm_up_kafka
 from bench.kafka.sides import cpu_s_of as cpu_s
 from bench.load import create_topic
 from bench.replication import _scaled as scaled
@@ -53,8 +54,6 @@ _BROKERS = 3
 _TOPIC = "everyday"
 _MEASURED_S = 15
 _WARM_UP_S = 30
-_KAFKA_WARM_UP_S = 150
-"""Three JIT compilers on few cores take this long."""
 _ANSWER_S = 120
 _PROGRAM = Path(__file__).with_name("DefaultClients.java")
 _JVM = ("-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
@@ -79,13 +78,15 @@ async def measure_trial(installation, side, load, rounds):
 
         client_id = zone_client(0)["client.id"] if side in _DISKLESS else "client"
         async with _clients(installation, cluster.bootstrap, client_id, load) as report:
-            warm_up_s, round_s = _KAFKA_WARM_UP_S if side == "kafka" else _WARM_UP_S, _MEASURED_S
-            await asyncio.sleep(scaled(warm_up_s))
+            if side == "kafka":
+                pids = [each.pid for each in supervisor.status()]
+                await warm_up_kafka(cluster.bootstrap, _TOPIC, pids)
+            await asyncio.sleep(scaled(_WARM_UP_S))
             await report()
-            quiet = {}
+            quiet, round_s = {}, _MEASURED_S
             if load.segment_s < Load._field_defaults["segment_s"]:
                 # First segments are due from half their age on, and then roll at a steady rate.
-                before = await _measure_round(report, totals, load.segment_s / 2 - warm_up_s - 5)
+                before = await _measure_round(report, totals, load.segment_s / 2 - _WARM_UP_S - 5)
                 quiet = {"between_rolls_ack_ms_p99": before["ack_ms_p99"]}
                 await asyncio.sleep(scaled(_MEASURED_S))
                 await report()
@@ -129,7 +130,9 @@ async def _cluster(installation, side, load):
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as name:
         folder = Path(name)
         if side == "kafka":
-            settings = KafkaSettings(installation=installation, brokers=_BROKERS)
+            settings = KafkaSettings(
+                installation=installation, brokers=_BROKERS, properties=BROKER_PROPERTIES
+            )
             cluster = KafkaCluster(settings, folder)
             running = supervisor = Supervisor(cluster.specs(), data_dir=folder)
         else:

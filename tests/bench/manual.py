@@ -1,0 +1,46 @@
+"""The run whose figures the manual shows, and the description of its machine."""
+
+import os
+import platform
+import re
+from datetime import UTC, datetime
+from pathlib import Path
+
+from aquifer_core import __version__
+from bench.rounds import round_count
+
+PARTS = (
+    *(
+        f"everyday.{side}_{load}"
+        for load in ("paced_30p", "unpaced_30p")
+        for side in ("kafka", "classic", "coordinated", "minio")
+    ),
+    "everyday.coordinated_paced_1000p",
+    *("near.waiting", "near.waiting_far", "kafka", "far.cold_1p", "far.seeks", "far.cold_64p"),
+    *("membership", "rebuild", "link"),
+)
+_ALLOWED = ("AQUIFER_BENCH_PEER", "AQUIFER_BENCH_ROUNDS")
+
+
+def check_environment():
+    """Refuses a run without the peer, or with other loads than the manual describes."""
+    if not os.environ.get("AQUIFER_BENCH_PEER"):
+        raise SystemExit("the manual compares with Aiven's plugin; set AQUIFER_BENCH_PEER")
+    for name in os.environ:
+        if name.startswith("AQUIFER_BENCH_") and name not in _ALLOWED:
+            raise SystemExit(f"{name} changes a load that the manual describes; unset it")
+
+
+def description():
+    """When and where the run was made."""
+    processor = Path("/proc/cpuinfo").read_text()
+    named = re.search(r"^model name\s*: (.+)", processor, re.MULTILINE)
+    return {
+        "version": __version__,
+        "date": datetime.now(UTC).date().isoformat(),
+        "processor": re.sub(r"\((R|TM)\)", "", named[1]) if named else platform.machine(),
+        "cores": str(len(os.sched_getaffinity(0))),
+        "sha": "them" if re.search(r"\bsha(_ni|2)\b", processor) else "none",
+        "python": platform.python_version(),
+        "repetitions": str(round_count()),
+    }
