@@ -175,33 +175,37 @@ async def empty(
             f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'deleted record')}, for good?",
             _tables(chosen, by_partition=False),
         )
-    segments, stored_bytes = await erase(session, chosen, topic or "", topic_id)
+    erased = await erase(session, chosen, topic or "", topic_id)
     texts = (
-        [f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}."]
-        if segments
+        [f"Erased {counted(erased.segments, 'segment')} with {as_bytes(erased.stored_bytes)}."]
+        if erased.segments
         else []
     )
     if chosen.topics:
         texts.append(
             f"Managers and brokers now erase the records of {counted(len(chosen.topics), 'deleted topic')}."
         )
-    if in_place := sum(row.offsets for row in chosen.segments if not row.segments):
+    in_place = sum(row.offsets for row in chosen.segments if not row.segments)
+    if in_place and erased.is_complete:
         texts.append(
             f"{counted(in_place, 'deleted record')} in segments that topics still have can no longer be restored."
             " They leave the bucket when those segments are rewritten or deleted."
         )
     kept = await kept_by_store(session) if texts else None
+    left = "some of the listed records are not erased, because they have just moved to the store's trash among newer deletions; repeat the command"
     return Report(
         document={
             "topics": [
                 {"topic": topic.topic, "topic_id": topic.topic_id} for topic in chosen.topics
             ],
-            "segments": segments,
-            "stored_bytes": stored_bytes,
+            "segments": erased.segments,
+            "stored_bytes": erased.stored_bytes,
             "offsets_in_place": in_place,
             "kept_by_store": kept,
         },
-        body=stacked(*texts or ["The trash is empty."], *filter(None, [kept])),
+        body=stacked(*texts or ["The trash is empty."] * erased.is_complete, *filter(None, [kept])),
+        exit_code=0 if erased.is_complete else 1,
+        errors=[] if erased.is_complete else [left],
     )
 
 

@@ -143,12 +143,16 @@ async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[Delete
 async def read_trash(session: Session, name: str = "") -> Trash:
     """Returns the trash of the topics with a name, or of all.
 
+    The store's trash is read last, because records move there. One that moves meanwhile is listed twice, and never missed.
+
     Raises:
         PreconditionError: A service predates the trash.
     """
     try:
         state = await session.metadata.describe_trash()
         topics = await read_deleted_topics(session.metadata, name)
+        snapshot = await session.metadata.snapshot()
+        starts = await read_starts(session, snapshot, name)
         pages = await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name)
     except AquiferError as error:
         if is_unsupported(error):
@@ -156,8 +160,6 @@ async def read_trash(session: Session, name: str = "") -> Trash:
                 "a service predates the trash; upgrade the metadata and storage services"
             ) from error
         raise
-    snapshot = await session.metadata.snapshot()
-    starts = await read_starts(session, snapshot, name)
     topics = await _with_logs(session, snapshot, topics)
     own = cluster_digest(state.cluster_id)
     kept = {

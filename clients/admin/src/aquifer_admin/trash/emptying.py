@@ -1,6 +1,6 @@
 """Erases the trash before its time."""
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer.storage.v1.remote_storage_service_pb2 import (
@@ -13,12 +13,25 @@ from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_admin.services.connection import Session
-from aquifer_admin.trash.contents import WHOLE_TRASH_S, Trash
+from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedSegments, Trash, read_trash
 from aquifer_admin.trash.in_place import end_grace
 
 _TOPICS_A_CALL: Final = 500
 _UNVERIFIED: Final = "not verified"
 _KEEPING_SETTINGS: Final = ("versioning", "soft-delete", "object-lock", "replication")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Erased:
+    """What has left the store's trash.
+
+    Attributes:
+        is_complete: False if chosen records have arrived there among newer deletions, and stay with them.
+    """
+
+    segments: int = 0
+    stored_bytes: int = 0
+    is_complete: bool = True
 
 
 def to_erase(trash: Trash, topic_id: str | None) -> Trash:
@@ -40,10 +53,8 @@ def nothing_to_erase(name: str | None, topic_id: str | None) -> RemoteResourceNo
     )
 
 
-async def erase(
-    session: Session, chosen: Trash, name: str, topic_id: str | None
-) -> tuple[int, int]:
-    """Erases the result of `to_erase`, and nothing that was deleted since. Returns the number and the bytes of the erased segments.
+async def erase(session: Session, chosen: Trash, name: str, topic_id: str | None) -> Erased:
+    """Erases the result of `to_erase`, and nothing that was deleted since.
 
     Managers and brokers erase the records of deleted topics afterwards.
     """
@@ -64,15 +75,46 @@ async def erase(
         },
         chosen.starts,
     )
-    if not (stored := [row for row in chosen.segments if row.segments]):
-        return 0, 0
+    until_ms, is_complete = await _erasable_until(session, chosen, name, topic_id)
+    if not until_ms:
+        return Erased(is_complete=is_complete)
     erased = await session.storage.empty_trash.within(WHOLE_TRASH_S)(
         topic=name,
         topic_id=topic_id or "",
         cluster_digest="" if topic_id else cluster_digest(chosen.state.cluster_id),
-        deleted_until_ms=max(row.last_deleted_ms for row in stored),
+        deleted_until_ms=until_ms,
     )
-    return erased.segments, erased.stored_bytes
+    return Erased(
+        segments=erased.segments, stored_bytes=erased.stored_bytes, is_complete=is_complete
+    )
+
+
+async def _erasable_until(
+    session: Session, chosen: Trash, name: str, topic_id: str | None
+) -> tuple[int, bool]:
+    """Returns the time up to which the store's trash has only chosen records, and whether it has none after that.
+
+    Records that were listed in place can move there until their grace period is ended, for example while the operator is asked.
+    """
+    until_ms = max((row.last_deleted_ms for row in chosen.segments if row.segments), default=0)
+    in_place = {(row.topic_id, row.partition): row for row in chosen.segments if not row.segments}
+    if not in_place:
+        return until_ms, True
+    rows = to_erase(await read_trash(session, name), topic_id).segments
+    arrived = [
+        (_span(row), _span(in_place.get((row.topic_id, row.partition))), row.last_deleted_ms)
+        for row in rows
+        if row.segments and row.last_deleted_ms > until_ms
+    ]
+    if all(got.stop <= listed.stop for got, listed, _ in arrived):
+        return max((deleted_ms for *_, deleted_ms in arrived), default=until_ms), True
+    return until_ms, not any(
+        got.start < listed.stop and listed.start < got.stop for got, listed, _ in arrived
+    )
+
+
+def _span(row: DeletedSegments | None) -> range:
+    return range(row.start_offset or 0, (row.end_offset or 0) + 1) if row else range(0)
 
 
 async def kept_by_store(session: Session) -> str | None:

@@ -67,15 +67,22 @@ class Starts:
 
 async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> list[Starts]:
     """Returns the tiered partitions of the topics with a name or, without one, all that have deleted records in place."""
-    pages = await if_supported(session.metadata.list_kept_records.within(_LISTING_S)(topic=name))
-    recorded = {tip_from_pb(row.partition): row for page in pages or () for row in page.partitions}
+    recorded = await _read_recorded(session.metadata, name)
     asked = [
         where for where, row in recorded.items() if name or row.tiered_offset < row.log_start_offset
     ]
     logs = await describe_leaders(session, snapshot, asked)
+    if any(recorded[where].tiered_offset < log.kept_start_offset for where, log in logs.items()):
+        # Records that were tiered between the two questions are in neither answer.
+        recorded = await _read_recorded(session.metadata, name)
     return [
         Starts(where=where, recorded=row, log=logs.get(where)) for where, row in recorded.items()
     ]
+
+
+async def _read_recorded(metadata: Metadata, name: str) -> dict[TopicIdPartition, pb.KeptRecords]:
+    pages = await if_supported(metadata.list_kept_records.within(_LISTING_S)(topic=name))
+    return {tip_from_pb(row.partition): row for page in pages or () for row in page.partitions}
 
 
 async def describe_leaders(
