@@ -191,6 +191,7 @@ def main() -> None:
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
     if is_manual:
+        manual.check_figures(figures)
         RUN.write_text(json.dumps(manual.description(), indent=2) + "\n")
 
 

@@ -31,6 +31,14 @@ def check_environment():
             raise SystemExit(f"{name} changes a load that the manual describes; unset it")
 
 
+def check_figures(figures):
+    """Refuses a run in which a producer had errors, because its figures describe only the other writes."""
+    if failed := [
+        name for name, value in figures.items() if name.endswith("_errors_max") and value
+    ]:
+        raise SystemExit(f"producers had errors ({', '.join(failed)}); run on a quiet machine")
+
+
 def description():
     """When and where the run was made."""
     processor = Path("/proc/cpuinfo").read_text()
