@@ -1,21 +1,24 @@
 """Deleted records move from the leader to a segment, and from there to the store's trash. No command misses them on their way."""
 
+import asyncio
+
 import pytest
 from aquifer_admin.commands import trash as commands
-from aquifer_admin.trash import contents, in_place
+from aquifer_admin.trash import arriving, contents, emptying, in_place
+from aquifer_storage.domain.trash.intake import TrashIntake
 from fixtures.polling import eventually
 
 pytestmark = pytest.mark.wide
 TOPIC = "tiered"
 
 
-async def trash_rows(cluster, topic=TOPIC):
-    return (await cluster.json(f"aquifer trash list {topic}"))["segments"]
+async def trash_rows(cluster):
+    return (await cluster.json(f"aquifer trash list {TOPIC}"))["segments"]
 
 
-async def until_in_store(cluster, end, topic=TOPIC):
+async def until_in_store(cluster, end):
     async def has_arrived():
-        rows = await trash_rows(cluster, topic)
+        rows = await trash_rows(cluster)
         assert [(row["end_offset"], bool(row["segments"])) for row in rows] == [(end - 1, True)]
         return True
 
@@ -43,7 +46,7 @@ def move_before(cluster, end, monkeypatch):
     def arrange(module, name, number):
         original, calls = getattr(module, name), []
 
-        async def delayed(*args):
+        async def delayed(*args, **options):
             calls.append(args)
             if len(calls) == number:
                 await cluster.json(f"aquifer partitions resume {TOPIC}")
@@ -52,7 +55,7 @@ def move_before(cluster, end, monkeypatch):
                 await eventually(lambda: log.kept_start_offset == end)
                 if end == 20:
                     await until_in_store(cluster, end)
-            return await original(*args)
+            return await original(*args, **options)
 
         monkeypatch.setattr(module, name, delayed)
         return calls
@@ -84,29 +87,101 @@ async def test_erasing_leaves_none(cluster, move_before, module, name):
     assert not await trash_rows(cluster)
 
 
-async def test_erasing_spares_newer_deletions_and_fails_if_that_leaves_any(
-    cluster, end, move_before, monkeypatch
+@pytest.fixture
+def during_question(monkeypatch):
+    """Confirms the next erasure, after something else has happened."""
+
+    def arrange(event):
+        erase = commands.erase
+
+        async def delayed(*args, **options):
+            monkeypatch.setattr(commands, "erase", erase)
+            await event()
+            return await erase(*args, **options)
+
+        monkeypatch.setattr(commands, "confirm", lambda *_: None)
+        monkeypatch.setattr(commands, "erase", delayed)
+
+    return arrange
+
+
+@pytest.mark.parametrize("name", [TOPIC, ""])
+async def test_erasing_spares_a_newer_deletion_and_fails_if_that_leaves_any(
+    cluster, during_question, name
 ):
-    await cluster.create("diskless")
-    await cluster.tier("diskless")
-    move_before(commands, "erase", 1)
-    erase = commands.erase
+    await cluster.create(TOPIC)
+    await cluster.tier(TOPIC)
+    await cluster.tier(TOPIC)
+    await cluster.delete_records(TOPIC, 5)
+    await cluster.until_trashed(TOPIC, 5)
 
-    async def after_another_deletion(*args):
-        monkeypatch.setattr(commands, "erase", erase)
-        await cluster.delete_records("diskless", 10)
-        await until_in_store(cluster, 10, "diskless")
-        return await erase(*args)
+    async def delete_more():
+        await cluster.delete_records(TOPIC, 20)
+        await until_in_store(cluster, 20)
 
-    monkeypatch.setattr(commands, "erase", after_another_deletion)
+    during_question(delete_more)
 
-    is_left = end == 20
-    await cluster.json("aquifer trash empty --yes", exit_code=int(is_left))
+    await cluster.json(f"aquifer trash empty {name}", exit_code=1)
 
-    assert bool(await trash_rows(cluster)) == is_left
-    await cluster.json("aquifer trash restore diskless --as back")
-    await cluster.assert_serves("back", range(10))
-    await cluster.json("aquifer trash empty --yes")
+    await cluster.json(f"aquifer trash restore {TOPIC} --as back")
+    await cluster.assert_serves("back", range(5, 20))
+
+
+async def test_erasing_a_copy_of_live_offsets_spares_their_later_deletion(cluster, during_question):
+    await cluster.create(TOPIC)
+    await cluster.tier(TOPIC)
+    alter = f"aquifer topics alter {TOPIC} --set remote.storage.enable"
+    await cluster.json(f"{alter}=false --set remote.log.delete.on.disable=true")
+    await until_in_store(cluster, 10)
+    await eventually(lambda: cluster.json(f"{alter}=true"), interval_s=0.2)
+    await cluster.tier(TOPIC)
+
+    async def delete():
+        await cluster.delete_records(TOPIC, 5)
+        await cluster.until_trashed(TOPIC, 15)
+
+    during_question(delete)
+
+    await cluster.json(f"aquifer trash empty {TOPIC}")
+
+    await cluster.json(f"aquifer trash restore {TOPIC} --as back")
+    await cluster.assert_serves("back", range(5))
+
+
+@pytest.mark.parametrize("is_stuck", [False, True])
+async def test_erasing_waits_for_a_segment_that_the_store_is_about_to_keep(
+    cluster, monkeypatch, is_stuck
+):
+    asked, released = asyncio.Event(), asyncio.Event()
+    disposal, await_moves = TrashIntake._disposal, emptying.await_moves
+
+    async def slow_disposal(*args):
+        answer = await disposal(*args)
+        asked.set()
+        await released.wait()
+        return answer
+
+    async def releasing(*args):
+        if not is_stuck:
+            asyncio.get_running_loop().call_later(0.5, released.set)
+        return await await_moves(*args)
+
+    await cluster.create(TOPIC)
+    await cluster.tier(TOPIC)
+    monkeypatch.setattr(TrashIntake, "_disposal", slow_disposal)
+    monkeypatch.setattr(emptying, "await_moves", releasing)
+    if is_stuck:
+        monkeypatch.setattr(arriving, "_PATIENCE_S", 0.1)
+    await cluster.delete_records(TOPIC, 10)
+    await asked.wait()
+
+    await cluster.json(f"aquifer trash empty {TOPIC} --yes", exit_code=int(is_stuck))
+
+    if is_stuck:
+        released.set()
+        await until_in_store(cluster, 10)
+        await cluster.json(f"aquifer trash empty {TOPIC} --yes")
+    assert released.is_set()
     assert not await trash_rows(cluster)
 
 

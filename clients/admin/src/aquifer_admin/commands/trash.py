@@ -175,7 +175,7 @@ async def empty(
             f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'deleted record')}, for good?",
             _tables(chosen, by_partition=False),
         )
-    erased = await erase(session, chosen, topic or "", topic_id)
+    erased = await erase(session, chosen, topic or "", topic_id, may_list_again=yes)
     texts = (
         [f"Erased {counted(erased.segments, 'segment')} with {as_bytes(erased.stored_bytes)}."]
         if erased.segments
@@ -192,7 +192,7 @@ async def empty(
             " They leave the bucket when those segments are rewritten or deleted."
         )
     kept = await kept_by_store(session) if texts else None
-    left = "some of the listed records are not erased, because they have just moved to the store's trash among newer deletions; repeat the command"
+    left = "some of the listed records were on their way to the store's trash, and may still be there; see `aquifer trash list`, and repeat the command"
     return Report(
         document={
             "topics": [

@@ -2,13 +2,14 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.convert import tip_from_pb
@@ -76,16 +77,41 @@ async def await_deletions(
         for where, has_segments in (await metadata.remote_partitions(name)).items()
         if has_segments and where.topic_id not in hosted
     }
-    left = await leaving(
-        {where for where in disabled | of_kafka if topic_id in (None, str(where.topic_id))}
+    left = await _await_none(
+        leaving, {where for where in disabled | of_kafka if topic_id in (None, str(where.topic_id))}
     )
+    return Counter(str(segment.topic_id_partition.topic_id) for segment in left)
+
+
+async def await_moves(metadata: Metadata, ends: Mapping[TopicIdPartition, int]) -> bool:
+    """Waits for the segments below these offsets whose deletion has begun. Returns False if they make no progress."""
+
+    async def leaving(partitions: set[TopicIdPartition]) -> set[RemoteLogSegmentId]:
+        return {
+            segment.segment_id
+            for segments in await in_parallel(map(metadata.segments, partitions))
+            for segment in segments
+            if segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
+            and segment.broker_id != REPLACED_BROKER_ID
+            and segment.start_offset < ends[segment.topic_id_partition]
+        }
+
+    return not await _await_none(leaving, set(ends))
+
+
+async def _await_none(
+    leaving: Callable[[set[TopicIdPartition]], Awaitable[set[RemoteLogSegmentId]]],
+    partitions: set[TopicIdPartition],
+) -> set[RemoteLogSegmentId]:
+    """Waits until the segments that are leaving these partitions now have left, and returns those that make no progress."""
+    left = await leaving(partitions)
     now_s, turn = asyncio.get_running_loop().time, 0
     progress_s = now_s()
     while left and now_s() - progress_s < _PATIENCE_S:
         await asyncio.sleep(_POLLS.delay_s(turn := turn + 1))
         if gone := left - await leaving({segment.topic_id_partition for segment in left}):
             left, progress_s = left - gone, now_s()
-    return Counter(str(segment.topic_id_partition.topic_id) for segment in left)
+    return left
 
 
 def arriving_text(segments: int) -> str:
