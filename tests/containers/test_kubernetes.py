@@ -48,6 +48,12 @@ def installed(node_images, tmp_path_factory, report_figure):
         yield release
 
 
+def test_the_page_writes_and_reads_a_record(installed):
+    printed = installed.run(block("docs/install/kubernetes.md", "Write and read"))
+    assert "first record" in printed
+    installed.operate("topics delete hello --yes")
+
+
 def names(pods):
     return [pod["metadata"]["name"] for pod in pods]
 
