@@ -1,10 +1,12 @@
 """The last cluster manifest has a topic in the trash, and the database is lost or rolled back."""
 
+import asyncio
 from contextlib import asynccontextmanager
 
 import psycopg
 import pytest
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterRequest
+from aquifer_admin.recovery import deleted_topic
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_broker.log import trash_keeper
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
@@ -221,8 +223,28 @@ async def test_a_restore_reports_a_segment_that_the_rebuild_did_not_find(cluster
             if lost == "all" or path.suffix == ".log":
                 path.unlink()
 
-    [finding] = (await cluster.json("aquifer trash restore tiered", exit_code=1))["findings"]
+    findings = (await cluster.json("aquifer trash restore tiered", exit_code=1))["findings"]
+    [finding] = [each for each in findings if each["severity"] == "error"]
     assert finding["cause"].startswith("offsets 0-9 of tiered-0 are in no segment")
+
+
+async def test_a_restore_with_slow_leaders_sees_that_the_manifest_has_its_topic(
+    cluster, monkeypatch
+):
+    await_leaders = deleted_topic._await_leaders
+
+    async def slowly(*args):
+        epochs = await await_leaders(*args)
+        await cluster.wait_for_manifest(lambda found: found["topics"])
+        await asyncio.sleep(3)  # until the manager has nothing more to write
+        return epochs
+
+    await cluster.create("tiered")
+    await cluster.wait_for_manifest(lambda found: found["topics"])
+    await trash(cluster, "tiered")
+    monkeypatch.setattr(deleted_topic, "_await_leaders", slowly)
+
+    assert (await cluster.json("aquifer trash restore tiered"))["findings"] == []
 
 
 async def test_an_older_command_cannot_rebuild_without_the_logs_in_the_trash(cluster):

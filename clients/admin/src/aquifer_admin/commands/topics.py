@@ -225,12 +225,14 @@ async def create(
     )
     login = partial(ClientSettings.read, file=command_config)
     made = await create_topic(session, new, topic_id, validate_only=validate_only, login=login)
+    has_returned = topic_id is not None and not validate_only and not made.result.reason
+    state = await session.metadata.recovery_state() if has_returned else None
     report = _outcomes("Would be created" if validate_only else "Created", [made.result])
     report = with_notices(report, [*made.notices, *await _trash_notices(session, made.result)])
-    if topic_id is None or validate_only or report.exit_code:
+    if not has_returned or report.exit_code:
         return report
     # The topic exists now. Only a loss fails the command, not a broker or a manager that has yet to start.
-    return with_audit(report, await audit_returned_topic(session, topic))
+    return with_audit(report, await audit_returned_topic(session, topic, state))
 
 
 @command(app, "delete", kafka_tool="kafka-topics.sh")

@@ -1,5 +1,6 @@
 """Checks a topic that was created again under its old id."""
 
+from aquifer.metadata.v1.cluster_recovery_service_pb2 import DescribeRecoveryResponse
 from aquifer_core.health.findings import Finding, FindingCode
 
 from aquifer_admin.health.audit import read_audit
@@ -7,9 +8,14 @@ from aquifer_admin.recovery.cluster_restore import await_newer_manifest
 from aquifer_admin.services.connection import Session
 
 
-async def audit_returned_topic(session: Session, topic: str) -> list[Finding]:
-    """Reports what the topic has lost, and warns if the cluster manifest may not include it yet."""
-    state = await session.metadata.recovery_state()
+async def audit_returned_topic(
+    session: Session, topic: str, state: DescribeRecoveryResponse | None
+) -> list[Finding]:
+    """Reports what the topic has lost, and warns if the cluster manifest may not include it yet.
+
+    Args:
+        state: Read just after the topic was created. An idle cluster writes no further manifest, so a later one would wait in vain.
+    """
     audit = await read_audit(session, topic)
     findings = list(audit.findings)
     if state is not None and (
