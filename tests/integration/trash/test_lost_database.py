@@ -247,6 +247,29 @@ async def test_a_restore_with_slow_leaders_sees_that_the_manifest_has_its_topic(
     assert (await cluster.json("aquifer trash restore tiered"))["findings"] == []
 
 
+async def test_a_topic_that_is_deleted_before_the_first_manifest_survives_a_rebuild(cluster):
+    async def do_nothing(*_):
+        return
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ManifestWriter, "write_if_due", do_nothing)
+        await cluster.stop_all()
+        await cluster.start(1)
+        await cluster.create("tiered")
+        await cluster.tier("tiered")
+        await cluster.delete("tiered")
+        assert not cluster.manifests()
+        await cluster.stop_all()
+    await cluster.start(1)
+    await cluster.wait_for_manifest(lambda found: found["deleted_topics"])
+
+    async with then_rebuilt(cluster):
+        pass
+
+    await cluster.json("aquifer trash restore tiered")
+    await cluster.assert_serves("tiered", range(10))
+
+
 async def test_an_older_command_cannot_rebuild_without_the_logs_in_the_trash(cluster):
     await cluster.create("coordinated")
     await cluster.wait_for_manifest(lambda found: found["topics"])

@@ -110,8 +110,8 @@ class ManifestCache:
 
     @property
     def has_topics(self) -> bool:
-        """Whether the cluster has a topic."""
-        return bool(self._topics)
+        """Whether the cluster has a topic, even if only in the trash."""
+        return bool(self._topics or self._lists["deleted_topics"].json_bytes)
 
     @property
     def settled_version(self) -> int:
