@@ -145,9 +145,11 @@ async def list_clusters(storage: Storage) -> manifest_pb2.ListManifestsResponse 
     return None
 
 
-async def await_newer_manifest(
-    session: Session, state: recovery_pb2.DescribeRecoveryResponse
-) -> bool:
+RecoveryState = recovery_pb2.DescribeRecoveryResponse
+"""What `Metadata.recovery_state` returns."""
+
+
+async def await_newer_manifest(session: Session, state: RecoveryState) -> bool:
     """Whether the store gets a manifest that was exported after `state` within a few seconds."""
     with suppress(AquiferError):
         for _ in range(20):

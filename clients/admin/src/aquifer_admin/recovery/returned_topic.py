@@ -1,15 +1,14 @@
 """Checks a topic that was created again under its old id."""
 
-from aquifer.metadata.v1.cluster_recovery_service_pb2 import DescribeRecoveryResponse
 from aquifer_core.health.findings import Finding, FindingCode
 
 from aquifer_admin.health.audit import read_audit
-from aquifer_admin.recovery.cluster_restore import await_newer_manifest
+from aquifer_admin.recovery.cluster_restore import RecoveryState, await_newer_manifest
 from aquifer_admin.services.connection import Session
 
 
 async def audit_returned_topic(
-    session: Session, topic: str, state: DescribeRecoveryResponse | None
+    session: Session, topic: str, state: RecoveryState | None
 ) -> list[Finding]:
     """Reports what the topic has lost, and warns if the cluster manifest may not include it yet.
 
