@@ -13,7 +13,7 @@ from aquifer.storage.v1.segment_trash_service_pb2 import EmptyTrashRequest
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceStub
 from aquifer_client import GrpcRemoteLogMetadataManager, GrpcRemoteStorageManager
 from aquifer_core.capabilities._bulk_deletion import DeletionStep
-from aquifer_core.errors import AquiferError, InternalError
+from aquifer_core.errors import AquiferError, InternalError, InvalidRequestError
 from aquifer_core.ports import RetentionCandidate, RetentionReason
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_manager.domain.retention.deletion_failures import DeletionFailures
@@ -201,6 +201,9 @@ async def test_storage_takes_what_kafka_marked_through_the_trash_with_few_reques
     assert requests["GetDisposals"] <= SEGMENTS // 2
     assert requests["other"] == 2 * SEGMENTS
     assert requests["delete"] <= SEGMENTS // 2
+    request = EmptyTrashRequest(cluster_digest="0" * 16, below_offsets={0: 1})
+    with pytest.raises(InvalidRequestError, match="offsets belong to one topic"):
+        await call_unary(world.trash.EmptyTrash, request)
     requests.clear()
     request = EmptyTrashRequest(topic_id=str(world.partition.topic_id), deleted_until_ms=2**62)
     assert (await call_unary(world.trash.EmptyTrash, request)).segments == SEGMENTS

@@ -7,18 +7,19 @@ from aquifer_admin.commands import trash as commands
 from aquifer_admin.trash import arriving, contents, emptying, in_place
 from aquifer_storage.domain.trash.intake import TrashIntake
 from fixtures.polling import eventually
+from fixtures.stack.trash_cluster import KINDS
 
 pytestmark = pytest.mark.wide
 TOPIC = "tiered"
 
 
-async def trash_rows(cluster):
-    return (await cluster.json(f"aquifer trash list {TOPIC}"))["segments"]
+async def trash_rows(cluster, topic=TOPIC):
+    return (await cluster.json(f"aquifer trash list {topic}"))["segments"]
 
 
-async def until_in_store(cluster, end):
+async def until_in_store(cluster, end, topic=TOPIC):
     async def has_arrived():
-        rows = await trash_rows(cluster)
+        rows = await trash_rows(cluster, topic)
         assert [(row["end_offset"], bool(row["segments"])) for row in rows] == [(end - 1, True)]
         return True
 
@@ -105,9 +106,9 @@ def during_question(monkeypatch):
     return arrange
 
 
-@pytest.mark.parametrize("name", [TOPIC, ""])
+@pytest.mark.parametrize("arguments", [TOPIC, "", "--yes"])
 async def test_erasing_spares_a_newer_deletion_and_fails_if_that_leaves_any(
-    cluster, during_question, name
+    cluster, during_question, arguments
 ):
     await cluster.create(TOPIC)
     await cluster.tier(TOPIC)
@@ -121,10 +122,65 @@ async def test_erasing_spares_a_newer_deletion_and_fails_if_that_leaves_any(
 
     during_question(delete_more)
 
-    await cluster.json(f"aquifer trash empty {name}", exit_code=1)
+    await cluster.json(f"aquifer trash empty {arguments}", exit_code=1)
 
     await cluster.json(f"aquifer trash restore {TOPIC} --as back")
     await cluster.assert_serves("back", range(5, 20))
+
+
+@pytest.mark.parametrize("arguments", [TOPIC, "--yes", "--topic-id={id} --yes"])
+async def test_erasing_takes_a_listed_segment_that_has_moved_and_spares_newer_ones(
+    cluster, during_question, arguments
+):
+    for topic in (TOPIC, "other"):
+        await cluster.create(topic, KINDS[TOPIC])
+        await cluster.tier(topic)
+        await cluster.tier(topic)
+    await cluster.json(f"aquifer partitions pause {TOPIC} --reason test")
+    await cluster.delete_records(TOPIC, 10)
+    await cluster.until_trashed(TOPIC, 10)
+    [row] = await trash_rows(cluster)
+    assert not row["segments"]
+
+    async def delete_more():
+        await cluster.json(f"aquifer partitions resume {TOPIC}")
+        await cluster.delete_records("other", 10)
+        await cluster.delete_records(TOPIC, 20)
+        await until_in_store(cluster, 20)
+        await until_in_store(cluster, 10, "other")
+
+    during_question(delete_more)
+
+    erased = await cluster.json(f"aquifer trash empty {arguments.format(id=row['topic_id'])}")
+
+    assert erased["segments"] == 1
+    for topic, offsets in ((TOPIC, range(10, 20)), ("other", range(10))):
+        await cluster.json(f"aquifer trash restore {topic} --as {topic}-back")
+        await cluster.assert_serves(f"{topic}-back", offsets)
+
+
+@pytest.mark.parametrize("name", [TOPIC, ""])
+async def test_a_restore_does_not_miss_erased_records_that_disabled_tiering_had_moved(
+    cluster, name
+):
+    await cluster.create(TOPIC, "--tiered --config local.retention.bytes=1")
+    await cluster.tier(TOPIC)
+    await cluster.write(TOPIC)
+    log = cluster.nodes[1].services.partitions.get(TOPIC, 0).log
+    await eventually(lambda: log.local_log_start_offset == 10)
+    await cluster.delete_records(TOPIC, 5)
+    await cluster.until_trashed(TOPIC, 5)
+    alter = f"aquifer topics alter {TOPIC} --set remote.storage.enable"
+    await cluster.json(f"{alter}=false --set remote.log.delete.on.disable=true")
+    await until_in_store(cluster, 10)
+    await eventually(lambda: cluster.json(f"{alter}=true"), interval_s=0.2)
+    await cluster.tier(TOPIC)
+
+    await cluster.json(f"aquifer trash empty {name} --yes")
+
+    await cluster.delete_records(TOPIC, 15)
+    await cluster.json(f"aquifer trash restore {TOPIC} --as back")
+    await cluster.assert_serves("back", range(10, 15))
 
 
 async def test_erasing_a_copy_of_live_offsets_spares_their_later_deletion(cluster, during_question):
@@ -148,9 +204,10 @@ async def test_erasing_a_copy_of_live_offsets_spares_their_later_deletion(cluste
     await cluster.assert_serves("back", range(5))
 
 
-@pytest.mark.parametrize("is_stuck", [False, True])
+@pytest.mark.parametrize("failures", [0, 2])
+@pytest.mark.parametrize("name", [TOPIC, ""])
 async def test_erasing_waits_for_a_segment_that_the_store_is_about_to_keep(
-    cluster, monkeypatch, is_stuck
+    cluster, monkeypatch, name, failures
 ):
     asked, released = asyncio.Event(), asyncio.Event()
     disposal, await_moves = TrashIntake._disposal, emptying.await_moves
@@ -162,26 +219,23 @@ async def test_erasing_waits_for_a_segment_that_the_store_is_about_to_keep(
         return answer
 
     async def releasing(*args):
-        if not is_stuck:
-            asyncio.get_running_loop().call_later(0.5, released.set)
+        asyncio.get_running_loop().call_later(0.5, released.set)
         return await await_moves(*args)
 
     await cluster.create(TOPIC)
     await cluster.tier(TOPIC)
     monkeypatch.setattr(TrashIntake, "_disposal", slow_disposal)
-    monkeypatch.setattr(emptying, "await_moves", releasing)
-    if is_stuck:
-        monkeypatch.setattr(arriving, "_PATIENCE_S", 0.1)
     await cluster.delete_records(TOPIC, 10)
     await asked.wait()
+    with monkeypatch.context() as impatient:
+        impatient.setattr(arriving, "_PATIENCE_S", 0.1)
+        for _ in range(failures):
+            await cluster.json(f"aquifer trash empty {name} --yes", exit_code=1)
+    monkeypatch.setattr(emptying, "await_moves", releasing)
 
-    await cluster.json(f"aquifer trash empty {TOPIC} --yes", exit_code=int(is_stuck))
+    erased = await cluster.json(f"aquifer trash empty {name} --yes")
 
-    if is_stuck:
-        released.set()
-        await until_in_store(cluster, 10)
-        await cluster.json(f"aquifer trash empty {TOPIC} --yes")
-    assert released.is_set()
+    assert erased["segments"] == 1
     assert not await trash_rows(cluster)
 
 

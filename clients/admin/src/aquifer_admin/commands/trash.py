@@ -167,7 +167,8 @@ async def empty(
     """Erase deleted topics and segments now. That cannot be undone."""
     await session.metadata.snapshot()  # refuses a read replica
     chosen = to_erase(await read_trash(session, topic or ""), topic_id)
-    if not (chosen.topics or chosen.segments) and (topic or topic_id):
+    is_leaving = any(each.is_leaving for each in chosen.starts)
+    if not (chosen.topics or chosen.segments or is_leaving) and (topic or topic_id):
         raise nothing_to_erase(topic, topic_id)
     if (chosen.topics or chosen.segments) and not yes:
         offsets = sum(row.offsets for row in chosen.segments)
@@ -175,7 +176,7 @@ async def empty(
             f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'deleted record')}, for good?",
             _tables(chosen, by_partition=False),
         )
-    erased = await erase(session, chosen, topic or "", topic_id, may_list_again=yes)
+    erased = await erase(session, chosen, topic or "", topic_id)
     texts = (
         [f"Erased {counted(erased.segments, 'segment')} with {as_bytes(erased.stored_bytes)}."]
         if erased.segments
@@ -192,7 +193,7 @@ async def empty(
             " They leave the bucket when those segments are rewritten or deleted."
         )
     kept = await kept_by_store(session) if texts else None
-    left = "some of the listed records were on their way to the store's trash, and may still be there; see `aquifer trash list`, and repeat the command"
+    left = "some deleted records were on their way to the store's trash, and may still be there; see `aquifer trash list`, and repeat the command"
     return Report(
         document={
             "topics": [

@@ -4,12 +4,11 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeVar
 
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_rpc.convert import tip_from_pb
@@ -18,8 +17,9 @@ from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata, Snapshot
-from aquifer_admin.trash.in_place import describe_leaders
+from aquifer_admin.trash.in_place import describe_leaders, read_recorded
 
+_T = TypeVar("_T")
 _MOMENT_S: Final = 0.5
 _PATIENCE_S: Final = 30.0
 _POLLS: Final = Backoff.between(0.25, 2.0)
@@ -71,46 +71,45 @@ async def await_deletions(
             )
         }
 
+    async def still_leaving(left: set[RemoteLogSegmentId]) -> set[RemoteLogSegmentId]:
+        return left & await leaving({segment.topic_id_partition for segment in left})
+
     # The restore itself copies what retention or DeleteRecords is deleting on broker nodes.
     of_kafka = {
         where
         for where, has_segments in (await metadata.remote_partitions(name)).items()
         if has_segments and where.topic_id not in hosted
     }
-    left = await _await_none(
-        leaving, {where for where in disabled | of_kafka if topic_id in (None, str(where.topic_id))}
-    )
+    chosen = {where for where in disabled | of_kafka if topic_id in (None, str(where.topic_id))}
+    left = await _await_none(await leaving(chosen), still_leaving)
     return Counter(str(segment.topic_id_partition.topic_id) for segment in left)
 
 
-async def await_moves(metadata: Metadata, ends: Mapping[TopicIdPartition, int]) -> bool:
+async def await_moves(metadata: Metadata, name: str, ends: Mapping[TopicIdPartition, int]) -> bool:
     """Waits for the segments below these offsets whose deletion has begun. Returns False if they make no progress."""
 
-    async def leaving(partitions: set[TopicIdPartition]) -> set[RemoteLogSegmentId]:
+    async def lowest(partitions: Collection[TopicIdPartition]) -> set[tuple[TopicIdPartition, int]]:
         return {
-            segment.segment_id
-            for segments in await in_parallel(map(metadata.segments, partitions))
-            for segment in segments
-            if segment.state is RemoteLogSegmentState.DELETE_SEGMENT_STARTED
-            and segment.broker_id != REPLACED_BROKER_ID
-            and segment.start_offset < ends[segment.topic_id_partition]
+            (where, row.deleting_offset)
+            for where, row in (await read_recorded(metadata, name)).items()
+            if where in partitions
+            and row.HasField("deleting_offset")
+            and row.deleting_offset < ends[where]
         }
 
-    return not await _await_none(leaving, set(ends))
+    return not await _await_none(await lowest(ends), lambda left: lowest(dict(left)))
 
 
 async def _await_none(
-    leaving: Callable[[set[TopicIdPartition]], Awaitable[set[RemoteLogSegmentId]]],
-    partitions: set[TopicIdPartition],
-) -> set[RemoteLogSegmentId]:
-    """Waits until the segments that are leaving these partitions now have left, and returns those that make no progress."""
-    left = await leaving(partitions)
+    left: set[_T], look_again: Callable[[set[_T]], Awaitable[set[_T]]]
+) -> set[_T]:
+    """Waits until nothing is left, and returns what makes no progress."""
     now_s, turn = asyncio.get_running_loop().time, 0
     progress_s = now_s()
     while left and now_s() - progress_s < _PATIENCE_S:
         await asyncio.sleep(_POLLS.delay_s(turn := turn + 1))
-        if gone := left - await leaving({segment.topic_id_partition for segment in left}):
-            left, progress_s = left - gone, now_s()
+        if (found := await look_again(left)) != left:
+            left, progress_s = found, now_s()
     return left
 
 

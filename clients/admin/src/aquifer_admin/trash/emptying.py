@@ -1,5 +1,6 @@
 """Erases the trash before its time."""
 
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
@@ -17,7 +18,7 @@ from aquifer_rpc.convert import tip_from_pb
 
 from aquifer_admin.services.connection import Session
 from aquifer_admin.trash.arriving import await_moves
-from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedSegments, Trash, read_trash
+from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedSegments, Trash
 from aquifer_admin.trash.in_place import end_grace
 
 _TOPICS_A_CALL: Final = 500
@@ -52,6 +53,7 @@ def to_erase(trash: Trash, topic_id: str | None) -> Trash:
         segments=[
             row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)
         ],
+        starts=[each for each in trash.starts if topic_id in (None, str(each.where.topic_id))],
     )
 
 
@@ -63,69 +65,71 @@ def nothing_to_erase(name: str | None, topic_id: str | None) -> RemoteResourceNo
     )
 
 
-async def erase(
-    session: Session, chosen: Trash, name: str, topic_id: str | None, *, may_list_again: bool
-) -> Erased:
-    """Erases the result of `to_erase`. Managers and brokers erase the records of deleted topics afterwards.
-
-    Records that were listed in place can move to the store's trash until their grace period is ended here.
-
-    Args:
-        may_list_again: If any have, erases what the store's trash has by then. Otherwise nothing that was deleted since is erased.
-    """
+async def erase(session: Session, chosen: Trash, name: str, topic_id: str | None) -> Erased:
+    """Erases the result of `to_erase`, and no record that was deleted since. Managers and brokers erase the records of deleted topics afterwards."""
     ids = [topic.topic_id for topic in chosen.topics]
     for start in range(0, len(ids), _TOPICS_A_CALL):
         await session.metadata.release_deleted_topics(topic_ids=ids[start : start + _TOPICS_A_CALL])
-    segments, stored_bytes = await _erase_records(session, chosen, name, topic_id)
-    in_place = {_partition(row): _end(row) for row in chosen.segments if not row.segments}
-    is_complete = await await_moves(session.metadata, in_place)
-    if in_place and await _have_arrived(session, chosen, name, in_place):
-        if may_list_again:
-            again = to_erase(await read_trash(session, name), topic_id)
-            again = replace(again, segments=[row for row in again.segments if row.segments])
-            more, more_bytes = await _erase_records(session, again, name, topic_id)
-            segments, stored_bytes = segments + more, stored_bytes + more_bytes
-        else:
-            is_complete = False
-    return Erased(segments=segments, stored_bytes=stored_bytes, is_complete=is_complete)
+    await end_grace(session.metadata, _kept_starts(chosen), chosen.starts)
+    empty = session.storage.empty_trash.within(WHOLE_TRASH_S)
+    own = cluster_digest(chosen.state.cluster_id)
+    answers = []
+    if stored := [row for row in chosen.segments if row.segments]:
+        answers.append(
+            await empty(
+                topic=name,
+                topic_id=topic_id or "",
+                cluster_digest="" if topic_id else own,
+                deleted_until_ms=max(row.last_deleted_ms for row in stored),
+            )
+        )
+    # Records that were not in the store's trash could move there until their grace period ended.
+    ends = {
+        each.where: each.recorded.kept_start_offset for each in chosen.starts if each.is_leaving
+    }
+    ends |= {_partition(row): _end(row) for row in chosen.segments if not row.segments}
+    is_complete = not ends or await await_moves(session.metadata, name, ends)
+    if ends and (arrived := await _arrived(session, own, name, ends)):
+        for (topic, its_id), offsets in arrived.items():
+            answers.append(
+                await empty(topic=topic, topic_id=its_id, cluster_digest=own, below_offsets=offsets)
+            )
+        # A segment stays if it also has records that were deleted since the listing.
+        is_complete &= not await _arrived(session, own, name, ends)
+    return Erased(
+        segments=sum(answer.segments for answer in answers),
+        stored_bytes=sum(answer.stored_bytes for answer in answers),
+        is_complete=is_complete,
+    )
 
 
-async def _erase_records(
-    session: Session, chosen: Trash, name: str, topic_id: str | None
-) -> tuple[int, int]:
-    """Ends the grace period of the chosen records. Returns the number and the bytes of the segments that leave the store's trash."""
+def _kept_starts(chosen: Trash) -> dict[TopicIdPartition, int]:
+    """Returns the offsets below which the grace period of the chosen records ends."""
     log_starts = {each.where: each.log_start_offset for each in chosen.starts}
     ends: dict[TopicIdPartition, int] = {}
     for row in chosen.segments:
         where, end = _partition(row), _end(row)
         if row.reason not in _BELOW_LOG_START:
-            # The log may still have these offsets, and lose them in a deletion that nobody has confirmed.
+            # The row can be a copy of live offsets. If they are deleted later, they get a grace period of their own.
             end = min(end, log_starts.get(where, 0))
         ends[where] = max(end, ends.get(where, 0))
-    await end_grace(session.metadata, ends, chosen.starts)
-    if not (stored := [row for row in chosen.segments if row.segments]):
-        return 0, 0
-    erased = await session.storage.empty_trash.within(WHOLE_TRASH_S)(
-        topic=name,
-        topic_id=topic_id or "",
-        cluster_digest="" if topic_id else cluster_digest(chosen.state.cluster_id),
-        deleted_until_ms=max(row.last_deleted_ms for row in stored),
-    )
-    return erased.segments, erased.stored_bytes
+    return ends
 
 
-async def _have_arrived(
-    session: Session, chosen: Trash, name: str, ends: Mapping[TopicIdPartition, int]
-) -> bool:
-    """Whether the store's trash has records below these offsets. `read_trash` would hide those whose grace period has ended."""
-    own = cluster_digest(chosen.state.cluster_id)
-    pages = await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name)
-    return any(
-        entry.cluster_digest == own
-        and entry.start_offset < ends.get(tip_from_pb(entry.partition), 0)
-        for page in pages
-        for entry in page.entries
-    )
+async def _arrived(
+    session: Session, own_digest: str, name: str, ends: Mapping[TopicIdPartition, int]
+) -> dict[tuple[str, str], dict[int, int]]:
+    """Returns those of the offsets below which the store's trash has records, by topic name and id and by partition.
+
+    `read_trash` would hide the records whose grace period has ended.
+    """
+    found = defaultdict[tuple[str, str], dict[int, int]](dict)
+    for page in await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name):
+        for entry in page.entries:
+            where = tip_from_pb(entry.partition)
+            if entry.cluster_digest == own_digest and entry.start_offset < ends.get(where, 0):
+                found[where.topic, str(where.topic_id)][where.partition] = ends[where]
+    return found
 
 
 def _partition(row: DeletedSegments) -> TopicIdPartition:

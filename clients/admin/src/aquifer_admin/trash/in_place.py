@@ -47,6 +47,15 @@ class Starts:
         return max(self.recorded.log_start_offset, self.log.log_start_offset if self.log else 0)
 
     @property
+    def is_leaving(self) -> bool:
+        """Whether a segment is being deleted whose grace period has ended. If that happened meanwhile, it still reaches the store's trash."""
+        recorded = self.recorded
+        return (
+            recorded.HasField("deleting_offset")
+            and recorded.deleting_offset < recorded.kept_start_offset
+        )
+
+    @property
     def untiered(self) -> range:
         """The deleted offsets that the leader holds until they are tiered."""
         first = self.log.kept_start_offset if self.log else self.log_start_offset
@@ -67,20 +76,21 @@ class Starts:
 
 async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> list[Starts]:
     """Returns the tiered partitions of the topics with a name or, without one, all that have deleted records in place."""
-    recorded = await _read_recorded(session.metadata, name)
+    recorded = await read_recorded(session.metadata, name)
     asked = [
         where for where, row in recorded.items() if name or row.tiered_offset < row.log_start_offset
     ]
     logs = await describe_leaders(session, snapshot, asked)
     if any(recorded[where].tiered_offset < log.kept_start_offset for where, log in logs.items()):
         # Records that were tiered between the two questions are in neither answer.
-        recorded = await _read_recorded(session.metadata, name)
+        recorded = await read_recorded(session.metadata, name)
     return [
         Starts(where=where, recorded=row, log=logs.get(where)) for where, row in recorded.items()
     ]
 
 
-async def _read_recorded(metadata: Metadata, name: str) -> dict[TopicIdPartition, pb.KeptRecords]:
+async def read_recorded(metadata: Metadata, name: str) -> dict[TopicIdPartition, pb.KeptRecords]:
+    """Returns what the metadata service knows of the partitions that `read_starts` returns."""
     pages = await if_supported(metadata.list_kept_records.within(_LISTING_S)(topic=name))
     return {tip_from_pb(row.partition): row for page in pages or () for row in page.partitions}
 

@@ -171,6 +171,7 @@ class KeptRecords(NamedTuple):
     first_deleted_ms: int
     last_deleted_ms: int
     kept_until_ms: int
+    deleting_offset: int | None
 
 
 class Reservation(NamedTuple):

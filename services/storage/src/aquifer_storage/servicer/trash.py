@@ -14,7 +14,7 @@ from aquifer_rpc import convert
 
 from aquifer_storage.domain.object_key import check_topic_name
 from aquifer_storage.domain.trash.data_keys import TrashKeys
-from aquifer_storage.domain.trash.entries import TrashEntries
+from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 from aquifer_storage.domain.trash.parts import Part, copy_parts
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
@@ -97,12 +97,20 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
             raise InvalidRequestError(
                 "clusters may share the trash; give cluster_digest or topic_id"
             )
+        if topic_id is None and request.below_offsets:
+            raise InvalidRequestError("offsets belong to one topic; give topic_id")
+
+        def is_chosen(entry: TrashEntry) -> bool:
+            if entry.deleted_ms <= request.deleted_until_ms:
+                return True
+            where = self._entries.segment_id_of(entry).topic_id_partition
+            return entry.end_offset < request.below_offsets.get(where.partition, 0)
+
         await self._require_identity()
         segments, stored_bytes = await self._purge.erase(
             entry
             async for entry in self._entries.of_topic(request.topic, topic_id)
-            if request.cluster_digest in ("", entry.cluster_digest)
-            and entry.deleted_ms <= request.deleted_until_ms
+            if request.cluster_digest in ("", entry.cluster_digest) and is_chosen(entry)
         )
         return pb.EmptyTrashResponse(segments=segments, stored_bytes=stored_bytes)
 

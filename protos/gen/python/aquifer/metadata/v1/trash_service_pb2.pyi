@@ -497,6 +497,7 @@ class KeptRecords(_message.Message):
     FIRST_DELETED_MS_FIELD_NUMBER: _builtins.int
     LAST_DELETED_MS_FIELD_NUMBER: _builtins.int
     KEPT_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    DELETING_OFFSET_FIELD_NUMBER: _builtins.int
     kept_start_offset: _builtins.int
     """Records below it are erased or due to be. It is 0 until that is known of any."""
     log_start_offset: _builtins.int
@@ -515,6 +516,8 @@ class KeptRecords(_message.Message):
     """When the last one was."""
     kept_until_ms: _builtins.int
     """When the first one is due to be erased. It is 0 if the topic has no trash."""
+    deleting_offset: _builtins.int
+    """The lowest start offset of a segment below the log start whose deletion has begun. Unset if there is none."""
     @_builtins.property
     def partition(self) -> _partition_pb2.TopicIdPartition:
         """The partition."""
@@ -532,15 +535,20 @@ class KeptRecords(_message.Message):
         first_deleted_ms: _builtins.int = ...,
         last_deleted_ms: _builtins.int = ...,
         kept_until_ms: _builtins.int = ...,
+        deleting_offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "owed_offset", b"owed_offset", "partition", b"partition", "stored_offset", b"stored_offset"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_deleting_offset", b"_deleting_offset", "_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "deleting_offset", b"deleting_offset", "owed_offset", b"owed_offset", "partition", b"partition", "stored_offset", b"stored_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "first_deleted_ms", b"first_deleted_ms", "kept_start_offset", b"kept_start_offset", "kept_until_ms", b"kept_until_ms", "last_deleted_ms", b"last_deleted_ms", "log_start_offset", b"log_start_offset", "owed_offset", b"owed_offset", "partition", b"partition", "size_bytes", b"size_bytes", "stored_offset", b"stored_offset", "tiered_offset", b"tiered_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deleting_offset", b"_deleting_offset", "_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "deleting_offset", b"deleting_offset", "first_deleted_ms", b"first_deleted_ms", "kept_start_offset", b"kept_start_offset", "kept_until_ms", b"kept_until_ms", "last_deleted_ms", b"last_deleted_ms", "log_start_offset", b"log_start_offset", "owed_offset", b"owed_offset", "partition", b"partition", "size_bytes", b"size_bytes", "stored_offset", b"stored_offset", "tiered_offset", b"tiered_offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__deleting_offset: _TypeAlias = _typing.Literal["deleting_offset"]  # noqa: Y015
+    _WhichOneofArgType__deleting_offset: _TypeAlias = _typing.Literal["_deleting_offset", b"_deleting_offset"]  # noqa: Y015
     _WhichOneofReturnType__owed_offset: _TypeAlias = _typing.Literal["owed_offset"]  # noqa: Y015
     _WhichOneofArgType__owed_offset: _TypeAlias = _typing.Literal["_owed_offset", b"_owed_offset"]  # noqa: Y015
     _WhichOneofReturnType__stored_offset: _TypeAlias = _typing.Literal["stored_offset"]  # noqa: Y015
     _WhichOneofArgType__stored_offset: _TypeAlias = _typing.Literal["_stored_offset", b"_stored_offset"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__deleting_offset) -> _WhichOneofReturnType__deleting_offset | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__owed_offset) -> _WhichOneofReturnType__owed_offset | None: ...
     @_typing.overload

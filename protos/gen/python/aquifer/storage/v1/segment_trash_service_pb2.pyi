@@ -248,10 +248,31 @@ class EmptyTrashRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class BelowOffsetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     TOPIC_FIELD_NUMBER: _builtins.int
     TOPIC_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_DIGEST_FIELD_NUMBER: _builtins.int
     DELETED_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    BELOW_OFFSETS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """Topic name; empty for all topics."""
     topic_id: _builtins.str
@@ -260,6 +281,10 @@ class EmptyTrashRequest(_message.Message):
     """Only what this cluster has deleted, as in `TrashedSegments`. It may be empty only with a topic id."""
     deleted_until_ms: _builtins.int
     """Only what was deleted up to this time, so that nothing goes that the operator has not seen."""
+    @_builtins.property
+    def below_offsets(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """By partition of `topic_id`: also what ends below this offset, whenever it was deleted. Older services ignore this field."""
+
     def __init__(
         self,
         *,
@@ -267,10 +292,11 @@ class EmptyTrashRequest(_message.Message):
         topic_id: _builtins.str = ...,
         cluster_digest: _builtins.str = ...,
         deleted_until_ms: _builtins.int = ...,
+        below_offsets: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_digest", b"cluster_digest", "deleted_until_ms", b"deleted_until_ms", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["below_offsets", b"below_offsets", "cluster_digest", b"cluster_digest", "deleted_until_ms", b"deleted_until_ms", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

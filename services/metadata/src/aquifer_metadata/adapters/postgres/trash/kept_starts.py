@@ -24,9 +24,8 @@ _PAGE: Final = 500
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _DELETING: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_STARTED)
 # A deletion stays unfinished, and its segment outside the store's trash, for as long as the store is down.
-_IS_IN_PLACE: Final = (
-    f"(state = {_FINISHED} OR state = {_DELETING} AND broker_id <> {REPLACED_BROKER_ID})"
-)
+_IS_MOVING: Final = f"(state = {_DELETING} AND broker_id <> {REPLACED_BROKER_ID})"
+_IS_IN_PLACE: Final = f"(state = {_FINISHED} OR {_IS_MOVING})"
 _OWN: Final = "(x.topic_id, x.partition) = (p.topic_id, p.partition)"
 
 
@@ -53,6 +52,8 @@ _LIST: Final = text(f"""
 SELECT p.*, (
     SELECT greatest(start_offset, (rewrite ->> 'deleted_below')::bigint) FROM remote_log_segment x
     WHERE {_OWN} AND {_IS_IN_PLACE} ORDER BY start_offset LIMIT 1) AS stored_offset,
+  (SELECT min(start_offset) FROM remote_log_segment x
+    WHERE {_OWN} AND {_IS_MOVING} AND x.start_offset < p.log_start_offset) AS deleting_offset,
   (SELECT coalesce(max(highest_offset) + 1, 0) FROM remote_log_epoch x WHERE {_OWN}) AS tiered_offset,
   (SELECT coalesce(sum(segment_size_bytes * least(1, (p.log_start_offset - x.start_offset) / (end_offset - x.start_offset + 1.0))), 0)::bigint
     FROM remote_log_segment x WHERE {_OWN} AND state = {_FINISHED} AND x.start_offset < p.log_start_offset) AS size_bytes,
@@ -168,9 +169,11 @@ class SqlKeptStarts:
             first_deleted_ms=steps[0].first_ms,
             last_deleted_ms=steps[-1].last_ms,
             kept_until_ms=grace_ms and min(steps[0].until_ms, row.now_ms + most_ms),
+            deleting_offset=row.deleting_offset,
         )
 
 
 def _are_in_place(records: KeptRecords) -> bool:
     first = records.tiered_offset if records.stored_offset is None else records.stored_offset
-    return max(first, records.kept_start_offset) < records.log_start_offset
+    is_moving = records.deleting_offset is not None
+    return is_moving or max(first, records.kept_start_offset) < records.log_start_offset
