@@ -5,7 +5,7 @@ import functools
 import inspect
 import os
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, Concatenate, ParamSpec
@@ -135,6 +135,7 @@ _KAFKA: dict[str, tuple[Any, Any]] = {
     "command_config": (ConfigOption, None),
     "properties": (PropertyOption, None),
 }
+_CONSENTS = ("yes", "write", "apply")
 _NODES_ONLY = "applies only to broker nodes, and this deployment has none"
 
 
@@ -176,6 +177,7 @@ def command(
         def run(**arguments: Any) -> None:
             shared = {key: arguments.pop(key) for key in options_given}
             options = _connection_options(shared)
+            _check_choice(arguments)
 
             async def answer() -> Report:
                 with waking_on_signals():
@@ -196,6 +198,15 @@ def command(
         return function
 
     return register
+
+
+def _check_choice(arguments: Mapping[str, Any]) -> None:
+    """Refuses an empty topic or id in a command that needs consent. A script's unset variable would choose all topics, or the wrong one."""
+    if arguments.keys().isdisjoint(_CONSENTS):
+        return
+    for key, what in (("topic", "topic"), ("topic_id", "topic id")):
+        if arguments.get(key) == "":
+            raise typer.BadParameter(f"the {what} is empty; name one, or leave it out")
 
 
 async def _explained(
