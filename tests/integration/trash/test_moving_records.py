@@ -1,6 +1,7 @@
 """Deleted records move from the leader to a segment, and from there to the store's trash. No command misses them on their way."""
 
 import asyncio
+import dataclasses
 
 import pytest
 from aquifer_admin.commands import trash as commands
@@ -181,6 +182,54 @@ async def test_a_restore_does_not_miss_erased_records_that_disabled_tiering_had_
     await cluster.delete_records(TOPIC, 15)
     await cluster.json(f"aquifer trash restore {TOPIC} --as back")
     await cluster.assert_serves("back", range(10, 15))
+
+
+@pytest.mark.parametrize("is_deleted_again", [False, True])
+async def test_erasing_spares_a_topic_that_was_restored_meanwhile(
+    cluster, during_question, is_deleted_again
+):
+    await cluster.create(TOPIC)
+    await cluster.tier(TOPIC)
+    await cluster.delete(TOPIC)
+
+    async def use_again():
+        await cluster.json(f"aquifer trash restore {TOPIC}")
+        await cluster.write(TOPIC)
+        if is_deleted_again:
+            await cluster.delete(TOPIC)
+
+    during_question(use_again)
+
+    assert (await cluster.json(f"aquifer trash empty {TOPIC}", exit_code=1))["topics"] == []
+
+    if is_deleted_again:
+        await cluster.json(f"aquifer trash restore {TOPIC}")
+    await cluster.assert_serves(TOPIC, range(20))
+
+
+async def test_erasing_spares_deletions_that_a_long_listing_has_passed_by(cluster, monkeypatch):
+    for topic in ("early", "late"):
+        await cluster.create(topic, KINDS[TOPIC])
+        await cluster.tier(topic)
+        await cluster.tier(topic)
+    await cluster.delete_records("early", 10)
+    await until_in_store(cluster, 10, "early")
+
+    async def in_two_pages(session, name):
+        monkeypatch.setattr(commands, "read_trash", contents.read_trash)
+        first = await contents.read_trash(session, "early")
+        for topic in ("early", "late"):
+            await cluster.delete_records(topic, 20)
+            await until_in_store(cluster, 20, topic)
+        second = await contents.read_trash(session, "late")
+        return dataclasses.replace(first, segments=[*first.segments, *second.segments])
+
+    monkeypatch.setattr(commands, "read_trash", in_two_pages)
+
+    assert (await cluster.json("aquifer trash empty --yes"))["segments"] == 3
+
+    await cluster.json("aquifer trash restore early --as back")
+    await cluster.assert_serves("back", range(10, 20))
 
 
 async def test_erasing_a_copy_of_live_offsets_spares_their_later_deletion(cluster, during_question):

@@ -182,9 +182,9 @@ async def empty(
         if erased.segments
         else []
     )
-    if chosen.topics:
+    if erased.topics:
         texts.append(
-            f"Managers and brokers now erase the records of {counted(len(chosen.topics), 'deleted topic')}."
+            f"Managers and brokers now erase the records of {counted(len(erased.topics), 'deleted topic')}."
         )
     in_place = sum(row.offsets for row in chosen.segments if not row.segments)
     if in_place and erased.is_complete:
@@ -194,19 +194,25 @@ async def empty(
         )
     kept = await kept_by_store(session) if texts else None
     left = "some deleted records were on their way to the store's trash, and may still be there; see `aquifer trash list`, and repeat the command"
+    errors = [] if erased.is_complete else [left]
+    if spared := set(chosen.topics).difference(erased.topics):
+        errors.append(
+            f"{counted(len(spared), 'topic')}, such as {min(each.topic for each in spared)}, had been restored since the listing,"
+            " and stayed whole; see `aquifer trash list`"
+        )
     return Report(
         document={
             "topics": [
-                {"topic": topic.topic, "topic_id": topic.topic_id} for topic in chosen.topics
+                {"topic": topic.topic, "topic_id": topic.topic_id} for topic in erased.topics
             ],
             "segments": erased.segments,
             "stored_bytes": erased.stored_bytes,
             "offsets_in_place": in_place,
             "kept_by_store": kept,
         },
-        body=stacked(*texts or ["The trash is empty."] * erased.is_complete, *filter(None, [kept])),
-        exit_code=0 if erased.is_complete else 1,
-        errors=[] if erased.is_complete else [left],
+        body=stacked(*texts or ["The trash is empty."] * (not errors), *filter(None, [kept])),
+        exit_code=int(bool(errors)),
+        errors=errors,
     )
 
 

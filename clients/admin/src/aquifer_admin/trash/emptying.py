@@ -1,24 +1,33 @@
 """Erases the trash before its time."""
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer.storage.v1.remote_storage_service_pb2 import (
     CHECK_OUTCOME_DEGRADED,
     CHECK_OUTCOME_FAILED,
     CheckStoreResponse,
 )
+from aquifer.storage.v1.segment_trash_service_pb2 import EmptyTrashResponse
 from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.convert import tip_from_pb
 
+from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.trash.arriving import await_moves
-from aquifer_admin.trash.contents import WHOLE_TRASH_S, DeletedSegments, Trash
+from aquifer_admin.trash.contents import (
+    WHOLE_TRASH_S,
+    DeletedSegments,
+    DeletedTopic,
+    Trash,
+    read_deleted_topics,
+)
 from aquifer_admin.trash.in_place import end_grace
 
 _TOPICS_A_CALL: Final = 500
@@ -34,15 +43,25 @@ _KEEPING_SETTINGS: Final = ("versioning", "soft-delete", "object-lock", "replica
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Erased:
-    """What has left the store's trash.
+    """What has left the trash.
 
     Attributes:
+        topics: The chosen topics, except those that were restored since the listing.
         is_complete: False if chosen records have arrived there since the listing and stay, or may yet arrive.
     """
 
-    segments: int = 0
-    stored_bytes: int = 0
-    is_complete: bool = True
+    topics: Sequence[DeletedTopic]
+    segments: int
+    stored_bytes: int
+    is_complete: bool
+
+
+class _Stored(NamedTuple):
+    """Segments of a partition in the store's trash."""
+
+    where: TopicIdPartition
+    below_offset: int
+    last_deleted_ms: int
 
 
 def to_erase(trash: Trash, topic_id: str | None) -> Trash:
@@ -67,22 +86,15 @@ def nothing_to_erase(name: str | None, topic_id: str | None) -> RemoteResourceNo
 
 async def erase(session: Session, chosen: Trash, name: str, topic_id: str | None) -> Erased:
     """Erases the result of `to_erase`, and no record that was deleted since. Managers and brokers erase the records of deleted topics afterwards."""
-    ids = [topic.topic_id for topic in chosen.topics]
-    for start in range(0, len(ids), _TOPICS_A_CALL):
-        await session.metadata.release_deleted_topics(topic_ids=ids[start : start + _TOPICS_A_CALL])
+    released = await _release(session.metadata, chosen.topics, name)
     await end_grace(session.metadata, _kept_starts(chosen), chosen.starts)
-    empty = session.storage.empty_trash.within(WHOLE_TRASH_S)
     own = cluster_digest(chosen.state.cluster_id)
-    answers = []
-    if stored := [row for row in chosen.segments if row.segments]:
-        answers.append(
-            await empty(
-                topic=name,
-                topic_id=topic_id or "",
-                cluster_digest="" if topic_id else own,
-                deleted_until_ms=max(row.last_deleted_ms for row in stored),
-            )
-        )
+    stored = [
+        _Stored(_partition(row), _end(row), row.last_deleted_ms)
+        for row in chosen.segments
+        if row.segments
+    ]
+    answers = await _erase_stored(session, stored, "" if topic_id else own)
     # Records that were not in the store's trash could move there until their grace period ended.
     ends = {
         each.where: each.recorded.kept_start_offset for each in chosen.starts if each.is_leaving
@@ -90,16 +102,47 @@ async def erase(session: Session, chosen: Trash, name: str, topic_id: str | None
     ends |= {_partition(row): _end(row) for row in chosen.segments if not row.segments}
     is_complete = not ends or await await_moves(session.metadata, name, ends)
     if ends and (arrived := await _arrived(session, own, name, ends)):
-        for (topic, its_id), offsets in arrived.items():
-            answers.append(
-                await empty(topic=topic, topic_id=its_id, cluster_digest=own, below_offsets=offsets)
-            )
+        answers += await _erase_stored(session, arrived, own)
         # A segment stays if it also has records that were deleted since the listing.
         is_complete &= not await _arrived(session, own, name, ends)
     return Erased(
+        topics=released,
         segments=sum(answer.segments for answer in answers),
         stored_bytes=sum(answer.stored_bytes for answer in answers),
         is_complete=is_complete,
+    )
+
+
+async def _release(
+    metadata: Metadata, topics: Sequence[DeletedTopic], name: str
+) -> list[DeletedTopic]:
+    """Ends the grace period of topics, and returns those that nobody has restored since the listing."""
+    if not topics:
+        return []
+    for start in range(0, len(topics), _TOPICS_A_CALL):
+        times = {each.topic_id: each.deleted_ms for each in topics[start : start + _TOPICS_A_CALL]}
+        await metadata.release_deleted_topics(topic_ids=list(times), deleted_ms=times)
+    spared = {str(topic.topic_id) for topic in (await metadata.snapshot()).topics}
+    spared |= {topic.topic_id for topic in await read_deleted_topics(metadata, name)}
+    return [topic for topic in topics if topic.topic_id not in spared]
+
+
+async def _erase_stored(
+    session: Session, stored: Iterable[_Stored], digest: str
+) -> list[EmptyTrashResponse]:
+    """Erases each topic within its own bounds. The listing takes a while, so it can lack a deletion that is older than its newest row."""
+    by_topic = defaultdict(list)
+    for each in sorted(stored, key=lambda each: each.below_offset):
+        by_topic[each.where.topic, str(each.where.topic_id)].append(each)
+    return await in_parallel(
+        session.storage.empty_trash.within(WHOLE_TRASH_S)(
+            topic=topic,
+            topic_id=topic_id,
+            cluster_digest=digest,
+            deleted_until_ms=max(each.last_deleted_ms for each in parts),
+            below_offsets={each.where.partition: each.below_offset for each in parts},
+        )
+        for (topic, topic_id), parts in by_topic.items()
     )
 
 
@@ -118,18 +161,16 @@ def _kept_starts(chosen: Trash) -> dict[TopicIdPartition, int]:
 
 async def _arrived(
     session: Session, own_digest: str, name: str, ends: Mapping[TopicIdPartition, int]
-) -> dict[tuple[str, str], dict[int, int]]:
-    """Returns those of the offsets below which the store's trash has records, by topic name and id and by partition.
-
-    `read_trash` would hide the records whose grace period has ended.
-    """
-    found = defaultdict[tuple[str, str], dict[int, int]](dict)
-    for page in await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name):
-        for entry in page.entries:
-            where = tip_from_pb(entry.partition)
-            if entry.cluster_digest == own_digest and entry.start_offset < ends.get(where, 0):
-                found[where.topic, str(where.topic_id)][where.partition] = ends[where]
-    return found
+) -> list[_Stored]:
+    """Returns what the store's trash has below these offsets. `read_trash` would hide the records whose grace period has ended."""
+    pages = await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name)
+    return [
+        _Stored(where, ends[where], entry.last_deleted_ms)
+        for page in pages
+        for entry in page.entries
+        if entry.cluster_digest == own_digest
+        and entry.start_offset < ends.get(where := tip_from_pb(entry.partition), 0)
+    ]
 
 
 def _partition(row: DeletedSegments) -> TopicIdPartition:

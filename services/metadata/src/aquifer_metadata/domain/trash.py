@@ -204,8 +204,8 @@ class TrashStore(Protocol):
     async def fates(self, topic_ids: Collection[KafkaUuid]) -> Mapping[KafkaUuid, bool]:
         """Returns, for each of the topics that does not exist, whether it is in the trash."""
 
-    async def release(self, topic_ids: Collection[KafkaUuid]) -> None:
-        """Ends the grace period of deleted topics."""
+    async def release(self, deleted_ms: Mapping[KafkaUuid, int | None]) -> None:
+        """Ends the grace period of the topics that were last deleted at these times. None stands for any time."""
 
     async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
         """Reserves the id of a topic for restored segments."""

@@ -71,7 +71,10 @@ class TrashServicer(TrashServiceServicer):
         self, request: pb.ReleaseDeletedTopicsRequest, context: object
     ) -> pb.ReleaseDeletedTopicsResponse:
         await self._store.release(
-            [convert.uuid_from_pb(topic_id, "topic_ids") for topic_id in request.topic_ids]
+            {
+                convert.uuid_from_pb(topic_id, "topic_ids"): request.deleted_ms.get(topic_id)
+                for topic_id in request.topic_ids
+            }
         )
         return pb.ReleaseDeletedTopicsResponse()
 

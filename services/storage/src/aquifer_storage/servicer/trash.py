@@ -101,10 +101,11 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
             raise InvalidRequestError("offsets belong to one topic; give topic_id")
 
         def is_chosen(entry: TrashEntry) -> bool:
-            if entry.deleted_ms <= request.deleted_until_ms:
-                return True
-            where = self._entries.segment_id_of(entry).topic_id_partition
-            return entry.end_offset < request.below_offsets.get(where.partition, 0)
+            if request.below_offsets:
+                where = self._entries.segment_id_of(entry).topic_id_partition
+                if entry.end_offset >= request.below_offsets.get(where.partition, 0):
+                    return False
+            return entry.deleted_ms <= request.deleted_until_ms
 
         await self._require_identity()
         segments, stored_bytes = await self._purge.erase(

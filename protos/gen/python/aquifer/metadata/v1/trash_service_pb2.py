@@ -26,7 +26,7 @@ from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_par
 from aquifer.common.v1 import segment_pb2 as aquifer_dot_common_dot_v1_dot_segment__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/trash_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"\xb0\x01\n\x14\x44\x65scribeTrashRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12G\n\x07\x63onfigs\x18\x03 \x03(\x0b\x32\x36.aquifer.metadata.v1.DescribeTrashRequest.ConfigsEntry\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xb0\x01\n\x15\x44\x65scribeTrashResponse\x12\x10\n\x08grace_ms\x18\x01 \x01(\x03\x12\x11\n\tis_chosen\x18\x02 \x01(\x08\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x18\n\x10is_on_by_default\x18\x04 \x01(\x08\x12\x14\n\x0c\x66inal_topics\x18\x05 \x01(\t\x12\x15\n\rtopic_keep_ms\x18\x06 \x01(\x03\x12\x17\n\x0frecords_keep_ms\x18\x07 \x01(\x03\"Q\n\x13GetDisposalsRequest\x12:\n\x0bsegment_ids\x18\x01 \x03(\x0b\x32%.aquifer.common.v1.RemoteLogSegmentId\"H\n\x14GetDisposalsResponse\x12\x30\n\tdisposals\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.Disposal\"j\n\x08\x44isposal\x12\x0f\n\x07keep_ms\x18\x01 \x01(\x03\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08grace_ms\x18\x04 \x01(\x03\x12\x17\n\x0fis_topic_erased\x18\x05 \x01(\x08\"=\n\x18ListTrashedTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\nwith_sizes\x18\x02 \x01(\x08\"\xcb\x01\n\x0c\x44\x65letedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x0e\n\x06groups\x18\x04 \x01(\x05\x12\x12\n\ndeleted_ms\x18\x05 \x01(\x03\x12\x15\n\rkept_until_ms\x18\x06 \x01(\x03\x12\x10\n\x08segments\x18\x07 \x01(\x03\x12\x12\n\nsize_bytes\x18\x08 \x01(\x03\x12\x15\n\rrestored_from\x18\t \x01(\t\x12\x0f\n\x07offsets\x18\n \x01(\x03\"N\n\x19ListTrashedTopicsResponse\x12\x31\n\x06topics\x18\x01 \x03(\x0b\x32!.aquifer.metadata.v1.DeletedTopic\")\n\x14GetTopicFatesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"3\n\x15GetTopicFatesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\x12\x0c\n\x04gone\x18\x02 \x03(\t\"0\n\x1bReleaseDeletedTopicsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"\x1e\n\x1cReleaseDeletedTopicsResponse\"g\n\x13GetKeptStartRequest\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x18\n\x10log_start_offset\x18\x02 \x01(\x03\"1\n\x14GetKeptStartResponse\x12\x19\n\x11kept_start_offset\x18\x01 \x01(\x03\"\'\n\x16ListKeptRecordsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\xf9\x02\n\x0bKeptRecords\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x19\n\x11kept_start_offset\x18\x02 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x18\n\x0bowed_offset\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x1a\n\rstored_offset\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x15\n\rtiered_offset\x18\x06 \x01(\x03\x12\x12\n\nsize_bytes\x18\x07 \x01(\x03\x12\x18\n\x10\x66irst_deleted_ms\x18\x08 \x01(\x03\x12\x17\n\x0flast_deleted_ms\x18\t \x01(\x03\x12\x15\n\rkept_until_ms\x18\n \x01(\x03\x12\x1c\n\x0f\x64\x65leting_offset\x18\x0b \x01(\x03H\x02\x88\x01\x01\x42\x0e\n\x0c_owed_offsetB\x10\n\x0e_stored_offsetB\x12\n\x10_deleting_offset\"O\n\x17ListKeptRecordsResponse\x12\x34\n\npartitions\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KeptRecords\"S\n\tKeptStart\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06offset\x18\x02 \x01(\x03\"H\n\x16RaiseKeptStartsRequest\x12.\n\x06starts\x18\x01 \x03(\x0b\x32\x1e.aquifer.metadata.v1.KeptStart\"\x19\n\x17RaiseKeptStartsResponse\"X\n\x1bReserveRestoredTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\"c\n\x1cReserveRestoredTopicResponse\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x18\n\x10kafka_cluster_id\x18\x02 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x03 \x01(\t\"^\n\x1dRecordRestoredSegmentsRequest\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"5\n\x1eRecordRestoredSegmentsResponse\x12\x13\n\x0bis_recorded\x18\x01 \x01(\x08\x32\xfa\x08\n\x0cTrashService\x12\x66\n\rDescribeTrash\x12).aquifer.metadata.v1.DescribeTrashRequest\x1a*.aquifer.metadata.v1.DescribeTrashResponse\x12\x63\n\x0cGetDisposals\x12(.aquifer.metadata.v1.GetDisposalsRequest\x1a).aquifer.metadata.v1.GetDisposalsResponse\x12t\n\x11ListTrashedTopics\x12-.aquifer.metadata.v1.ListTrashedTopicsRequest\x1a..aquifer.metadata.v1.ListTrashedTopicsResponse0\x01\x12\x66\n\rGetTopicFates\x12).aquifer.metadata.v1.GetTopicFatesRequest\x1a*.aquifer.metadata.v1.GetTopicFatesResponse\x12{\n\x14ReleaseDeletedTopics\x12\x30.aquifer.metadata.v1.ReleaseDeletedTopicsRequest\x1a\x31.aquifer.metadata.v1.ReleaseDeletedTopicsResponse\x12\x63\n\x0cGetKeptStart\x12(.aquifer.metadata.v1.GetKeptStartRequest\x1a).aquifer.metadata.v1.GetKeptStartResponse\x12n\n\x0fListKeptRecords\x12+.aquifer.metadata.v1.ListKeptRecordsRequest\x1a,.aquifer.metadata.v1.ListKeptRecordsResponse0\x01\x12l\n\x0fRaiseKeptStarts\x12+.aquifer.metadata.v1.RaiseKeptStartsRequest\x1a,.aquifer.metadata.v1.RaiseKeptStartsResponse\x12{\n\x14ReserveRestoredTopic\x12\x30.aquifer.metadata.v1.ReserveRestoredTopicRequest\x1a\x31.aquifer.metadata.v1.ReserveRestoredTopicResponse\x12\x81\x01\n\x16RecordRestoredSegments\x12\x32.aquifer.metadata.v1.RecordRestoredSegmentsRequest\x1a\x33.aquifer.metadata.v1.RecordRestoredSegmentsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/trash_service.proto\x12\x13\x61quifer.metadata.v1\x1a!aquifer/common/v1/partition.proto\x1a\x1f\x61quifer/common/v1/segment.proto\"\xb0\x01\n\x14\x44\x65scribeTrashRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x10\n\x08topic_id\x18\x02 \x01(\t\x12G\n\x07\x63onfigs\x18\x03 \x03(\x0b\x32\x36.aquifer.metadata.v1.DescribeTrashRequest.ConfigsEntry\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xb0\x01\n\x15\x44\x65scribeTrashResponse\x12\x10\n\x08grace_ms\x18\x01 \x01(\x03\x12\x11\n\tis_chosen\x18\x02 \x01(\x08\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x18\n\x10is_on_by_default\x18\x04 \x01(\x08\x12\x14\n\x0c\x66inal_topics\x18\x05 \x01(\t\x12\x15\n\rtopic_keep_ms\x18\x06 \x01(\x03\x12\x17\n\x0frecords_keep_ms\x18\x07 \x01(\x03\"Q\n\x13GetDisposalsRequest\x12:\n\x0bsegment_ids\x18\x01 \x03(\x0b\x32%.aquifer.common.v1.RemoteLogSegmentId\"H\n\x14GetDisposalsResponse\x12\x30\n\tdisposals\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.Disposal\"j\n\x08\x44isposal\x12\x0f\n\x07keep_ms\x18\x01 \x01(\x03\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\ncluster_id\x18\x03 \x01(\t\x12\x10\n\x08grace_ms\x18\x04 \x01(\x03\x12\x17\n\x0fis_topic_erased\x18\x05 \x01(\x08\"=\n\x18ListTrashedTopicsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\nwith_sizes\x18\x02 \x01(\x08\"\xcb\x01\n\x0c\x44\x65letedTopic\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\x12\x0e\n\x06groups\x18\x04 \x01(\x05\x12\x12\n\ndeleted_ms\x18\x05 \x01(\x03\x12\x15\n\rkept_until_ms\x18\x06 \x01(\x03\x12\x10\n\x08segments\x18\x07 \x01(\x03\x12\x12\n\nsize_bytes\x18\x08 \x01(\x03\x12\x15\n\rrestored_from\x18\t \x01(\t\x12\x0f\n\x07offsets\x18\n \x01(\x03\"N\n\x19ListTrashedTopicsResponse\x12\x31\n\x06topics\x18\x01 \x03(\x0b\x32!.aquifer.metadata.v1.DeletedTopic\")\n\x14GetTopicFatesRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\"3\n\x15GetTopicFatesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\x12\x0c\n\x04gone\x18\x02 \x03(\t\"\xb7\x01\n\x1bReleaseDeletedTopicsRequest\x12\x11\n\ttopic_ids\x18\x01 \x03(\t\x12S\n\ndeleted_ms\x18\x02 \x03(\x0b\x32?.aquifer.metadata.v1.ReleaseDeletedTopicsRequest.DeletedMsEntry\x1a\x30\n\x0e\x44\x65letedMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\x1e\n\x1cReleaseDeletedTopicsResponse\"g\n\x13GetKeptStartRequest\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x18\n\x10log_start_offset\x18\x02 \x01(\x03\"1\n\x14GetKeptStartResponse\x12\x19\n\x11kept_start_offset\x18\x01 \x01(\x03\"\'\n\x16ListKeptRecordsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\"\xf9\x02\n\x0bKeptRecords\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x19\n\x11kept_start_offset\x18\x02 \x01(\x03\x12\x18\n\x10log_start_offset\x18\x03 \x01(\x03\x12\x18\n\x0bowed_offset\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x1a\n\rstored_offset\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x15\n\rtiered_offset\x18\x06 \x01(\x03\x12\x12\n\nsize_bytes\x18\x07 \x01(\x03\x12\x18\n\x10\x66irst_deleted_ms\x18\x08 \x01(\x03\x12\x17\n\x0flast_deleted_ms\x18\t \x01(\x03\x12\x15\n\rkept_until_ms\x18\n \x01(\x03\x12\x1c\n\x0f\x64\x65leting_offset\x18\x0b \x01(\x03H\x02\x88\x01\x01\x42\x0e\n\x0c_owed_offsetB\x10\n\x0e_stored_offsetB\x12\n\x10_deleting_offset\"O\n\x17ListKeptRecordsResponse\x12\x34\n\npartitions\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KeptRecords\"S\n\tKeptStart\x12\x36\n\tpartition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x0e\n\x06offset\x18\x02 \x01(\x03\"H\n\x16RaiseKeptStartsRequest\x12.\n\x06starts\x18\x01 \x03(\x0b\x32\x1e.aquifer.metadata.v1.KeptStart\"\x19\n\x17RaiseKeptStartsResponse\"X\n\x1bReserveRestoredTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x01(\x05\"c\n\x1cReserveRestoredTopicResponse\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x18\n\x10kafka_cluster_id\x18\x02 \x01(\t\x12\x17\n\x0fsource_topic_id\x18\x03 \x01(\t\"^\n\x1dRecordRestoredSegmentsRequest\x12=\n\x08segments\x18\x01 \x03(\x0b\x32+.aquifer.common.v1.RemoteLogSegmentMetadata\"5\n\x1eRecordRestoredSegmentsResponse\x12\x13\n\x0bis_recorded\x18\x01 \x01(\x08\x32\xfa\x08\n\x0cTrashService\x12\x66\n\rDescribeTrash\x12).aquifer.metadata.v1.DescribeTrashRequest\x1a*.aquifer.metadata.v1.DescribeTrashResponse\x12\x63\n\x0cGetDisposals\x12(.aquifer.metadata.v1.GetDisposalsRequest\x1a).aquifer.metadata.v1.GetDisposalsResponse\x12t\n\x11ListTrashedTopics\x12-.aquifer.metadata.v1.ListTrashedTopicsRequest\x1a..aquifer.metadata.v1.ListTrashedTopicsResponse0\x01\x12\x66\n\rGetTopicFates\x12).aquifer.metadata.v1.GetTopicFatesRequest\x1a*.aquifer.metadata.v1.GetTopicFatesResponse\x12{\n\x14ReleaseDeletedTopics\x12\x30.aquifer.metadata.v1.ReleaseDeletedTopicsRequest\x1a\x31.aquifer.metadata.v1.ReleaseDeletedTopicsResponse\x12\x63\n\x0cGetKeptStart\x12(.aquifer.metadata.v1.GetKeptStartRequest\x1a).aquifer.metadata.v1.GetKeptStartResponse\x12n\n\x0fListKeptRecords\x12+.aquifer.metadata.v1.ListKeptRecordsRequest\x1a,.aquifer.metadata.v1.ListKeptRecordsResponse0\x01\x12l\n\x0fRaiseKeptStarts\x12+.aquifer.metadata.v1.RaiseKeptStartsRequest\x1a,.aquifer.metadata.v1.RaiseKeptStartsResponse\x12{\n\x14ReserveRestoredTopic\x12\x30.aquifer.metadata.v1.ReserveRestoredTopicRequest\x1a\x31.aquifer.metadata.v1.ReserveRestoredTopicResponse\x12\x81\x01\n\x16RecordRestoredSegments\x12\x32.aquifer.metadata.v1.RecordRestoredSegmentsRequest\x1a\x33.aquifer.metadata.v1.RecordRestoredSegmentsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,6 +35,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_DESCRIBETRASHREQUEST_CONFIGSENTRY']._loaded_options = None
   _globals['_DESCRIBETRASHREQUEST_CONFIGSENTRY']._serialized_options = b'8\001'
+  _globals['_RELEASEDELETEDTOPICSREQUEST_DELETEDMSENTRY']._loaded_options = None
+  _globals['_RELEASEDELETEDTOPICSREQUEST_DELETEDMSENTRY']._serialized_options = b'8\001'
   _globals['_DESCRIBETRASHREQUEST']._serialized_start=133
   _globals['_DESCRIBETRASHREQUEST']._serialized_end=309
   _globals['_DESCRIBETRASHREQUEST_CONFIGSENTRY']._serialized_start=263
@@ -57,34 +59,36 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETTOPICFATESREQUEST']._serialized_end=1145
   _globals['_GETTOPICFATESRESPONSE']._serialized_start=1147
   _globals['_GETTOPICFATESRESPONSE']._serialized_end=1198
-  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_start=1200
-  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_end=1248
-  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_start=1250
-  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_end=1280
-  _globals['_GETKEPTSTARTREQUEST']._serialized_start=1282
-  _globals['_GETKEPTSTARTREQUEST']._serialized_end=1385
-  _globals['_GETKEPTSTARTRESPONSE']._serialized_start=1387
-  _globals['_GETKEPTSTARTRESPONSE']._serialized_end=1436
-  _globals['_LISTKEPTRECORDSREQUEST']._serialized_start=1438
-  _globals['_LISTKEPTRECORDSREQUEST']._serialized_end=1477
-  _globals['_KEPTRECORDS']._serialized_start=1480
-  _globals['_KEPTRECORDS']._serialized_end=1857
-  _globals['_LISTKEPTRECORDSRESPONSE']._serialized_start=1859
-  _globals['_LISTKEPTRECORDSRESPONSE']._serialized_end=1938
-  _globals['_KEPTSTART']._serialized_start=1940
-  _globals['_KEPTSTART']._serialized_end=2023
-  _globals['_RAISEKEPTSTARTSREQUEST']._serialized_start=2025
-  _globals['_RAISEKEPTSTARTSREQUEST']._serialized_end=2097
-  _globals['_RAISEKEPTSTARTSRESPONSE']._serialized_start=2099
-  _globals['_RAISEKEPTSTARTSRESPONSE']._serialized_end=2124
-  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_start=2126
-  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_end=2214
-  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_start=2216
-  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_end=2315
-  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_start=2317
-  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_end=2411
-  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_start=2413
-  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_end=2466
-  _globals['_TRASHSERVICE']._serialized_start=2469
-  _globals['_TRASHSERVICE']._serialized_end=3615
+  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_start=1201
+  _globals['_RELEASEDELETEDTOPICSREQUEST']._serialized_end=1384
+  _globals['_RELEASEDELETEDTOPICSREQUEST_DELETEDMSENTRY']._serialized_start=1336
+  _globals['_RELEASEDELETEDTOPICSREQUEST_DELETEDMSENTRY']._serialized_end=1384
+  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_start=1386
+  _globals['_RELEASEDELETEDTOPICSRESPONSE']._serialized_end=1416
+  _globals['_GETKEPTSTARTREQUEST']._serialized_start=1418
+  _globals['_GETKEPTSTARTREQUEST']._serialized_end=1521
+  _globals['_GETKEPTSTARTRESPONSE']._serialized_start=1523
+  _globals['_GETKEPTSTARTRESPONSE']._serialized_end=1572
+  _globals['_LISTKEPTRECORDSREQUEST']._serialized_start=1574
+  _globals['_LISTKEPTRECORDSREQUEST']._serialized_end=1613
+  _globals['_KEPTRECORDS']._serialized_start=1616
+  _globals['_KEPTRECORDS']._serialized_end=1993
+  _globals['_LISTKEPTRECORDSRESPONSE']._serialized_start=1995
+  _globals['_LISTKEPTRECORDSRESPONSE']._serialized_end=2074
+  _globals['_KEPTSTART']._serialized_start=2076
+  _globals['_KEPTSTART']._serialized_end=2159
+  _globals['_RAISEKEPTSTARTSREQUEST']._serialized_start=2161
+  _globals['_RAISEKEPTSTARTSREQUEST']._serialized_end=2233
+  _globals['_RAISEKEPTSTARTSRESPONSE']._serialized_start=2235
+  _globals['_RAISEKEPTSTARTSRESPONSE']._serialized_end=2260
+  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_start=2262
+  _globals['_RESERVERESTOREDTOPICREQUEST']._serialized_end=2350
+  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_start=2352
+  _globals['_RESERVERESTOREDTOPICRESPONSE']._serialized_end=2451
+  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_start=2453
+  _globals['_RECORDRESTOREDSEGMENTSREQUEST']._serialized_end=2547
+  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_start=2549
+  _globals['_RECORDRESTOREDSEGMENTSRESPONSE']._serialized_end=2602
+  _globals['_TRASHSERVICE']._serialized_start=2605
+  _globals['_TRASHSERVICE']._serialized_end=3751
 # @@protoc_insertion_point(module_scope)

@@ -283,7 +283,7 @@ class EmptyTrashRequest(_message.Message):
     """Only what was deleted up to this time, so that nothing goes that the operator has not seen."""
     @_builtins.property
     def below_offsets(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
-        """By partition of `topic_id`: also what ends below this offset, whenever it was deleted. Older services ignore this field."""
+        """If not empty, only what ends below these offsets in these partitions of `topic_id`. Older services ignore this field."""
 
     def __init__(
         self,

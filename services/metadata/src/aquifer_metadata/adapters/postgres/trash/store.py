@@ -34,7 +34,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import (
     ChangeSignal,
     partition_signal,
 )
-from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, IS_HIDDEN
 from aquifer_metadata.adapters.postgres.recovery.state import (
     check_not_recovering,
@@ -200,15 +200,15 @@ class SqlTrashStore:
 
         return await self._database.read(work)
 
-    async def release(self, topic_ids: Collection[KafkaUuid]) -> None:
-        keys = list(map(to_uuid, topic_ids))
-        for start in range(0, len(keys), _PAGE):
-            await self._release(keys[start : start + _PAGE])
+    async def release(self, deleted_ms: Mapping[KafkaUuid, int | None]) -> None:
+        deletions = [(to_uuid(topic_id), at_ms) for topic_id, at_ms in deleted_ms.items()]
+        for start in range(0, len(deletions), _PAGE):
+            await self._release(partial(_still_deleted, dict(deletions[start : start + _PAGE])))
 
     async def release_due(self) -> None:
         """Releases the topics whose grace period has ended by this clock and by the database's. Safe on several replicas at once."""
         while await self._database.read(self._due):
-            await self._release(None)
+            await self._release(self._due)
 
     async def hide_saved(self) -> None:
         """Hides the topics that a rebuild or an earlier release has left saved, as soon as the cluster can host them."""
@@ -309,12 +309,12 @@ class SqlTrashStore:
     async def _due(self, connection: AsyncConnection) -> list[uuid.UUID]:
         return list(await connection.scalars(_DUE, {"now_ms": self._clock.now_ms()}))
 
-    async def _release(self, topic_ids: Sequence[uuid.UUID] | None) -> None:
-        """Releases the given topics, or a page of those that are due once the cluster is locked."""
+    async def _release(self, choose: Work[list[uuid.UUID]]) -> None:
+        """Releases the topics that are chosen once the cluster is locked."""
 
         async def work(connection: AsyncConnection) -> list[str]:
             changes = await change_log.begin(connection)
-            chosen = await self._due(connection) if topic_ids is None else topic_ids
+            chosen = await choose(connection)
             kept = deleted_topic.c
             is_live = exists().where(topic.c.topic_id == kept.topic_id).label("is_live")
             is_remote = exists().where(remote_log_partition.c.topic_id == kept.topic_id)
@@ -362,3 +362,13 @@ class SqlTrashStore:
         if names := await self._database.write_contended(work):
             logger.info("deleted_topics_released", topics=len(names), examples=names[:10])
             self._signal.changed(CLUSTER)
+
+
+async def _still_deleted(
+    deleted_ms: Mapping[uuid.UUID, int | None], connection: AsyncConnection
+) -> list[uuid.UUID]:
+    kept = deleted_topic.c
+    rows = await connection.execute(
+        select(kept.topic_id, kept.deleted_ms).where(has_id_of(kept.topic_id, list(deleted_ms)))
+    )
+    return [row.topic_id for row in rows if deleted_ms[row.topic_id] in (None, row.deleted_ms)]
