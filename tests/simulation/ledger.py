@@ -32,6 +32,7 @@ class Record:
         kept_until_s: Set once a user has allowed its deletion. Until then, it must be readable or restorable.
         disaster: `disks` or `object`, if a disaster has hit all its copies.
         may_move: A rebuild may give it another offset.
+        is_compacted: One replica has compacted it away. Another may still serve it, because each compacts by itself.
         is_audited: `aquifer status` has run since it was stored, and since the last rebuild.
         facts: What was true when it was deleted. They tell known faults apart, and excuse nothing.
     """
@@ -47,6 +48,7 @@ class Record:
     kept_until_s: float | None = None
     disaster: str | None = None
     may_move: bool = False
+    is_compacted: bool = False
     is_audited: bool = False
     facts: frozenset[str] = frozenset()
 

@@ -63,6 +63,7 @@ def _judge_missing(log, record):
     if record.fate is not Fate.STORED or record.kept_until_s is not None:
         return
     if log.is_overwritten(record):
+        record.is_compacted = True
         return
     _, end, high_watermark = (log.reading[record.partition :] or [((), 0, 0)])[0]
     offset = high_watermark if record.offset is None else record.offset
@@ -81,7 +82,8 @@ def judge_group(log, group):
     for record in log.stored:
         number, offset = found.get(record.token, (0, None))
         is_behind = offset is not None and offset < group.offsets.get(number, 0)
-        if is_behind and not record.is_tombstone and record.token not in group.passed:
+        may_be_missed = record.is_tombstone or (record.is_compacted and log.is_overwritten(record))
+        if is_behind and not may_be_missed and record.token not in group.passed:
             detail = f"{group.name} is at {group.offsets}"
             yield Problem(GROUPS, "a group skips a record", (record,), detail)
 
