@@ -183,7 +183,10 @@ async def _await_copy(life):
 
 
 async def _promote(life):
-    assert await links.promote(life), life.outcome
+    if not await links.promote(life):
+        # A request that the store leaves unanswered can outlast the command's wait.
+        assert "promotion is final" in life.outcome.text, life.outcome
+        await _until(life, lambda: links.LINKED not in life.log.configs)
     await _read_one(life)
 
 
