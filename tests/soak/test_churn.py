@@ -70,10 +70,25 @@ SLACK = {"rows": 20, "objects": 8, "files": 20, "threads": 16, "descriptors": 16
 pytestmark = pytest.mark.timeout(900 + JOBS)
 
 
-def run_job(client, name):
-    # A broker answers a connection's requests one by one, so a shared client would make the jobs queue.
-    admin = AdminClient(client)
-    admin.create_topics([NewTopic(name, 2, 1, config=COORDINATED)])[name].result(WAIT_S)
+def administer(client, request, name, repeated):
+    """Sends an admin request for one topic, and repeats it once if the client gave up before sending it.
+
+    librdkafka waits in vain if the broker that was named as controller has left, as it does with Apache Kafka.
+    Each attempt has its own client, because a broker answers a connection's requests one by one.
+    """
+    for may_repeat in (True, False):
+        admin = AdminClient(client)
+        error = request(admin)[name].exception(WAIT_S)
+        if error is None:
+            return
+        if not (may_repeat and "waiting for controller" in str(error)):
+            raise error
+        repeated.append(f"{name}: {error}")
+
+
+def run_job(client, name, repeated):
+    topics = [NewTopic(name, 2, 1, config=COORDINATED)]
+    administer(client, lambda admin: admin.create_topics(topics), name, repeated)
     for config in ({}, {}, {"transactional.id": name}):
         errors = []
         producer = Producer(client | {"enable.idempotence": True} | config)
@@ -93,7 +108,7 @@ def run_job(client, name):
         assert [record.error() for record in consumer.consume(3, WAIT_S)] == [None] * 3
         offsets = [TopicPartition(name, 0, 3), TopicPartition("lasting", 0, 1)]
         consumer.commit(offsets=offsets, asynchronous=False)
-    admin.delete_topics([name])[name].result(WAIT_S)
+    administer(client, lambda admin: admin.delete_topics([name]), name, repeated)
 
 
 def note_error(errors, error, _record):
@@ -106,12 +121,13 @@ class Churn:
         self.suite, self.database = suite, database
         self.client = {"bootstrap.servers": suite.bootstrap, "log_level": 2}
         self.admin = AdminClient(self.client)
+        self.repeated = []
 
     def run_jobs(self, numbers):
         """Runs jobs, while a third broker joins and leaves."""
         stack = self.suite.stack
         with ThreadPoolExecutor(AT_ONCE) as pool:
-            jobs = [pool.submit(run_job, self.client, f"job-{n}") for n in numbers]
+            jobs = [pool.submit(run_job, self.client, f"job-{n}", self.repeated) for n in numbers]
             for first in range(0, len(jobs), 100):
                 broker = self.suite.run(stack.add_broker({"broker.rack": "a"}))
                 jobs[min(first + 30, len(jobs) - 1)].exception()
@@ -216,6 +232,7 @@ async def test_churn_ends_with_flat_rows_objects_and_memory(tmp_path, capsys):
                 sys.stdout.write(
                     f"\n{len(numbers)} jobs in {took_s:.0f} s, drained after {time.monotonic() - started_s:.0f} s\n"
                 )
+                sys.stdout.write(f"  repeated requests: {churn.repeated}\n")
                 for kind, counts in states[-1].items():
                     sys.stdout.write(f"  {kind}: {dict(+counts)}\n")
         assert not any(process.restarts for process in suite.stack.supervisor.status())
