@@ -9,6 +9,10 @@ from typing import Final
 from grpc_health.v1.health_pb2 import HealthCheckResponse
 
 ENTRY_PREFIX: Final = "dependency:"
+ZONE_TRAILER: Final = "aquifer-zone-bin"
+"""Follows a health check's response with the server's zone in UTF-8, if it has one."""
+TROUBLE_TRAILER: Final = "aquifer-trouble"
+"""Follows it with the names of the unusable dependencies, if there are any. A server that only drains has none, and finishes its calls."""
 
 OBJECT_STORE: Final = "object store"
 STORE_WRITES: Final = "object store writes"

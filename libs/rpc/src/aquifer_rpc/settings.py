@@ -226,6 +226,8 @@ class ServiceSettings(BaseSettings):
     well_known_address: ClassVar[str | None] = None
     """Where the service's program listens unless `GRPC__LISTEN` is set or the port is taken. A server within another program takes a free port."""
 
+    zone: str = Field(default="", max_length=255)
+    """The availability zone, as in `broker.rack`. Callers prefer working replicas of their own zone."""
     grpc: GrpcServerSettings = GrpcServerSettings()
     """gRPC server settings."""
     # With a default instance every field would count as set, and override its OTEL_* variable.

@@ -47,7 +47,7 @@ async def running_server(
     """
     async with AsyncExitStack() as running:
         enter = running.enter_async_context
-        witness, identity = await enter(DatabaseWitness([])), ClusterIdentity()
+        witness, identity = await enter(DatabaseWitness([])), ClusterIdentity(zone=settings.zone)
         metadata = await enter(
             connect(
                 settings.metadata.endpoints,
@@ -90,6 +90,7 @@ async def running_server(
         server: GrpcServer = GrpcServer(
             settings.grpc,
             name="coordinator",
+            zone=settings.zone,
             endless_methods=ENDLESS_METHODS,
             probes={"metadata service": ownership.probe},
             before_draining=ownership.hand_over,

@@ -184,6 +184,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         server = GrpcServer(
             settings.grpc,
             name="metadata",
+            zone=settings.zone,
             probes={DATABASE: database.reserved.probe},
             endless_methods=_ENDLESS_METHODS,
             guard=DatabaseGuard(detector, older),

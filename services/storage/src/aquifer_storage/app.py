@@ -128,7 +128,7 @@ async def running_server(
         deleting = DeletingStore(
             objects, limits, deleter, SystemClock(), max_requests=max_deletions
         )
-        cluster = ClusterIdentity()
+        cluster = ClusterIdentity(zone=settings.zone)
         source = await metadata_channel(settings, stack, cluster)
         metadata = None if source is None else GrpcMetadataView(source, deleting.gather_s)
         clusters = StoredClusters(objects, settings.key_prefix)
@@ -181,6 +181,7 @@ async def running_server(
         server = GrpcServer(
             settings.grpc,
             name="storage",
+            zone=settings.zone,
             probes=probes,
             stalls={
                 STORE_WRITES: partial(

@@ -140,7 +140,7 @@ class BrokerNode:
         async with AsyncExitStack() as starting:
             try:
                 async with asyncio.timeout(None) as self._start_up:
-                    with ClusterIdentity().presented():
+                    with ClusterIdentity(zone=self.config.rack or "").presented():
                         await self._start(starting)
             except TimeoutError:
                 if not self.database_replaced:

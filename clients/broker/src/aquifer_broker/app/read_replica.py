@@ -79,7 +79,7 @@ async def start_read_replica(
         return await enter(connect(endpoints, settings=role.client_settings(), witness=witness))
 
     # Whatever the broker's credential allows, these channels can only read.
-    with ClusterIdentity(as_read_replica=True).presented():
+    with ClusterIdentity(as_read_replica=True, zone=config.rack or "").presented():
         source = SourceClient(
             await channel(*role.endpoints, witness=await enter(DatabaseWitness([]))),
             [await channel(endpoint) for endpoint in config.manager_endpoints],

@@ -10,6 +10,7 @@ from aquifer_core.cluster_metadata.identity import IDENTITY_HEADER
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_HEADER
 from aquifer_core.errors import AquiferError, ErrorReason
 
+from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.context_variables import set_within
 from aquifer_rpc.request_context import is_recovering
 
@@ -23,11 +24,13 @@ class ClusterIdentity:
     Attributes:
         text: Empty until the metadata service has responded, and with one before 0.4.0.
         role_headers: Added to every request.
+        peers: Shared by the channels that present this identity.
     """
 
-    def __init__(self, *, as_read_replica: bool = False) -> None:
+    def __init__(self, *, as_read_replica: bool = False, zone: str = "") -> None:
         """`as_read_replica` makes this the identity of a source cluster, whose services are asked to treat the caller as a read replica."""
         self.text = ""
+        self.peers = Peers(zone)
         self.role_headers = ((READ_REPLICA_HEADER, "true"),) if as_read_replica else ()
         self._refusal = ""
         self._refused_s = -inf

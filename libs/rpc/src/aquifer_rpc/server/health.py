@@ -8,7 +8,14 @@ import structlog
 from grpc_health.v1 import health, health_pb2
 from opentelemetry import metrics
 
-from aquifer_rpc.dependency_health import ENTRY_PREFIX, STATUSES, Trouble
+from aquifer_rpc.dependency_health import (
+    ENTRY_PREFIX,
+    STATUSES,
+    TROUBLE_TRAILER,
+    ZONE_TRAILER,
+    Trouble,
+)
+from aquifer_rpc.request_context import REQUEST_ID, REQUEST_ID_KEY
 from aquifer_rpc.server.probing import Probe, Prober, Stall, Verdict
 from aquifer_rpc.telemetry import semconv
 
@@ -25,8 +32,10 @@ class _Servicer(health.aio.HealthServicer):
         before_check: Callable[[], Awaitable[None]],
         troubles: Mapping[str, Trouble | None],
         stalls: Mapping[str, Stall],
+        zone: str,
     ) -> None:
         super().__init__()
+        self._zone = zone
         self._troubles = troubles
         self._stalls = {ENTRY_PREFIX + name: stall for name, stall in stalls.items()}
         self._before_check = before_check
@@ -40,7 +49,19 @@ class _Servicer(health.aio.HealthServicer):
         if request.service in self._troubles:
             return health_pb2.HealthCheckResponse(status=STATUSES[self._troubles[request.service]])
         await self._before_check()
+        context.set_trailing_metadata(self._trailers())
         return await super().Check(request, context)
+
+    def _trailers(self) -> tuple[tuple[str, str | bytes], ...]:
+        unusable = ", ".join(
+            entry.removeprefix(ENTRY_PREFIX) for entry, trouble in self._troubles.items() if trouble
+        )
+        trailers = (
+            (REQUEST_ID_KEY, REQUEST_ID.get()),
+            (ZONE_TRAILER, self._zone.encode()),
+            (TROUBLE_TRAILER, unusable),
+        )
+        return tuple((key, value) for key, value in trailers if value)
 
 
 class Readiness:
@@ -56,12 +77,13 @@ class Readiness:
         probes: Mapping[str, Probe],
         *,
         probe_deadline_s: float,
+        zone: str = "",
         stalls: Mapping[str, Stall] | None = None,
         is_process_ready: Callable[[], bool] = lambda: True,
     ) -> None:
         self._troubles: dict[str, Trouble | None] = {}
         self._stalls = stalls or {}
-        self.servicer = _Servicer(self._announce_overall, self._troubles, self._stalls)
+        self.servicer = _Servicer(self._announce_overall, self._troubles, self._stalls, zone)
         self.ready = False
         self._is_process_ready = is_process_ready
         self._probers = {name: Prober(probe, probe_deadline_s) for name, probe in probes.items()}

@@ -57,6 +57,7 @@ class GrpcServer:
         settings: GrpcServerSettings,
         *,
         name: str,
+        zone: str = "",
         probes: Mapping[str, Probe] | None = None,
         stalls: Mapping[str, Stall] | None = None,
         endless_methods: Collection[str] = (),
@@ -70,6 +71,7 @@ class GrpcServer:
 
         Args:
             name: process name for the log.
+            zone: the availability zone, which health checks tell callers.
             probes: dependency name -> raises when the dependency is not usable; without any the server is ready at once.
             stalls: by name, what no probe would notice. They are reported, and the server stays ready.
             endless_methods: full names
@@ -99,6 +101,7 @@ class GrpcServer:
         self._readiness = Readiness(
             probes or {},
             probe_deadline_s=settings.probe_deadline_s,
+            zone=zone,
             stalls=stalls,
             is_process_ready=is_process_ready,
         )

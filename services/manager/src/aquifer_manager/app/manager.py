@@ -116,7 +116,7 @@ class Manager:
         self._metadata = metadata
         self._clock = clock or SystemClock()
         self._telemetry = OtelTelemetry()
-        self._identity = ClusterIdentity()
+        self._identity = ClusterIdentity(zone=settings.zone)
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -212,7 +212,7 @@ class Manager:
             "manager", self._identity, partial(refresh_identity, channels[0]) if channels else None
         )
         self.server = GrpcServer(
-            settings.grpc, name="manager", endless_methods=[_WATCH], guard=guard
+            settings.grpc, name="manager", zone=settings.zone, endless_methods=[_WATCH], guard=guard
         )
         self.server.add(
             add_RemoteLogManagerServiceServicer_to_server,
@@ -469,7 +469,7 @@ async def _link_history(
     theirs = settings.model_copy(
         update={"metadata": settings.link_source_metadata, "storage": settings.link_source_storage}
     )
-    with ClusterIdentity(as_read_replica=True).presented():
+    with ClusterIdentity(as_read_replica=True, zone=settings.zone).presented():
         return await _metadata(theirs, stack), await _storage(theirs, stack)
 
 

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x61quifer/common/v1/health.proto\x12\x11\x61quifer.common.v1\x1a!aquifer/common/v1/partition.proto\"\x91\x01\n\x07\x46inding\x12\x0c\n\x04\x63ode\x18\x01 \x01(\t\x12\x10\n\x08severity\x18\x02 \x01(\t\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\r\n\x05\x63\x61use\x18\x04 \x01(\t\x12\x0e\n\x06remedy\x18\x05 \x01(\t\x12\x36\n\tpartition\x18\x06 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"T\n\x03Gap\x12\x11\n\tpartition\x18\x01 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x12\n\nend_offset\x18\x03 \x01(\x03\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x04 \x01(\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1e\x61quifer/common/v1/health.proto\x12\x11\x61quifer.common.v1\x1a!aquifer/common/v1/partition.proto\"\x91\x01\n\x07\x46inding\x12\x0c\n\x04\x63ode\x18\x01 \x01(\t\x12\x10\n\x08severity\x18\x02 \x01(\t\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\r\n\x05\x63\x61use\x18\x04 \x01(\t\x12\x0e\n\x06remedy\x18\x05 \x01(\t\x12\x36\n\tpartition\x18\x06 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\"B\n\x0fUnreachablePeer\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\r\n\x05\x63\x61use\x18\x03 \x01(\t\"T\n\x03Gap\x12\x11\n\tpartition\x18\x01 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x12\n\nend_offset\x18\x03 \x01(\x03\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x04 \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,6 +34,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_FINDING']._serialized_start=89
   _globals['_FINDING']._serialized_end=234
-  _globals['_GAP']._serialized_start=236
-  _globals['_GAP']._serialized_end=320
+  _globals['_UNREACHABLEPEER']._serialized_start=236
+  _globals['_UNREACHABLEPEER']._serialized_end=302
+  _globals['_GAP']._serialized_start=304
+  _globals['_GAP']._serialized_end=388
 # @@protoc_insertion_point(module_scope)

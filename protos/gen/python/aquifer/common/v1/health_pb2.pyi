@@ -62,6 +62,36 @@ class Finding(_message.Message):
 Global___Finding: _TypeAlias = Finding  # noqa: Y015
 
 @_typing.final
+class UnreachablePeer(_message.Message):
+    """A replica that leaves a caller's probes unanswered."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """`storage`, `metadata`, `manager`, `coordinator` or `broker`."""
+    address: _builtins.str
+    """The `host:port` that was called. For a name with several addresses, it is one of those."""
+    cause: _builtins.str
+    """Why the first probe failed."""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        address: _builtins.str = ...,
+        cause: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cause", b"cause", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UnreachablePeer: _TypeAlias = UnreachablePeer  # noqa: Y015
+
+@_typing.final
 class Gap(_message.Message):
     """Offsets of a partition whose records are lost."""
 

@@ -3,6 +3,7 @@
 isort:skip_file
 The Apache Kafka clusters that tier through the plugin."""
 
+from aquifer.common.v1 import health_pb2 as _health_pb2
 from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -84,6 +85,7 @@ class KafkaBrokerReport(_message.Message):
     WATCH_FAILING_MS_FIELD_NUMBER: _builtins.int
     KAFKA_VERSION_FIELD_NUMBER: _builtins.int
     SHIELD_PROBLEMS_FIELD_NUMBER: _builtins.int
+    UNREACHABLE_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Kafka's cluster id."""
     broker_id: _builtins.int
@@ -110,6 +112,10 @@ class KafkaBrokerReport(_message.Message):
     def shield_problems(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """What each shield lacks in this Kafka, by the key of its fault; empty for one that works. A plugin before 0.6.0 has no entries."""
 
+    @_builtins.property
+    def unreachable(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.UnreachablePeer]:
+        """The replicas that have not answered the plugin for five seconds; at most 64."""
+
     def __init__(
         self,
         *,
@@ -124,10 +130,11 @@ class KafkaBrokerReport(_message.Message):
         watch_failing_ms: _builtins.int = ...,
         kafka_version: _builtins.str = ...,
         shield_problems: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        unreachable: _abc.Iterable[_health_pb2.UnreachablePeer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
