@@ -9,7 +9,8 @@ import dns.rdatatype
 import dns.rrset
 import grpc
 import pytest
-from aquifer_rpc.channel import connect
+from aquifer_core.errors import UnavailableError
+from aquifer_rpc.channel import connect, replicas_of
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 from aquifer_standalone.ports import hold_port
@@ -124,6 +125,34 @@ async def test_a_name_grows_from_one_address_and_shrinks_to_another(world):
     for hosts in ((A,), HOSTS, (B,), (C,)):
         names.hosts = hosts
         await settle(channel, hosts)
+
+
+async def test_a_name_that_appears_late_does_not_wait_for_the_backoff_of_grpc(world):
+    channel, names, _ = world
+    names.hosts = ()
+    method = channel.unary_unary("/t.T/Name")
+    with pytest.raises(UnavailableError):
+        await call_unary(method, b"", retry=False)
+    (endpoint,) = channel._endpoints
+    first = endpoint.channel
+    names.hosts = (A,)
+    await settle(channel, names.hosts)
+
+    async def is_replaced():
+        await method(b"")
+        return next(iter(channel._endpoints)).channel is not first
+
+    await eventually(is_replaced)
+
+
+async def test_each_replica_behind_a_name_can_be_called_by_itself(world):
+    channel, _, _ = world
+    (target,) = channel._resolver._by_target
+    answers = []
+    for address in await replicas_of(target, channel._settings):
+        async with connect(address, settings=channel._settings, authority=target) as one:
+            answers += set(await owners(one))
+    assert answers == list(HOSTS)
 
 
 @needs_ipv6

@@ -18,7 +18,9 @@ from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.calls import Method
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.membership import Membership
-from aquifer_rpc.client.resolver import Resolver
+from aquifer_rpc.client.monitor import Monitor
+from aquifer_rpc.client.peers import Peers
+from aquifer_rpc.client.resolver import Resolver, authority_of, replicas_of
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.flow_control import window_options
@@ -26,6 +28,8 @@ from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_rpc.tls.credentials import client_credentials
 from aquifer_rpc.tls.files import client_files
 from aquifer_rpc.tls.renewed_channel import ReloadingChannel
+
+__all__ = ["Channel", "check_credentials", "connect", "replicas_of"]
 
 _CONNECTED_S: Final = 3.0
 
@@ -37,6 +41,7 @@ def connect(
     witness: DatabaseWitness | None = None,
     identity: ClusterIdentity | None = None,
     is_source: bool = False,
+    authority: str | None = None,
 ) -> "Channel":
     """A channel to one address, or to several replicas of one service.
 
@@ -48,6 +53,7 @@ def connect(
         witness: for the metadata service; lets it notice that its database has lost commits.
         identity: presented with every call; None takes `ClusterIdentity.current`.
         is_source: this is the process's own metadata service, from which it learns the identity. A witness implies it.
+        authority: the target for which `replicas_of` returned this address. The server's certificate has that name.
 
     Raises:
         InvalidConfigurationError: a TLS file cannot be read, or the files do not match.
@@ -55,7 +61,12 @@ def connect(
     texts = target.split(",") if isinstance(target, str) else target
     targets = list(dict.fromkeys(_bracketed(text.strip()) for text in texts if text.strip()))
     return Channel(
-        targets, settings or GrpcClientSettings(), witness, identity=identity, is_source=is_source
+        targets,
+        settings or GrpcClientSettings(),
+        witness,
+        identity=identity,
+        is_source=is_source,
+        authority=authority_of(authority) if authority and authority != target else None,
     )
 
 
@@ -96,16 +107,27 @@ class Channel(grpc.aio.Channel):
         *,
         identity: ClusterIdentity | None = None,
         is_source: bool = False,
+        authority: str | None = None,
     ) -> None:
-        self._targets = targets
+        identity = identity or ClusterIdentity.current()
+        peers = identity.peers if identity else Peers()
         self._settings = settings
         self._membership = Membership(
             witness=witness,
-            identity=identity or ClusterIdentity.current(),
+            identity=identity,
             is_source=is_source or witness is not None,
         )
         self._token = _token_file(settings)
-        self._resolver = Resolver(targets, settings, partial(_raw_channel, settings))
+        self._resolver = Resolver(
+            targets, settings, partial(_raw_channel, settings), peers.zone, authority
+        )
+        self._private = settings.model_copy(update={"private_connection": True})
+        self._monitor = Monitor(
+            self._resolver,
+            peers,
+            partial(_raw_channel, self._private),
+            patience_s=settings.connect_timeout_s,
+        )
         self._endpoints = self._resolver.endpoints
         self._policy = RetryPolicy.of(settings)
 
@@ -117,7 +139,7 @@ class Channel(grpc.aio.Channel):
 
     async def close(self, grace: float | None = None) -> None:
         """Closes every connection; calls in progress fail with `UnavailableError` after the grace."""
-        await self._resolver.close(grace)
+        await self._monitor.close(grace)
 
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
         """State of the first address."""
@@ -157,16 +179,16 @@ class Channel(grpc.aio.Channel):
     def call_blocking(self, method: str, request: bytes, deadline_s: float) -> bytes:
         """Makes a unary call from another thread, on a connection of its own, while the event loop may be blocked.
 
-        Each address gets one attempt with this deadline. The response's database position is not recorded.
+        Each replica gets one attempt with this deadline, the healthiest first. The response's database position is not recorded.
 
         Raises:
             UnavailableError: Every attempt has failed.
         """
         settings, failure = self._settings, "no address"
         headers = [*self._membership.headers(), *([self._token.header()] if self._token else ())]
-        options = _options(settings.model_copy(update={"private_connection": True}))
         with CallRecord(method) as record:
-            for target in self._targets:
+            for endpoint in self._endpoints.order(method.encode()):
+                target, options = endpoint.target, _options(self._private, endpoint.authority)
                 record.attempting(target)
                 if settings.tls is None:
                     channel = grpc.insecure_channel(target, options)
@@ -203,7 +225,7 @@ class Channel(grpc.aio.Channel):
         return Method(
             name=method,
             bind=lambda channel: getattr(channel, shape)(method, *args, **kwargs),
-            resolver=self._resolver,
+            monitor=self._monitor,
             policy=self._policy,
             token=self._token,
             default_deadline_s=self._settings.deadline_s,
@@ -226,14 +248,7 @@ def _token_file(settings: GrpcClientSettings) -> TokenFile | None:
 def _raw_channel(
     settings: GrpcClientSettings, target: str, authority: str | None
 ) -> grpc.aio.Channel:
-    options = _options(settings)
-    if authority is not None:
-        # `no_proxy` and certificates list the name, not its addresses.
-        options.append(("grpc.enable_http_proxy", 0))
-        if settings.tls is None:
-            options.append(("grpc.default_authority", authority))
-        elif settings.tls.server_name is None:
-            options.append(("grpc.ssl_target_name_override", authority))
+    options = _options(settings, authority)
     if settings.tls is None:
         return grpc.aio.insecure_channel(target, options=options)
     return ReloadingChannel(
@@ -242,7 +257,7 @@ def _raw_channel(
     )
 
 
-def _options(settings: GrpcClientSettings) -> list[tuple[str, Any]]:
+def _options(settings: GrpcClientSettings, authority: str | None) -> list[tuple[str, Any]]:
     options: list[tuple[str, Any]] = [
         ("grpc.max_receive_message_length", settings.max_message_bytes),
         ("grpc.max_send_message_length", settings.max_message_bytes),
@@ -262,4 +277,11 @@ def _options(settings: GrpcClientSettings) -> list[tuple[str, Any]]:
     ]
     if settings.tls is not None and settings.tls.server_name is not None:
         options.append(("grpc.ssl_target_name_override", settings.tls.server_name))
+    if authority is not None:
+        # `no_proxy` and certificates list the name, not its addresses.
+        options.append(("grpc.enable_http_proxy", 0))
+        if settings.tls is None:
+            options.append(("grpc.default_authority", authority))
+        elif settings.tls.server_name is None:
+            options.append(("grpc.ssl_target_name_override", authority))
     return options

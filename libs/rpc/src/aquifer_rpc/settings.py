@@ -147,7 +147,7 @@ class GrpcClientSettings(Group):
     keepalive_timeout_s: PositiveFloat = 10.0
     """The connection is closed if a ping is not acknowledged within this time."""
     connect_timeout_s: PositiveFloat = 2.0
-    """Connection timeout, after which the address counts as unavailable."""
+    """Time to connect or to answer a probe, after which a replica is avoided."""
     reconnect_backoff_min_s: PositiveFloat = 0.1
     """Initial reconnect backoff."""
     reconnect_backoff_max_s: PositiveFloat = 1.0
@@ -158,11 +158,11 @@ class GrpcClientSettings(Group):
     """Initial retry backoff; doubles, with jitter."""
     retry_backoff_max_s: PositiveFloat = 2.0
     """Maximum retry backoff, unless the server requests a longer delay."""
-    down_s: PositiveFloat = 1.0
-    """How long an unavailable endpoint is tried last."""
+    down_s: PositiveFloat = 5.0
+    """How long a failed replica is avoided at least; a probe must then succeed."""
     round_robin: bool = True
     """Treats each address of a DNS name as an endpoint; false uses only the first address that connects."""
-    dns_refresh_s: PositiveFloat = 10.0
+    dns_refresh_s: PositiveFloat = 5.0
     """Interval between lookups of a DNS name; at most one second while an endpoint is unavailable."""
     private_connection: bool = False
     """Uses a dedicated connection instead of sharing one with other channels to the same address."""

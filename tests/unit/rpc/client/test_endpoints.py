@@ -1,13 +1,16 @@
 from typing import Any, cast
 
-from aquifer_rpc.client.endpoints import Endpoint, Endpoints
+from aquifer_rpc.client.endpoints import Endpoint, Endpoints, Health
 
 NO_CHANNEL = cast(Any, None)
 
 
-def endpoints(count: int) -> tuple[list[Endpoint], Endpoints]:
-    members = [Endpoint(target=f"host-{n}:1", channel=NO_CHANNEL) for n in range(count)]
-    return members, Endpoints(members, down_s=60)
+def endpoints(count: int, down_s=0.0, zone="") -> tuple[list[Endpoint], Endpoints]:
+    members = [
+        Endpoint(target=f"host-{n}:1", channel=NO_CHANNEL, health=Health.WORKING, zone="ab"[n % 2])
+        for n in range(count)
+    ]
+    return members, Endpoints(members, down_s=down_s, zone=zone)
 
 
 def test_a_key_has_one_order_and_all_endpoints_are_in_it() -> None:
@@ -67,3 +70,50 @@ def test_without_a_key_the_endpoints_take_turns() -> None:
         "host-2:1",
         "host-0:1",
     ]
+
+
+def firsts(chosen):
+    """The endpoints that calls with and without keys try first."""
+    keys = [None] * 12 + [bytes([number]) for number in range(100)]
+    return {chosen.order(key)[0] for key in keys}
+
+
+def test_the_own_zone_is_preferred_while_one_of_its_replicas_works():
+    members, chosen = endpoints(4, zone="a")
+    assert firsts(chosen) == {members[0], members[2]}
+    chosen.mark_down(members[0])
+    assert firsts(chosen) == {members[2]}
+    chosen.mark_down(members[2], Health.DOUBTFUL)
+    assert firsts(chosen) == {members[1], members[3]}
+
+
+def test_a_caller_in_a_zone_without_replicas_uses_all():
+    members, chosen = endpoints(4, zone="c")
+    assert firsts(chosen) == set(members)
+
+
+def test_the_turns_of_an_avoided_replica_are_shared_evenly():
+    members, chosen = endpoints(3)
+    chosen.mark_down(members[0])
+    assert [chosen.order()[0] for _ in range(12)].count(members[1]) == 6
+
+
+def test_neither_time_nor_a_response_brings_a_replica_back():
+    members, chosen = endpoints(2)
+    chosen.mark_down(members[0])
+    chosen.heard(members[0])
+    assert firsts(chosen) == {members[1]}
+
+
+def test_a_replica_that_keeps_failing_is_avoided_for_longer_but_not_for_good(monkeypatch):
+    members, chosen = endpoints(2, down_s=5)
+    now_s, held_s = 0, []
+    monkeypatch.setattr("time.monotonic", lambda: now_s)
+    for worked_s in (1, 1, 1, 1, 1, 61):
+        failed_s = now_s = now_s + worked_s
+        chosen.mark_down(members[0])
+        while members[0] not in firsts(chosen):
+            now_s += 1
+            chosen.mark_up(members[0])
+        held_s.append(now_s - failed_s)
+    assert held_s == [5, 10, 20, 30, 30, 5]

@@ -9,9 +9,9 @@ import grpc.aio
 from aquifer_core.errors import AquiferError, DeadlineExceededError, ErrorReason
 
 from aquifer_rpc.client.call_record import CallRecord
-from aquifer_rpc.client.endpoints import Endpoint
+from aquifer_rpc.client.endpoints import Endpoint, Health
 from aquifer_rpc.client.membership import Membership
-from aquifer_rpc.client.resolver import Resolver
+from aquifer_rpc.client.monitor import Monitor
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.errors import from_cancellation, from_rpc_error
 
@@ -23,6 +23,8 @@ CALL_FAILURES: Final = (
     asyncio.InvalidStateError,
     asyncio.CancelledError,
 )
+_MIN_BLAMED_S: Final = 0.2
+"""A shorter attempt that times out says more about its deadline than about the replica."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,21 +47,22 @@ class Attempts:
 
     def __init__(
         self,
-        resolver: Resolver,
+        monitor: Monitor,
         policy: RetryPolicy,
         options: CallOptions,
         record: CallRecord,
         membership: Membership,
     ) -> None:
         self._membership = membership
-        self._resolver = resolver
-        self._endpoints = resolver.endpoints
+        self._monitor = monitor
+        self._endpoints = monitor.resolver.endpoints
         self._policy = policy
         self._options = options
         self._record = record
         self._ends_s = None if options.deadline_s is None else time.monotonic() + options.deadline_s
         self._attempt = 0
-        self._queue: list[Endpoint] = []
+        self._tried: list[Endpoint] = []
+        self._begun_s = time.monotonic()
 
     async def next(self) -> tuple[Endpoint, float | None]:
         """The next endpoint to try, and the remaining time.
@@ -68,11 +71,14 @@ class Attempts:
             DeadlineExceededError: no time is left.
         """
         self._attempt += 1
-        await self._resolver.refresh(self._remaining_s())
-        self._queue = [endpoint for endpoint in self._queue if endpoint in self._endpoints]
-        if not self._queue:
-            self._queue = self._endpoints.order(self._options.affinity)
-        endpoint = self._queue.pop(0)
+        await self._monitor.prepare(self._remaining_s())
+        order = self._endpoints.order(self._options.affinity)
+        endpoint = order[0]
+        if self._tried:
+            # A replica that refuses costs no time, but a silent or troubled one would hold the call.
+            endpoint = min(order, key=lambda each: (each.holds_calls, self._tried.count(each)))
+        self._tried.append(endpoint)
+        self._begun_s = time.monotonic()
         remaining_s = self._remaining_s()
         if remaining_s is not None and remaining_s <= 0:
             raise DeadlineExceededError(f"the deadline expired before calling {endpoint.target}")
@@ -80,15 +86,16 @@ class Attempts:
         return endpoint, remaining_s
 
     def succeeded(self, endpoint: Endpoint) -> None:
-        """Marks the endpoint as available."""
-        self._endpoints.mark_up(endpoint)
+        """Notes that the endpoint has responded."""
+        self._endpoints.heard(endpoint)
 
     async def failed(self, endpoint: Endpoint, error: BaseException) -> None:
         """Backs off before the next attempt, or raises the final error."""
         decoded = self.decode(endpoint, error)
         pause_s = self._policy.pause_s(decoded, self._attempt) if self._options.retry else None
         remaining_s = self._remaining_s()
-        if pause_s is not None and self._queue and decoded.reason is ErrorReason.PEER_UNAVAILABLE:
+        has_others = any(other not in self._tried for other in self._endpoints)
+        if pause_s is not None and has_others and decoded.reason is ErrorReason.PEER_UNAVAILABLE:
             pause_s = 0.0
         if pause_s is None or (remaining_s is not None and pause_s >= remaining_s):
             raise decoded from error
@@ -100,27 +107,36 @@ class Attempts:
         raise self.decode(endpoint, error) from error
 
     def decode(self, endpoint: Endpoint, error: BaseException) -> AquiferError:
-        """The domain error of a failed attempt; marks the endpoint down when it did not respond.
+        """The domain error of a failed attempt; the endpoint is avoided if it did not respond.
 
         Raises:
             asyncio.CancelledError: our own task was cancelled.
         """
         if isinstance(error, grpc.aio.AioRpcError):
             decoded = from_rpc_error(error)
+            self._judge(endpoint, decoded)
         else:
             cut = from_cancellation(error)
             if not isinstance(cut, AquiferError):
                 raise cut
             decoded = cut
-        if decoded.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
-            self._endpoints.mark_down(endpoint)
-            if self._endpoints.may_be_starting:
-                self._record.awaiting_start(decoded)
-        elif isinstance(decoded, DeadlineExceededError) and self._options.affinity is None:
-            # A paused replica keeps its connections. Two renewals in a row that went there would cost a lease.
-            self._endpoints.mark_down(endpoint)
+            if endpoint.holds_calls:
+                decoded = type(cut)(
+                    f"gave up on {endpoint.target}: {endpoint.cause}", reason=cut.reason
+                )
         self._membership.failed(decoded)
         return decoded
+
+    def _judge(self, endpoint: Endpoint, error: AquiferError) -> None:
+        waited_s = time.monotonic() - self._begun_s
+        if error.reason in (ErrorReason.PEER_UNAVAILABLE, ErrorReason.NOT_READY):
+            is_answer = error.reason is ErrorReason.NOT_READY
+            health = Health.NOT_SERVING if is_answer else Health.REFUSING
+            self._monitor.failed(endpoint, health, error.message)
+            if self._endpoints.may_be_starting:
+                self._record.awaiting_start(error)
+        elif isinstance(error, DeadlineExceededError) and waited_s >= _MIN_BLAMED_S:
+            self._monitor.failed(endpoint, Health.DOUBTFUL, error.message)
 
     def _remaining_s(self) -> float | None:
         return None if self._ends_s is None else self._ends_s - time.monotonic()

@@ -19,7 +19,7 @@ from aquifer_rpc.client.attempts import CALL_FAILURES, Attempts, CallOptions
 from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.endpoints import Endpoint
 from aquifer_rpc.client.membership import Membership
-from aquifer_rpc.client.resolver import Resolver
+from aquifer_rpc.client.monitor import Monitor
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.sender import Sender, is_written
 from aquifer_rpc.errors import is_synthetic
@@ -140,9 +140,11 @@ class Method:
 
     name: str
     bind: Callable[[grpc.aio.Channel], Any]
-    bound: WeakKeyDictionary[Endpoint, Any] = field(default_factory=WeakKeyDictionary)
+    bound: WeakKeyDictionary[Endpoint, tuple[grpc.aio.Channel, Any]] = field(
+        default_factory=WeakKeyDictionary
+    )
     idle_streams: list[tuple[Endpoint, Any]] = field(default_factory=list)
-    resolver: Resolver
+    monitor: Monitor
     policy: RetryPolicy
     token: TokenFile | GivenToken | None
     default_deadline_s: float
@@ -193,6 +195,7 @@ class Method:
                     call = self._start(endpoint, record, timeout_s, request)
                     while (message := await call.read()) is not grpc.aio.EOF:
                         started = True
+                        attempts.succeeded(endpoint)
                         if self.membership.is_source:
                             await self.membership.observe(
                                 getattr(message, "database_position", ""),
@@ -285,20 +288,22 @@ class Method:
         options = CallOptions(
             deadline_s=None if chosen_s == FOREVER else chosen_s, retry=retry, affinity=affinity
         )
-        return Attempts(self.resolver, self.policy, options, record, self.membership)
+        return Attempts(self.monitor, self.policy, options, record, self.membership)
 
     def _start(
         self, endpoint: Endpoint, record: CallRecord, timeout_s: float | None, *request: Any
     ) -> Any:
-        if self.resolver.is_closed:  # gRPC must not bind a method on a closed channel
+        if self.monitor.resolver.is_closed:  # gRPC must not bind a method on a closed channel
             raise grpc.aio.UsageError("Channel is closed.")
-        inner = self.bound.get(endpoint)
-        if inner is None:
-            inner = self.bound[endpoint] = self.bind(endpoint.channel)
+        bound = self.bound.get(endpoint)
+        if bound is None or bound[0] is not endpoint.channel:
+            bound = self.bound[endpoint] = endpoint.channel, self.bind(endpoint.channel)
+        _, inner = bound
         headers = record.metadata if self.token is None else (*record.metadata, self.token.header())
         headers += self.membership.headers()
         call = inner(*request, timeout=timeout_s, metadata=headers)
         endpoint.track(call)
+        self.monitor.calling(self.name)
         return call
 
 

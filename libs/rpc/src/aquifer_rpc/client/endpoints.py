@@ -1,54 +1,126 @@
-"""Endpoint ordering and failover of a channel."""
+"""The rule by which a call chooses a replica."""
 
+import asyncio
 import hashlib
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum
+from math import inf
 from typing import Any, Final
 
 import grpc.aio
+import structlog
+
+logger = structlog.get_logger(__name__)
 
 START_S: Final = 120.0
 """How long a service that has never answered a channel is taken to be starting."""
+_MAX_HOLD_S: Final = 30.0
+_FORGIVEN_S: Final = 60.0
+
+
+class Health(IntEnum):
+    """What is known of a replica, from the best to the worst."""
+
+    WORKING = 0
+    DOUBTFUL = 1
+    """It has not been probed yet, has let a call time out, or has only just recovered."""
+    NOT_SERVING = 2
+    """It is starting or draining."""
+    TROUBLED = 3
+    """It says that it cannot use one of its dependencies."""
+    REFUSING = 4
+    """No connection can be made."""
+    SILENT = 5
+    """A probe has got neither an answer nor an error."""
 
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
 class Endpoint:
-    """One address; `down_until_s` is in the past while it is available."""
+    """One address of a service, and the calls in flight there. Times are by `time.monotonic`.
+
+    Attributes:
+        authority: The `host:port` from which the address was resolved, if it was.
+        cause: Why it was last marked down.
+        down_until_s: Until then, a successful probe makes it only `DOUBTFUL`.
+        hold_s: The length of that period, which doubles if it fails again soon afterwards.
+        heard_s: When it last responded to a call.
+        probed_s: When its last probe ended.
+        slow_s: When it last answered a probe late. It then has `slowness` times as long to answer, for a while.
+        examination: The task that is probing it. Its channel must stay open meanwhile.
+    """
 
     target: str
     channel: grpc.aio.Channel = field(repr=False)
-    down_until_s: float = 0.0
-    _calls: set[Any] = field(default_factory=set, repr=False)
+    authority: str | None = None
+    zone: str = ""
+    health: Health = Health.DOUBTFUL
+    cause: str = ""
+    down_until_s: float = -inf
+    hold_s: float = 0.0
+    heard_s: float = -inf
+    probed_s: float = -inf
+    slow_s: float = -inf
+    slowness: int = 1
+    examination: asyncio.Task[None] | None = None
+    _started_s: dict[Any, float] = field(default_factory=dict, repr=False)
 
     @property
     def in_flight(self) -> int:
         """Number of calls that have not ended."""
-        return len(self._calls)
+        return len(self._started_s)
+
+    @property
+    def is_avoided(self) -> bool:
+        """Whether it has failed, and is not yet known to work again."""
+        return self.health is not Health.WORKING and self.hold_s > 0
+
+    @property
+    def holds_calls(self) -> bool:
+        """Whether a call there would probably wait until its deadline."""
+        return self.health in (Health.TROUBLED, Health.SILENT)
+
+    @property
+    def awaited_since_s(self) -> float:
+        """When the oldest call in flight began; infinite without one."""
+        return next(iter(self._started_s.values()), inf)
 
     def track(self, call: Any) -> None:
-        """Count a call as in flight until it ends."""
-        self._calls.add(call)
-        call.add_done_callback(self._calls.discard)
+        """Counts a call as in flight until it ends."""
+        self._started_s[call] = time.monotonic()
+        call.add_done_callback(lambda ended: self._started_s.pop(ended, None))
+
+    def abandon_calls(self) -> None:
+        """Ends the calls in flight as if their connection were lost. The server may still carry them out."""
+        for call in list(self._started_s):
+            call.cancel()
 
 
 class Endpoints:
-    """Orders endpoints, available ones first.
+    """Orders endpoints by their health, and puts those of the caller's zone first among equals.
 
     Calls with an affinity key see the endpoints in the order of a rendezvous hash, so that one key goes to one endpoint, and only
-    the keys of an endpoint that is gone move. Calls without one go round robin.
+    the keys of an endpoint that is gone move. Calls without one go round robin. No endpoint is left out, so a wrong judgement
+    never fails a call that has nowhere better to go.
     """
 
-    def __init__(self, endpoints: Sequence[Endpoint], *, down_s: float) -> None:
+    def __init__(self, endpoints: Sequence[Endpoint], *, down_s: float, zone: str = "") -> None:
         self._endpoints = tuple(endpoints)
         self._down_s = down_s
-        self._next = 0
+        self._zone = zone
+        self._turn = 0
         self._awaited_until_s = time.monotonic() + START_S
 
     @property
     def may_be_starting(self) -> bool:
         """Whether the channel is new, and no call on it has succeeded."""
         return time.monotonic() < self._awaited_until_s
+
+    @property
+    def best_health(self) -> Health:
+        """The health of the endpoint that a call would try first."""
+        return min((endpoint.health for endpoint in self._endpoints), default=Health.REFUSING)
 
     def __len__(self) -> int:
         return len(self._endpoints)
@@ -62,24 +134,50 @@ class Endpoints:
 
     def order(self, affinity: bytes | None = None) -> list[Endpoint]:
         """Every endpoint once, in the order to try."""
-        if len(self._endpoints) == 1:
-            return [self._endpoints[0]]
-        if affinity is None:
-            self._next = (self._next + 1) % len(self._endpoints)
-            ordered = [*self._endpoints[self._next :], *self._endpoints[: self._next]]
-        else:
-            key = affinity
-            ordered = sorted(self._endpoints, key=lambda endpoint: _weight(endpoint.target, key))
-        now_s = time.monotonic()
-        return sorted(ordered, key=lambda endpoint: endpoint.down_until_s > now_s)
+        endpoints = self._endpoints
+        if len(endpoints) == 1:
+            return [endpoints[0]]
+        if affinity is not None:
+            return sorted(
+                endpoints,
+                key=lambda endpoint: (self._rank(endpoint), _weight(endpoint.target, affinity)),
+            )
+        ranked = sorted(endpoints, key=self._rank)
+        equals = sum(self._rank(endpoint) == self._rank(ranked[0]) for endpoint in ranked)
+        self._turn += 1
+        first = self._turn % equals
+        return [*ranked[first:equals], *ranked[:first], *ranked[equals:]]
 
-    def mark_down(self, endpoint: Endpoint) -> None:
-        """Marks an endpoint as unavailable, so that it is tried last for a while."""
-        endpoint.down_until_s = time.monotonic() + self._down_s
+    def heard(self, endpoint: Endpoint) -> None:
+        """Notes a response to a call. Only a probe changes the endpoint's health for the better."""
+        endpoint.heard_s, self._awaited_until_s = time.monotonic(), -inf
+
+    def mark_down(
+        self, endpoint: Endpoint, health: Health = Health.REFUSING, cause: str = ""
+    ) -> None:
+        """Avoids an endpoint until `mark_up`, and for `down_s` at least."""
+        now_s = time.monotonic()
+        if endpoint.health is Health.WORKING:
+            is_relapse = now_s - endpoint.down_until_s < _FORGIVEN_S
+            endpoint.hold_s = min(2 * endpoint.hold_s, _MAX_HOLD_S) if is_relapse else 0.0
+            if len(self) > 1:
+                logger.warning("replica_avoided", address=endpoint.target, cause=cause)
+        endpoint.hold_s = max(endpoint.hold_s, self._down_s)
+        endpoint.health, endpoint.cause = health, cause
+        endpoint.down_until_s = now_s + endpoint.hold_s
 
     def mark_up(self, endpoint: Endpoint) -> None:
-        """Marks an endpoint as available."""
-        endpoint.down_until_s = self._awaited_until_s = 0.0
+        """Records a successful probe."""
+        has_rivals = len(self) > 1
+        if has_rivals and time.monotonic() < endpoint.down_until_s:
+            endpoint.health = Health.DOUBTFUL
+            return
+        if has_rivals and endpoint.is_avoided:
+            logger.info("replica_used_again", address=endpoint.target)
+        endpoint.health = Health.WORKING
+
+    def _rank(self, endpoint: Endpoint) -> tuple[Health, bool]:
+        return endpoint.health, bool(self._zone) and endpoint.zone != self._zone
 
 
 def _weight(target: str, key: bytes) -> bytes:

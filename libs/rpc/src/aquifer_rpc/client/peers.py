@@ -31,6 +31,7 @@ class Peers:
     def __init__(self, zone: str = "") -> None:
         self.zone = zone
         self._unreachable: dict[object, UnreachablePeer] = {}
+        self._unusable: dict[object, str] = {}
 
     def unreachable(self, min_s: float = 0.0) -> list[UnreachablePeer]:
         """Returns each replica that has been unreachable for at least `min_s`, in the order of services and addresses."""
@@ -41,11 +42,22 @@ class Peers:
                 oldest.setdefault((peer.service, peer.address), peer)
         return sorted(oldest.values())
 
+    def outage(self, service: str) -> str | None:
+        """Says so if a channel finds every replica of the service unreachable or troubled; otherwise returns None."""
+        if service in self._unusable.values():
+            return f"no replica of the {service} service is usable"
+        return None
+
+    def lost_all(self, channel: object, service: str) -> None:
+        """Records that a channel has no usable replica."""
+        self._unusable[channel] = service
+
     def lost(self, endpoint: object, service: str, address: str, cause: str) -> None:
         """Records that a probe got no answer. An earlier entry of the endpoint stays as it is."""
         peer = UnreachablePeer(service, address, cause, time.monotonic())
         self._unreachable.setdefault(endpoint, peer)
 
-    def forget(self, endpoint: object) -> None:
-        """Removes the entry of an endpoint, if it has one."""
-        self._unreachable.pop(endpoint, None)
+    def forget(self, key: object) -> None:
+        """Removes the entry of an endpoint or a channel, if it has one."""
+        self._unreachable.pop(key, None)
+        self._unusable.pop(key, None)

@@ -7,6 +7,7 @@ import re
 import socket
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
@@ -37,8 +38,8 @@ class _Name:
 class Resolver:
     """Makes each address of a name an endpoint, so that calls are spread and affinity holds per replica.
 
-    A name with one address, or none yet, is left to gRPC. Calls trigger the lookups, so an idle channel makes none. A failed lookup
-    keeps the last addresses.
+    A name that has never had several addresses is left to gRPC, which may reach it through a proxy. Calls and the `Monitor` trigger
+    the lookups. A failed lookup keeps the last addresses.
     """
 
     def __init__(
@@ -46,33 +47,45 @@ class Resolver:
         targets: Sequence[str],
         settings: GrpcClientSettings,
         open_channel: Callable[[str, str | None], grpc.aio.Channel],
+        zone: str = "",
+        authority: str | None = None,
     ) -> None:
         """`open_channel` takes a target and, if that is a resolved address, the `host:port` it came from."""
         self._settings = settings
         self._open = open_channel
-        self._by_target = {target: [self._endpoint(target, None)] for target in targets}
+        self._by_target = {target: [self._endpoint(target, authority)] for target in targets}
         self._names = [name for name in map(_parse, targets) if name and settings.round_robin]
         self._retired: list[Endpoint] = []
         self._lookup: asyncio.Task[None] | None = None
         self._started_s = self._wait_until_s = float("-inf")
         self.is_closed = False
-        self.endpoints = Endpoints(self._current(), down_s=settings.down_s)
+        self.endpoints = Endpoints(self._current(), down_s=settings.down_s, zone=zone)
 
-    async def refresh(self, remaining_s: float | None = None) -> None:
-        """Start a lookup if one is due. Wait for it, briefly, only on first use and after an idle period."""
-        if not self._names or self.is_closed:
+    def in_use(self) -> list[Endpoint]:
+        """Returns the endpoints, and the former ones that still have calls in flight."""
+        return [*self.endpoints, *(endpoint for endpoint in self._retired if endpoint.in_flight)]
+
+    def look_up_if_due(self) -> None:
+        """Starts a lookup in the background, unless the last one is recent or still runs."""
+        if not self._names or self.is_closed or (self._lookup and not self._lookup.done()):
             return
         now_s, interval_s = time.monotonic(), self._settings.dns_refresh_s
+        age_s = now_s - self._started_s
+        has_failed = any(endpoint.is_avoided for endpoint in self.endpoints)
+        if age_s < (min(interval_s, _RETRY_S) if has_failed else interval_s):
+            return
+        # A name server that is silent must not hold up the calls to known addresses.
+        if age_s > 2 * interval_s and not any(name.is_failing for name in self._names):
+            self._wait_until_s = now_s + self._settings.connect_timeout_s
+        self._started_s = now_s
+        self._lookup = asyncio.create_task(self._update_all(), context=contextvars.Context())
+
+    async def refresh(self, remaining_s: float | None = None) -> None:
+        """Starts a lookup if one is due. Waits for it, briefly, only on first use and after an idle period."""
+        self.look_up_if_due()
         if self._lookup is None or self._lookup.done():
-            age_s = now_s - self._started_s
-            has_failed = any(endpoint.down_until_s > self._started_s for endpoint in self.endpoints)
-            if age_s < (min(interval_s, _RETRY_S) if has_failed else interval_s):
-                return
-            if age_s > 2 * interval_s:
-                self._wait_until_s = now_s + self._settings.connect_timeout_s
-            self._started_s = now_s
-            self._lookup = asyncio.create_task(self._update_all(), context=contextvars.Context())
-        wait_s = self._wait_until_s - now_s
+            return
+        wait_s = self._wait_until_s - time.monotonic()
         if remaining_s is not None:
             wait_s = min(wait_s, remaining_s / 2)
         if wait_s > 0:
@@ -89,9 +102,10 @@ class Resolver:
         )
 
     async def _update_all(self) -> None:
-        for endpoint in [endpoint for endpoint in self._retired if not endpoint.in_flight]:
-            await endpoint.channel.close()
-            self._retired.remove(endpoint)
+        for endpoint in list(self._retired):
+            if not endpoint.in_flight and endpoint.examination is None:
+                await endpoint.channel.close()
+                self._retired.remove(endpoint)
         await asyncio.gather(*map(self._update, self._names))
 
     async def _update(self, name: _Name) -> None:
@@ -103,14 +117,15 @@ class Resolver:
                 logger.warning("dns_lookup_failed", target=name.target, error=repr(error))
             name.is_failing = True
             return
+        is_first = not name.addresses and not name.is_failing
         previous, name.addresses, name.is_failing = name.addresses, addresses, False
-        if addresses == previous or (not previous and len(addresses) == 1):
+        if addresses == previous or (is_first and len(addresses) == 1):
             return
         old = {endpoint.target: endpoint for endpoint in self._by_target[name.target]}
-        if len(addresses) == 1:
+        if len(addresses) == 1 and name.target in old:
             new = [self._endpoint(name.target, None)]
         else:
-            authority = f"{name.host}:{name.port}"
+            authority = authority_of(name.target)
             new = [
                 old.pop(address) if address in old else self._endpoint(address, authority)
                 for address in addresses
@@ -122,10 +137,32 @@ class Resolver:
             logger.info("dns_addresses_changed", target=name.target, addresses=addresses)
 
     def _endpoint(self, target: str, authority: str | None) -> Endpoint:
-        return Endpoint(target=target, channel=self._open(target, authority))
+        return Endpoint(target=target, channel=self._open(target, authority), authority=authority)
 
     def _current(self) -> list[Endpoint]:
         return [endpoint for group in self._by_target.values() for endpoint in group]
+
+
+def is_name(target: str) -> bool:
+    """Whether a target's host is a DNS name."""
+    return _parse(target) is not None
+
+
+def authority_of(target: str) -> str | None:
+    """Returns the `host:port` of a target whose host is a DNS name."""
+    name = _parse(target)
+    return f"{name.host}:{name.port}" if name else None
+
+
+async def replicas_of(target: str, settings: GrpcClientSettings | None = None) -> list[str]:
+    """Returns the addresses of a name that has several. Any other target, also a name that does not resolve, stands for itself."""
+    settings = settings or GrpcClientSettings()
+    if settings.round_robin and (name := _parse(target)):
+        with suppress(OSError, ValueError):
+            async with asyncio.timeout(settings.connect_timeout_s):
+                if len(addresses := await _addresses(name)) > 1:
+                    return list(addresses)
+    return [target]
 
 
 def _parse(target: str) -> _Name | None:
