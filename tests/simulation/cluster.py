@@ -5,7 +5,7 @@ import contextvars
 import random
 import shutil
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from aquifer_broker.app import BrokerNode
 from aquifer_broker.cluster import id_claim
@@ -22,6 +22,7 @@ from aquifer_metadata.settings import MetadataSettings
 from aquifer_storage import app as storage
 from aquifer_storage.settings import StorageSettings
 
+from simulation.cuts.topology import role_of, zone_of
 from simulation.machine import disks
 from simulation.machine.bucket import Bucket, Store
 from simulation.machine.database import Server
@@ -47,14 +48,26 @@ _ACLS = {
 
 @dataclass(frozen=True)
 class Layout:
-    """The numbers of brokers and coordinators. Three coordinators make three shards, and none make a cluster without a bucket."""
+    """The numbers of brokers and coordinators. Three coordinators make three shards, and none make a cluster without a bucket.
+
+    Attributes:
+        has_zones: There are two of each service, and the nth process of each role is in the nth zone.
+        has_names: Callers know the replicas of a service by one DNS name.
+    """
 
     disks: int
     stateless: int
     coordinators: int
+    has_zones: bool = False
+    has_names: bool = False
 
 
 LAYOUTS = {"disks": Layout(3, 0, 1), "stateless": Layout(0, 2, 3), "mixed": Layout(3, 1, 2)}
+LAYOUTS |= {
+    f"{name}+{kind}": replace(layout, coordinators=2, has_zones=True, has_names=kind == "dns")
+    for name, layout in LAYOUTS.items()
+    for kind in ("zones", "dns")
+}
 SOURCE = Layout(1, 0, 0)
 
 _boots = Counter()
@@ -66,18 +79,27 @@ class Cluster:
     """A cluster that starts a process again when it ends by itself, as a supervisor would."""
 
     def __init__(self, layout, store_faults=0.0):
-        self.is_source = layout is SOURCE
+        self.layout, self.is_source = layout, layout is SOURCE
         self.disks = [f"broker-{n}" for n in range(1, layout.disks + 1)]
         self.brokers = self.disks + [f"stateless-{n}" for n in range(1, layout.stateless + 1)]
         self.coordinators = [f"coordinator-{n}" for n in range(1, layout.coordinators + 1)]
         tiering = [] if self.is_source else ["storage", "manager"]
-        self.services = ["metadata", *tiering, *self.coordinators]
+        roles, suffixes = ["metadata", *tiering], ("-1", "-2") if layout.has_zones else ("",)
+        self.services = [role + each for role in roles for each in suffixes] + self.coordinators
         self.names = self.services + self.brokers
         self.hosts = {name: f"10.{self.is_source:d}.0.{n}" for n, name in enumerate(self.names, 1)}
         self.bucket = Bucket(random.Random(world.chance.random()))
         self.database = Server(world.root / f"postgres-{self.is_source:d}")
         self.processes, self.ready, self.stalled, self.failures = {}, set(), [], []
         self.down, self._store_faults = [], store_faults
+        for role in roles if layout.has_names else ():
+            world.names[f"{role}.test"] = [self.hosts[role + each] for each in suffixes]
+
+    def endpoints(self, role):
+        """Returns what the callers of a service are given."""
+        if self.layout.has_names:
+            return f"{role}.test:7000"
+        return ",".join(self.address(each) for each in self.services if role_of(each) == role)
 
     def address(self, name):
         return f"{self.hosts[name]}:{9092 if name in self.brokers else 7000}"
@@ -138,9 +160,8 @@ class Cluster:
     def stall(self, name, peers):
         """Cuts a process off from some peers. Without any, it is frozen."""
         self.stalled.append(name)
-        world.cuts.update(
-            frozenset((self.hosts[name], self.hosts[each])) for each in peers if each != name
-        )
+        pairs = [(self.hosts[name], self.hosts[each]) for each in peers if each != name]
+        world.cut([*pairs, *(each[::-1] for each in pairs)])
         if not peers and name in self.processes:
             self.processes[name].pause()
 
@@ -190,24 +211,28 @@ class Cluster:
     def _program(self, name):
         if name in self.brokers:
             return BrokerNode(BrokerConfig.parse(self._properties(name)))
-        grpc = {"listen": self.address(name), "probe_interval_s": 3.0}
-        to_metadata = {"endpoints": self.address("metadata")}
-        if name == "metadata":
+        common, timers = {"grpc": {"listen": self.address(name)}}, _METADATA_TIMERS
+        if self.layout.has_zones:  # Pauses are measured there, and depend on these timers.
+            common["zone"], timers = zone_of(name), {}
+        else:
+            common["grpc"]["probe_interval_s"] = 3.0
+        to_metadata = {"endpoints": self.endpoints("metadata")}
+        if role_of(name) == "metadata":
             database = {"dsn": self.database.dsn, "auto_migrate": False}
-            settings = MetadataSettings(grpc=grpc, database=database, cluster=_METADATA_TIMERS)
+            settings = MetadataSettings(**common, database=database, cluster=timers)
             return metadata.running_server(settings)
-        if name == "storage":
+        if role_of(name) == "storage":
             return storage.running_server(
-                StorageSettings(grpc=grpc, metadata=to_metadata),
+                StorageSettings(**common, metadata=to_metadata),
                 open_store=lambda: Store(self.bucket, self._store_faults),
             )
-        to_storage, defaults = {"endpoints": self.address("storage")}, ManagerSettings()
+        to_storage, defaults = {"endpoints": self.endpoints("storage")}, ManagerSettings()
         if name in self.coordinators:
-            settings = CoordinatorSettings(grpc=grpc, metadata=to_metadata, storage=to_storage)
+            settings = CoordinatorSettings(**common, metadata=to_metadata, storage=to_storage)
             return coordinator.running_server(settings, has_lease_keeper=False)
         return Manager(
             ManagerSettings(
-                grpc=grpc,
+                **common,
                 data_dir=self.folder(name),
                 metadata=defaults.metadata.model_copy(update=to_metadata),
                 storage=defaults.storage.model_copy(update=to_storage),
@@ -218,19 +243,20 @@ class Cluster:
     def _properties(self, name):
         properties = _BROKER_TIMERS | {
             **({"node.id": name[-1]} if name in self.disks else _STATELESS),
+            **({"broker.rack": zone_of(name)} if self.layout.has_zones else {}),
             "listeners": f"PLAINTEXT://{self.address(name)}",
             "log.dirs": str(self.folder(name)),
             "auto.create.topics.enable": "false",
-            "aquifer.metadata.endpoints": self.address("metadata"),
+            "aquifer.metadata.endpoints": self.endpoints("metadata"),
         }
         if self.is_source:
             return properties | _ACLS
         return properties | {
             "remote.log.storage.enable": "true",
             "remote.log.storage.manager.class.name": "aquifer_client.GrpcRemoteStorageManager",
-            "remote.log.storage.endpoints": self.address("storage"),
+            "remote.log.storage.endpoints": self.endpoints("storage"),
             "remote.log.metadata.manager.class.name": "aquifer_client.GrpcRemoteLogMetadataManager",
-            "remote.log.metadata.endpoints": self.address("metadata"),
-            "aquifer.manager.endpoints": self.address("manager"),
+            "remote.log.metadata.endpoints": self.endpoints("metadata"),
+            "aquifer.manager.endpoints": self.endpoints("manager"),
             "aquifer.broker.log.service.listener": f"{self.hosts[name]}:7400",
         }

@@ -5,6 +5,8 @@ import itertools
 import random
 from dataclasses import dataclass
 
+from simulation.cluster import LAYOUTS
+from simulation.cuts import topology
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, settings, trash  # noqa: F401
 from simulation.operations.registry import EVENTS, OPERATIONS
@@ -17,6 +19,7 @@ _ROUNDS_PER_RUN = 8
 _DRASTIC = ("delete_topic", "delete_link", "shorten_retention")
 """After these, a life has little left to lose, so it takes only one more step."""
 _UNLINKED = [name for name, each in STATES.items() if not each.has("link")]
+_IN_ZONES = [name for name, each in LAYOUTS.items() if each.has_zones]
 _WITH_COMMANDS = ("replace_broker", "rebalance", "lose_database")
 
 
@@ -30,6 +33,7 @@ class Plan:
         features: The operations from which `ANY` chooses; by default all.
         interrupted: States and operations whose command is interrupted at each call, up to `max_interruptions` in all.
         interruption: How the commands of events are interrupted.
+        cuts: The cuts of the network that follow the rounds, one at a time.
     """
 
     layout: str
@@ -41,6 +45,7 @@ class Plan:
     interrupted: tuple = ()
     max_interruptions: int = 1000
     interruption: str | None = None
+    cuts: tuple = ()
 
 
 def can_try(name, state):
@@ -141,6 +146,33 @@ def _interruptions(chance):
         yield Plan(layout="disks", scripts=scripts, events=rounds, interruption=kind)
 
 
+def _with_cuts(layout, cuts):
+    on_disks = () if layout.startswith("stateless") else ("classic", "tiered", "leader_based")
+    return Plan(layout=layout, scripts=[(each,) for each in ("rolled", *on_disks)], cuts=cuts)
+
+
+def _cuts(chance):
+    """Yields runs that have each kind of cut once. Its directions get different numbers of replicas, and different layouts."""
+    cuts = []
+    for kinds in map(topology.cuts_between, topology.CALLS):
+        first = chance.randrange(6)
+        cuts += (each[number % len(each)] for number, each in enumerate(kinds.values(), first))
+    cuts += topology.OTHER_CUTS
+    for number, layout in enumerate(chance.sample(_IN_ZONES, len(_IN_ZONES))):
+        some = cuts[number :: len(_IN_ZONES)]
+        yield _with_cuts(layout, chance.sample(some, len(some)))
+
+
+def _all_cuts(chance):
+    """Yields runs that have every cut in every layout."""
+    kinds = (kind for pair in topology.CALLS for kind in topology.cuts_between(pair).values())
+    cuts = [*itertools.chain(*kinds), *topology.OTHER_CUTS]
+    for layouts in zip(_IN_ZONES[::2], _IN_ZONES[1::2], strict=True):
+        chance.shuffle(cuts)
+        for at in range(0, len(cuts), _ROUNDS_PER_RUN):
+            yield _with_cuts(chance.choice(layouts), cuts[at : at + _ROUNDS_PER_RUN])
+
+
 def _history(chance, states, rounds=10):
     """Returns a random history. It has only a few operations and events, so that those meet often."""
     layout = chance.choice(["disks", "stateless", "mixed"])
@@ -159,8 +191,14 @@ def _history(chance, states, rounds=10):
 
 
 def scenario(text):
-    """Reads `LAYOUT/STATE+STATE/STEP,STEP`. Every life takes each operation, and events precede the next one or a `-`."""
+    """Reads `LAYOUT/STATE+STATE/STEP,STEP`. Every life takes each operation, and events precede the next one or a `-`.
+
+    A layout in zones takes `LAYOUT/cuts/CUT,CUT` instead.
+    """
     layout, states, steps = text.split("/")
+    assert (states == "cuts") == (layout in _IN_ZONES), f"cuts go with the layouts {_IN_ZONES}"
+    if states == "cuts":
+        return _with_cuts(layout, steps.split(","))
     rounds, operations = [[]], []
     for name in filter(None, steps.split(",")):
         if name in EVENTS:
@@ -213,9 +251,11 @@ _ENUMERATION = {
     "operations": _operations,
     "events": _events,
     "event-pairs": _event_pairs,
+    "cuts": _cuts,
 }
 _KINDS = _ENUMERATION | {
     "random": lambda chance: (_history(chance, STATES) for _ in range(6)),
+    "all-cuts": _all_cuts,
     "sample": _sample,
 }
 
@@ -245,4 +285,6 @@ def combinations():
         *(f"{name} after {state}" for state in STATES for name in steps if can_try(name, state)),
         *(f"{second} after {first}" for first in steps for second in steps),
         *(f"interrupted {name} by {kind}" for name in interrupted for kind in INTERRUPTIONS),
+        *(f"cut {kind}" for pair in topology.CALLS for kind in topology.cuts_between(pair)),
+        *(f"cut {name}" for name in topology.OTHER_CUTS),
     ]

@@ -5,6 +5,7 @@ import itertools
 
 from simulation import checks
 from simulation.checks import check_results
+from simulation.cuts.trial import try_cuts
 from simulation.ending import finish
 from simulation.life import for_each
 from simulation.machine.terminal import INTERRUPTIONS
@@ -22,6 +23,8 @@ async def play(site, plan):
         await _round(site, plan, events, dict(zip(lives, names, strict=True)))
     if plan.interrupted:
         await _interrupt(site, plan)
+    if plan.cuts:
+        await try_cuts(site, plan.cuts)
     await finish(site)
 
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from simulation.ledger import HOUR_S, Fate, token_of
 
-RECORDS, GROUPS, TRUTH, ERASURE, STATUS = range(1, 6)
+RECORDS, GROUPS, TRUTH, ERASURE, STATUS, PATHS = range(1, 7)
 NOT_RESTORED = "a deleted record cannot be restored"
 _PROMISE = re.compile(r"can bring (?:them|[\d,]+ of them) back for (?:(\d+)d)?(?:(\d+)h)?")
 _FINAL = re.compile(r"records? of \S+ now\. That cannot be undone")

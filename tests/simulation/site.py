@@ -72,7 +72,8 @@ class Site:
         """Runs a command. An `interruption` is a kind, and the number of a call unless `is_chosen` chooses that."""
         kind, number = interruption or (None, 0)
         options = [
-            f"--{each}={self.cluster.address(each)}" for each in ("metadata", "storage", "manager")
+            f"--{each}={self.cluster.endpoints(each)}"
+            for each in ("metadata", "storage", "manager")
         ]
         library = library_of(self.source if life and life.is_linked else self.cluster)
         is_chosen = is_chosen or (lambda calls: len(calls) == number)

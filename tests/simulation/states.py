@@ -58,6 +58,11 @@ async def prepare(life):
         factor = world.chance.randint(state.replicas, state.replicas * len(brokers) // 2)
         order = world.chance.sample(brokers, len(brokers)) * 2
         replicas = [order[number : number + factor] for number in range(count)]
+    if (
+        life.site.cluster.layout.has_zones
+    ):  # Every broker leads a partition, so every cut meets one.
+        rotations = [[1, 2, 3], [2, 3, 1], [3, 1, 2]]
+        replicas = rotations if state.has("disks") else [None] * len(life.site.cluster.brokers)
     life.is_linked = state.has("link")
     await create(life.home, life.name, configs, replicas)
     if life.is_linked:

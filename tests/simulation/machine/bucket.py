@@ -1,9 +1,15 @@
 """The tests' bucket on the world's clock, with what the storage service asks of a back end."""
 
+import asyncio
+
+from aquifer_core.errors import AquiferError, RemoteStorageUnavailableError
 from aquifer_storage.adapters.request_record import RequestTotals
 from fixtures.storage.simulated_bucket import BucketAccess, SimulatedBucket
 
-from simulation.machine.world import world
+from simulation.machine.world import Pipe, Process, world
+
+STORE_HOST = "10.8.0.2"
+_READ_TIMEOUT_S = 30
 
 
 class Bucket(SimulatedBucket):
@@ -18,6 +24,37 @@ class Store(BucketAccess):
     def __init__(self, bucket, fault_rate):
         super().__init__(bucket, fault_rate)
         self.totals = RequestTotals(self.backend)
+        self._remote = Process("store", STORE_HOST)
+
+    async def step(self, action):
+        if world.is_cut(world.running.host, STORE_HOST):
+            return await self._step_across_cut(action)
+        return await super().step(action)
+
+    async def check(self):
+        if world.is_cut(world.running.host, STORE_HOST):
+            await self._step_across_cut(lambda: None)
+
+    async def _step_across_cut(self, action):
+        """Makes a request that takes effect when it arrives, even if its sender has given up by then."""
+        process, answers = world.running, asyncio.Queue()
+
+        def serve():
+            try:
+                answer = action()
+            except AquiferError as error:
+                answer = error
+            Pipe(self._remote, process).send(answers.put_nowait, answer)
+
+        Pipe(process, self._remote).send(serve)
+        try:
+            async with asyncio.timeout(_READ_TIMEOUT_S):
+                answer = await answers.get()
+        except TimeoutError:
+            raise RemoteStorageUnavailableError("no answer came") from None
+        if isinstance(answer, AquiferError):
+            raise answer
+        return answer
 
     async def store_time_ms(self):
         return self.bucket.now_ms

@@ -11,19 +11,26 @@ import os
 import select
 import shutil
 import signal
+import socket
 import subprocess
 from contextlib import suppress
+from types import SimpleNamespace
 
 import psycopg
-from aquifer_metadata.adapters.postgres.engine.database import DatabaseOptions
+from aquifer_metadata.adapters.postgres.engine import session
+from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.schema import migrate
 from aquifer_standalone.life import launcher_argv
 from aquifer_standalone.servers.postgres_programs import wheel_programs
 from aquifer_standalone.unprivileged import unprivileged_user
 from psycopg import pq, waiting
 
-from simulation.machine.world import real_sleep, world
+from simulation.machine.world import Pipe, real_sleep, world
 
+DATABASE_HOST = "10.8.0.1"
+_HOST = SimpleNamespace(host=DATABASE_HOST)
+_CANCEL_S = 10.0
+"""How long psycopg tries to cancel a statement at a silent server."""
 _PROGRAMS = wheel_programs()
 _LOCK_TIMEOUT_S = 5.0
 # Nothing writes in the background, so a copy of the files between two statements is a backup.
@@ -52,6 +59,7 @@ _CLOCKS = (
 )
 _NO_TIMEOUTS = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
 _EXISTS = "EXISTS (SELECT FROM pg_stat_get_activity(%s))"
+_IS_IDLE_IN_TRANSACTION = "(SELECT state LIKE 'idle in%%' FROM pg_stat_get_activity(%s))"
 
 servers = {}
 """By folder."""
@@ -200,7 +208,80 @@ def _look_at_parked():
             free.waiter.set_result(None)
 
 
+class _Path:
+    """The network between a process and its session. In a cut, each end keeps to the time-outs that the product has asked for."""
+
+    def __init__(self, connection):
+        self.process, self._connection = world.running, connection
+        self.outward = world.connections[self] = self.process.host, DATABASE_HOST
+        self.settings, self._kept_socket = {}, None
+
+    def fall_silent(self):
+        if timeout_ms := self.settings.get("idle_in_transaction_session_timeout"):
+            world.unless_healed(timeout_ms / 1000, self._end_idle_transaction, world.main)
+
+    def _end_idle_transaction(self):
+        if _ask(_IS_IDLE_IN_TRANSACTION, self._connection):
+            _end_session(self._connection)
+
+    async def cross(self, hosts):
+        """Waits until a packet passes, or raises the error of a broken connection."""
+        parameters = self._connection.info.get_parameters()
+        try:
+            is_open = await self._opens(hosts, int(parameters["tcp_user_timeout"]) / 1000)
+        except asyncio.CancelledError:
+            try:
+                await self._opens(hosts, _CANCEL_S)
+            finally:
+                self.close()
+            raise
+        if not is_open:
+            self.close()
+            raise psycopg.OperationalError("could not receive data from server: timed out")
+
+    async def _opens(self, hosts, patience_s):
+        deadline_s = world.now_s + patience_s
+        while hosts in world.cuts:
+            await asyncio.sleep(0.1)
+            if world.now_s > deadline_s or self._is_shut_down():
+                return False
+        return True
+
+    def _is_shut_down(self):
+        return self._connection.closed
+
+    def close(self):
+        """Closes the client's end. The session keeps its locks until the server learns of that."""
+        connection = self._connection
+        world.connections.pop(self, None)
+        if connection.closed:
+            return
+        if self.outward in world.cuts:
+            self._kept_socket = socket.socket(fileno=os.dup(connection.pgconn.socket))
+            with socket.socket(socket.AF_UNIX) as nowhere:
+                os.dup2(nowhere.fileno(), connection.pgconn.socket)
+            connection.pgconn.finish()
+            world.held.append(self)
+        else:
+            _end_session(connection, connection.pgconn.finish)
+
+    def resume(self, _delay_s):
+        _end_session(self._connection, self._kept_socket.close)
+
+
+def _needs_server(connection, steps):
+    """Whether a generator sends something. Those of a pipeline count as one, because it cannot be interrupted."""
+    if connection.closed or connection.pgconn.pipeline_status:
+        return False
+    name = getattr(steps, "__name__", "")
+    is_idle = connection.pgconn.transaction_status == pq.TransactionStatus.IDLE
+    return not (name.startswith("_set_") or (is_idle and name in ("_commit_gen", "_rollback_gen")))
+
+
 async def _wait(connection, steps, **_):
+    path = connection.path
+    if path.outward in world.cuts and _needs_server(connection, steps):
+        await path.cross(path.outward)
     now_us = int(world.wall_s() * 1e6)
     if connection.pgconn.transaction_status == pq.TransactionStatus.IDLE:
         connection.began_us = now_us
@@ -213,45 +294,67 @@ async def _wait(connection, steps, **_):
     # In a pipeline, statements that were sent may still be running, so nobody else may start one.
     if statement.was_sent and (connection.closed or not connection.pgconn.pipeline_status):
         await asyncio.sleep(world.latency_s())
+        if path.outward[::-1] in world.cuts and not connection.closed:
+            path.fall_silent()
+            await path.cross(path.outward[::-1])
     if statement.error:
         raise statement.error
     return statement.result
 
 
 async def _connect(steps, interval=0.0, timeout=None):
+    began_s = world.now_s
+    while world.is_cut(world.running.host, DATABASE_HOST):
+        await asyncio.sleep(0.5)
+        if world.now_s - began_s >= timeout:
+            raise psycopg.errors.ConnectionTimeout("connection timeout expired")
     connection = waiting.wait_conn(steps, interval=1.0)
     server = servers[connection.info.host]
     connection.observer, connection.clock = server.observer, server.clock
     connection.pid, connection.began_us = connection.pgconn.backend_pid, 0
-    world.running.resources[connection] = lambda: _disconnect(connection)
+    connection.path = _Path(connection)
+    world.running.resources[connection] = connection.path.close
     return connection
 
 
-def _disconnect(connection):
+def _end_session(connection, close_socket=lambda: None):
     """Returns when the server has ended the session, and so has released its locks."""
-    if not connection.closed:
-        _signal(connection, signal.SIGTERM, signal.SIGCONT)
-        connection.pgconn.finish()
-        while _ask(_EXISTS, connection):
-            pass
-        _look_at_parked()
+    _signal(connection, signal.SIGTERM, signal.SIGCONT)
+    close_socket()
+    while _ask(_EXISTS, connection):
+        pass
+    _look_at_parked()
 
 
-async def _no_notifications(connection):
-    """PostgreSQL delivers them at a moment of its own choice. They only tell other replicas to poll sooner."""
+async def _notifications(connection):
+    """Yields what other replicas send. PostgreSQL would deliver that at a moment of its own choice."""
+    connection.inbox = asyncio.Queue()
     servers[connection.info.host].listeners.append(connection)
-    yield await asyncio.Event().wait()
+    while True:
+        yield await connection.inbox.get()
 
 
 def install():
-    real_close = psycopg.AsyncConnection.close
+    real_close, real_notify = psycopg.AsyncConnection.close, Database.notify
+    real_settings = session._settings
 
     async def close(connection):
         world.running.resources.pop(connection, None)
-        _disconnect(connection)
+        connection.path.close()
         await real_close(connection)
 
-    waiting.wait_conn_async = _connect
+    async def notify(database, channel, payload):
+        await real_notify(database, channel, payload)
+        for each in servers[database.parameters["host"]].listeners:
+            if not each.closed and each.path.process is not world.running:
+                pipe = Pipe(_HOST, each.path.process)
+                pipe.send(each.inbox.put_nowait, psycopg.Notify(channel, payload, 0))
+
+    async def settings(connection, parameters, defaults):
+        connection.path.settings = defaults
+        return await real_settings(connection, parameters, defaults)
+
+    waiting.wait_conn_async, Database.notify, session._settings = _connect, notify, settings
     psycopg.AsyncConnection.close = close
     psycopg.AsyncConnection.wait = _wait
-    psycopg.AsyncConnection.notifies = _no_notifications
+    psycopg.AsyncConnection.notifies = _notifications

@@ -157,7 +157,7 @@ class _End(asyncio.Transport):
 async def _create_connection(self, protocol_factory, host, port, *, ssl=None, **_options):
     assert not ssl, "TLS is not simulated"
     await asyncio.sleep(world.latency_s())
-    while frozenset((self.host, host)) in world.cuts:
+    while world.is_cut(self.host, host):
         await asyncio.sleep(1)
     listener = world.listeners.get((host, port))
     if listener is None or self.is_isolated:
@@ -176,7 +176,8 @@ async def _connect_accepted_socket(self, protocol_factory, end, **_options):
 
 
 async def _getaddrinfo(self, host, port, **_options):
-    return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host or self.host, port))]
+    hosts = world.names.get(host, [host or self.host])
+    return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (each, port)) for each in hosts]
 
 
 def _add_reader(self, listener, callback, *args):

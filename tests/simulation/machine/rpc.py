@@ -14,11 +14,15 @@ from simulation.machine import network
 from simulation.machine.world import Pipe, world
 
 _GONE = "Socket closed"
+_NO_PING = "ping timeout"
+_REFUSED = "failed to connect to all addresses; last error: Connection refused"
+_NO_ANSWER = "failed to connect to all addresses; last error: connection attempt timed out"
+_REDIAL_S = 0.5
 
 
 class _Server:
-    def __init__(self, handlers, **_options):
-        self.process = world.running
+    def __init__(self, handlers, options=(), **_limits):
+        self.process, self.options = world.running, dict(options)
         self.handlers = handlers
         self.is_serving = False
         self.calls = {}
@@ -48,6 +52,8 @@ class _Context:
         self._requests = asyncio.Queue()
         self._trailers, self._code, self._task = (), None, None
         server.process.resources[self] = partial(self.finish, StatusCode.UNAVAILABLE, _GONE)
+        if server.process.is_dead:  # A cut has hidden that from the caller.
+            self.finish(StatusCode.UNAVAILABLE, _GONE)
 
     def begin(self):
         if not self._server.is_serving:
@@ -83,6 +89,12 @@ class _Context:
     def cancel(self):
         if self._task:
             self._task.cancel()
+
+    def drop(self, connection):
+        """Ends the call if it is on a connection that the server has given up."""
+        if self._call.connection is connection:
+            self.finish(StatusCode.UNAVAILABLE, _GONE)
+            self.cancel()
 
     def finish(self, code, details):
         if self._code is None:
@@ -136,25 +148,38 @@ class _Call:
         self.ends_s = None if timeout is None else world.now_s + timeout
         self.responses = asyncio.Queue()
         self._channel, self._encode, self._decode = channel, encode, decode
-        self._status = self._timer = self._context = None
-        self._callbacks = []
+        self._status = self._timer = self._context = self.connection = None
+        self._callbacks, self._request, self._has_dialed = [], request, asyncio.Event()
         channel.calls[self] = self.process.resources[self] = self.cancel
         world.record(f"call {self.process.name} {method}")
         if timeout is not None:
             self._timer = self.process.call_at(self.ends_s, self._expire)
-        if (server := channel.server()) is None:
-            refusal = "failed to connect to all addresses; last error: Connection refused"
-            self.process.call_later(world.latency_s(), self.end, StatusCode.UNAVAILABLE, refusal)
+        self.dial()
+
+    def dial(self):
+        """Begins the call on the channel's connection, or fails it, unless the channel is still connecting."""
+        if self._status is not None:
             return
+        self.connection = self._channel.connect()
+        if self.connection:
+            self._begin(self.connection.server)
+        elif failure := self._channel.failure():
+            self.process.call_later(world.latency_s(), self.end, StatusCode.UNAVAILABLE, failure)
+        else:
+            self.process.call_later(_REDIAL_S, self.dial)
+
+    def _begin(self, server):
+        self._has_dialed.set()
         self._context, self._pipe = _Context(server, self), Pipe(self.process, server.process)
-        self._instead_of_answer = self.process.calling(method)
+        self._instead_of_answer = self.process.calling(self.method)
         self._pipe.send(self._context.begin)
-        for message in request:
+        for message in self._request:
             self._send(message)
 
     def _send(self, message):
         wire = self._encode(message) if self._encode else message
         world.record("request", wire)
+        world.calls[self.connection.hosts] += not self.method.startswith("/grpc.health")
         self._pipe.send(self._context.receive, wire)
 
     def answer(self, take, *parts):
@@ -185,6 +210,7 @@ class _Call:
             return
         if self._timer:
             self._timer.cancel()
+        self._has_dialed.set()
         self.responses.put_nowait(EOF)
         for callback in self._callbacks:
             callback(self)
@@ -214,16 +240,19 @@ class _Call:
         return self._only_response().__await__()
 
     async def wait_for_connection(self):
+        await self._has_dialed.wait()
         if self._context is None:
             await self.read()
 
     async def write(self, message):
+        await self._has_dialed.wait()
         if self._status is not None or self._context is None:
             raise asyncio.InvalidStateError("RPC already finished.")
         self._send(message)
         await asyncio.sleep(0)
 
     async def done_writing(self):
+        await self._has_dialed.wait()
         if self._status is None and self._context is not None:
             self._pipe.send(self._context.receive, EOF)
 
@@ -249,16 +278,68 @@ class _Call:
         return ""
 
 
-class _Channel:
-    def __init__(self, target, options=None):
-        host, _, port = target.rpartition(":")
-        self.process = world.running
-        self.calls = {}
-        self._address = host, int(port)
+class _Connection:
+    """A channel's connection. Each end gives it up when a cut outlasts its own keepalive."""
 
-    def server(self):
-        server = world.listeners.get(self._address)
-        return server if server and server.is_serving and not self.process.is_isolated else None
+    def __init__(self, channel, server):
+        self._channel, self.server = channel, server
+        self.hosts = world.connections[self] = channel.process.host, server.process.host
+
+    def fall_silent(self):
+        for end, give_up in ((self._channel, self._fail_calls), (self.server, self._end_handlers)):
+            wait_ms = sum(end.options[f"grpc.keepalive_{each}_ms"] for each in ("time", "timeout"))
+            world.unless_healed(wait_ms / 1000, give_up, end.process)
+
+    def _fail_calls(self):
+        self.close()
+        for call in [each for each in self._channel.calls if each.connection is self]:
+            call._give_up(StatusCode.UNAVAILABLE, _NO_PING)
+
+    def _end_handlers(self):
+        for context in list(self.server.calls):
+            context.drop(self)
+
+    def close(self):
+        world.connections.pop(self, None)
+
+    @property
+    def seems_open(self):
+        server = self.server
+        is_there = server.is_serving and not server.process.is_dead
+        return self in world.connections and (is_there or self.hosts[::-1] in world.cuts)
+
+
+class _Channel:
+    """A channel with one connection, to the first address of its target that accepts it."""
+
+    def __init__(self, target, options=()):
+        host, _, port = target.rpartition(":")
+        self.process, self.options = world.running, dict(options)
+        self.calls = {}
+        self._hosts, self._port = world.names.get(host, [host]), int(port)
+        self._connection = self._dialing_s = None
+
+    def connect(self):
+        """Returns the connection, or None if none can be made now."""
+        if self.process.is_isolated:
+            return None
+        if self._connection and not self._connection.seems_open:
+            self._connection.close()
+            self._connection = None
+        for host in () if self._connection else self._hosts:
+            server = world.listeners.get((host, self._port))
+            if server and server.is_serving and not world.is_cut(self.process.host, host):
+                self._connection, self._dialing_s = _Connection(self, server), None
+                break
+        return self._connection
+
+    def failure(self):
+        """Says why there is no connection, or returns None while the first attempt has time left. Later calls fail at once."""
+        if not any(world.is_cut(self.process.host, each) for each in self._hosts):
+            return _REFUSED
+        self._dialing_s = self._dialing_s or world.now_s
+        timeout_s = self.options["grpc.min_reconnect_backoff_ms"] / 1000
+        return _NO_ANSWER if world.now_s - self._dialing_s >= timeout_s else None
 
     def _method(self, method, request_serializer=None, response_deserializer=None, **_options):
         return partial(_Call, self, method, request_serializer, response_deserializer)
@@ -266,10 +347,12 @@ class _Channel:
     unary_unary = unary_stream = stream_unary = stream_stream = _method
 
     async def channel_ready(self):
-        while self.server() is None:
+        while self.connect() is None:
             await asyncio.sleep(0.1)
 
     async def close(self, grace=None):
+        if self._connection:
+            self._connection.close()
         for call in list(self.calls):
             call.cancel()
 

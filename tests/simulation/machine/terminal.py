@@ -19,7 +19,7 @@ import typer.main
 from aquifer_admin import cli
 from aquifer_admin.kafka.library import LIBRARY
 
-from simulation.machine.world import Process, world
+from simulation.machine.world import OPERATOR_HOST, Process, world
 
 KILL, OUTAGE, LOST_ANSWER = INTERRUPTIONS = ("kill", "outage", "lost answer")
 """After an outage has begun, the command reaches nothing. After a lost answer it can try again."""
@@ -58,7 +58,7 @@ class _Keyboard(io.TextIOBase):
 
 class _Command(Process):
     def __init__(self, kind, is_chosen):
-        super().__init__("aquifer", "10.9.0.2")
+        super().__init__("aquifer", OPERATOR_HOST)
         self.stdout, self.stderr = tempfile.TemporaryFile("w+"), io.StringIO()  # noqa: SIM115
         self.calls, self.interrupted = [], None
         self.ended = asyncio.get_running_loop().create_future()

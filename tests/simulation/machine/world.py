@@ -13,10 +13,11 @@ import random
 import struct
 import sys
 import time
-from collections import deque
+from collections import Counter, deque
 
 EPOCH_S = 1_600_000_000
 """When a run begins. It is long past, which tells simulated times of files from real ones."""
+CLIENT_HOST, OPERATOR_HOST = "10.9.0.1", "10.9.0.2"
 _TICK_S = 1e-6
 _SECONDS = struct.Struct("d")
 _NUMBERED = ("aquifer", "asyncio", "simulation")
@@ -31,10 +32,17 @@ class World:
         self.chance = random.Random(0)
         self.now_s = 1_000.0
         self.skipped_s = 0.0
-        self.running = None
+        self.running = self.main = None
         self.root = self.trace_file = self.log_file = None
         self.cuts = set()
-        """Pairs of hosts between which nothing passes."""
+        """Pairs of hosts. No packet passes from the first to the second."""
+        self.connections = {}
+        """The two hosts of each connection that has a keepalive. A cut between them calls its `fall_silent`."""
+        self.calls = Counter()
+        """The gRPC requests from one host to another, without health checks."""
+        self.names = {}
+        """The hosts behind each DNS name."""
+        self._silence_timers = []
         self.listeners = {}
         self.held = []
         self.timers = []
@@ -75,12 +83,29 @@ class World:
             process.is_queued = True
             self._runnable.append(process)
 
-    def heal(self):
-        """Ends all cuts, and delivers what they have held back, as TCP would."""
+    def is_cut(self, one, other):
+        """Whether two hosts cannot connect, which takes packets in both directions."""
+        return (one, other) in self.cuts or (other, one) in self.cuts
+
+    def cut(self, pairs):
+        """Drops the packets from the first host of each pair to the second, without telling either."""
+        self.cuts.update(pairs)
+        for connection, hosts in list(self.connections.items()):
+            if self.is_cut(*hosts):
+                connection.fall_silent()
+
+    def unless_healed(self, delay_s, callback, process):
+        """Calls a function if the cuts last that much longer. Unlike real keepalives, this costs a whole network nothing."""
+        self._silence_timers.append(process.call_later(delay_s, callback))
+
+    def heal(self, max_delay_s=0):
+        """Ends all cuts. What they have held back arrives within `max_delay_s`, as TCP's next retransmission would."""
         self.cuts.clear()
+        while self._silence_timers:
+            self._silence_timers.pop().cancel()
         held, self.held = self.held, []
         for pipe in held:
-            pipe.resume()
+            pipe.resume(max_delay_s and self.chance.uniform(0, max_delay_s))
 
     def _finalize(self, generator):
         self.running._asyncgen_finalizer_hook(generator)
@@ -92,7 +117,8 @@ class World:
         self.chance.seed(f"world {seed}")
         random.seed(seed)
         os.urandom = random._urandom = random.Random(f"entropy {seed}").randbytes
-        task = Process("client", "10.9.0.1").create_task(main)
+        self.main = Process("client", CLIENT_HOST)
+        task = self.main.create_task(main)
         timers, runnable = self.timers, self._runnable
         sys.set_asyncgen_hooks(finalizer=self._finalize)
         gc.disable()  # Finalizers would run at other points each time.
@@ -120,7 +146,7 @@ class Pipe:
     """Carries calls from one process to another, late but in order."""
 
     def __init__(self, source, target):
-        self._hosts, self._target = frozenset((source.host, target.host)), target
+        self._hosts, self._target = (source.host, target.host), target
         self._last_s = 0.0
         self._held = []
 
@@ -133,7 +159,8 @@ class Pipe:
         self._last_s = max(self._last_s, world.now_s + world.latency_s())
         self._target.call_at(self._last_s, callback, *args)
 
-    def resume(self):
+    def resume(self, delay_s):
+        self._last_s = max(self._last_s, world.now_s + delay_s)
         held, self._held = self._held, []
         for callback, args in held:
             self.send(callback, *args)

@@ -1,6 +1,7 @@
 """Sends Kafka requests to the right broker, and repeats them until the answer is final."""
 
 import asyncio
+import math
 from collections import defaultdict
 from datetime import timedelta
 
@@ -39,6 +40,8 @@ async def failure_of(work, patience_s):
 
 class Client:
     """Connections to one cluster. Every method waits for as long as its caller does."""
+
+    max_backoff_s = 1.5
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -95,10 +98,10 @@ class Client:
 
         return await self._repeat(key, attempt)
 
-    async def read(self, topic, number, offset=0):
-        """Reads a partition to its end. An offset that is out of range is reset to the earliest."""
+    async def read(self, topic, number, offset=0, max_records=math.inf):
+        """Reads a partition to its end, or until it has enough records. An offset that is out of range is reset to the earliest."""
         records, end, high_watermark = [], None, 0
-        while end is None or offset < end:
+        while end is None or (offset < end and len(records) < max_records):
             try:
                 answer = await self._fetch(topic, number, offset)
             except RefusedError as error:
@@ -165,7 +168,7 @@ class Client:
                 if code and not code.retriable and code is not ErrorCode.concurrent_transactions:
                     raise
             await asyncio.sleep(delay_s)
-            delay_s = min(2 * delay_s, 1.5)
+            delay_s = min(2 * delay_s, self.max_backoff_s)
 
     async def _request(self, address, api, version, values):
         response = await self._ask(address, api, version, values)
@@ -173,10 +176,13 @@ class Client:
             raise RefusedError(code, response)
         return response
 
+    async def _connect(self, host, port):
+        return await KafkaWire(port, host=host, timeout_s=15).__aenter__()
+
     async def _ask(self, address, api, version, values):
         used_apis.add(api.name)
-        idle, (host, port) = self._idle[address], address
-        wire = idle.pop() if idle else await KafkaWire(port, host=host, timeout_s=15).__aenter__()
+        idle = self._idle[address]
+        wire = idle.pop() if idle else await self._connect(*address)
         try:
             response = await wire.ask(api, version, values)
         except BaseException as error:
