@@ -108,6 +108,8 @@ test-e2e: setup ## End-to-end tests with real processes and Kafka clients
 	$(RUN) $(BIN)/pytest tests/e2e $(ARGS)
 test-chaos: setup ## Kills, outages and corruption
 	$(RUN) $(BIN)/pytest tests/chaos $(ARGS)
+test-hosts: setup ## Cut the network between real processes in namespaces, and print the clients' pauses (needs root on Linux)
+	$(RUN) PYTHONPATH=tests $(BIN)/python -m hosts tests/hosts -p no:randomly --timeout 900 -rfEs $(REPORT)/hosts.xml $(ARGS)
 test-containers: setup ## Follow the manual with Docker Compose, and on a Kubernetes cluster of one node; run it before a release
 	$(RUN) $(BIN)/pytest tests/containers -p no:randomly --timeout 3600 -rfEs --durations 0 --durations-min 10 $(ARGS)
 test-images: test-containers ## Another name for test-containers
@@ -137,4 +139,4 @@ down: setup ## Stop the local cluster
 status: setup ## Show the local cluster's processes and addresses
 	$(RUN) $(BIN)/aquifer-standalone status --data "$(DATA:~/%=$(HOME)/%)"
 
-.PHONY: help setup lock clean java dist release fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-containers test-images soak simulate fuzz bench demo demo-kafka demo-diskless up down status
+.PHONY: help setup lock clean java dist release fmt lint types imports protos protos-check docs docs-check check test test-slow test-wide test-unit test-e2e test-chaos test-hosts test-containers test-images soak simulate fuzz bench demo demo-kafka demo-diskless up down status
