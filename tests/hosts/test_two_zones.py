@@ -74,7 +74,7 @@ def test_saturated_cores_change_no_owner_and_avoid_no_replica_for_good(trial):
     cluster = trial.cluster
 
     def owners():
-        return [(shard.address, shard.epoch) for shard in cluster.shards()]
+        return [(shard.address, shard.term) for shard in cluster.shards()]
 
     def saturate(cluster, net):
         with ExitStack() as hogs:

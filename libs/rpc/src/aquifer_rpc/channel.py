@@ -141,6 +141,10 @@ class Channel(grpc.aio.Channel):
         """Closes every connection; calls in progress fail with `UnavailableError` after the grace."""
         await self._monitor.close(grace)
 
+    def address_for(self, affinity: bytes) -> str:
+        """Returns the address that a call with this key would try first now."""
+        return self._endpoints.order(affinity)[0].target
+
     def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
         """State of the first address."""
         return next(iter(self._endpoints)).channel.get_state(try_to_connect)

@@ -184,9 +184,10 @@ async def running_server(
             zone=settings.zone,
             probes=probes,
             stalls={
+                **cluster.peers.stalls("metadata"),
                 STORE_WRITES: partial(
                     backend.totals.writes.stall, _WRITE_PATIENCE * settings.grpc.probe_deadline_s
-                )
+                ),
             },
             decoders={_COPY: decode_copy_message, PUT_WAL_FILE: decode_put_message},
             guard=IdentityGuard(

@@ -4,18 +4,24 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
+import pytest
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
+from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemotePartitionDeleteMetadata
 from aquifer_core.state import RemotePartitionDeleteState
 from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_rpc.channel import connect
-from fixtures.manager.service import ManagerBench, manager_bench
+from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.settings import GrpcClientSettings
+from fixtures.manager.service import INCARNATION, ManagerBench, manager_bench
 from fixtures.manager.world import SimulatedLog, partition
+from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 
 _CONFIG = TopicConfig(
@@ -143,6 +149,53 @@ async def test_segment_rolled_during_announcement_is_announced_too(
         runs = await ran_after(runs)
         await announcer.run_once()
         await ran_after(runs)
+
+
+async def test_a_manager_that_a_broker_returns_to_has_no_old_roles_or_settings(tmp_path):
+    """Otherwise it would delete records by a retention that was raised while the broker was away."""
+    hosting, kept, stopped = Hosting(), partition(number=0), partition(number=1)
+    role = PartitionRole(topic_id_partition=kept, is_leader=True, leader_epoch=0, config=_CONFIG)
+    brief = replace(role, config=replace(_CONFIG, retention_ms=1000))
+    async with (
+        manager_bench(tmp_path / "a", zone="a", lease_ms=3_600_000) as near,
+        manager_bench(tmp_path / "b", zone="b", lease_ms=3_600_000) as far,
+        TcpProxy(near.manager.server.port) as path,
+        connect(
+            [path.address, f"127.0.0.1:{far.manager.server.port}"],
+            settings=GrpcClientSettings(down_s=0.1),
+            identity=ClusterIdentity(zone="a"),
+        ) as channel,
+    ):
+        announcer = Announcer(
+            ManagerClient(channel, broker_id=1, incarnation=KafkaUuid.random()),
+            broker_log_address=lambda: near.broker_address,
+            hosted=hosting.roles,
+            delete_when_stopped=lambda _: False,
+        )
+        hosting.now = [brief, replace(brief, topic_id_partition=stopped)]
+        async with announcer.loop:
+            await eventually(lambda: _known(near) == {kept: (0, 1000), stopped: (0, 1000)})
+            await path.refuse()
+            hosting.now = [role]
+            announcer.changed()
+            await eventually(lambda: _known(far) == {kept: (0, -1)})
+            path.resume()
+            await eventually(lambda: _known(near) == {kept: (0, -1)})
+
+
+async def test_a_manager_that_its_broker_has_left_expires_nothing(tmp_path):
+    tip = partition()
+    async with manager_bench(tmp_path, lease_ms=3_600_000) as bench:
+        bench.broker.add(SimulatedLog(tip))
+        bench.broker.incarnation = INCARNATION
+        await bench.register()
+        await bench.lead(tip)
+        expire = partial(bench.manager.manager.run_task, tip, TaskType.EXPIRATION, dry_run=True)
+        await expire()
+        bench.broker.incarnation = str(KafkaUuid.random())
+        with pytest.raises(UnavailableError, match="has turned to another manager"):
+            await expire()
+        await eventually(lambda: not _known(bench))
 
 
 def _copy_runs(bench: ManagerBench) -> int:

@@ -172,7 +172,9 @@ class TieringComponents:
         if metadata.uses_metadata_topic:
             await starting.enter_async_context(self._subscriptions(metadata))
         self.broker_logs = BrokerLogs(roles.find, storage, config.read(DisklessSettings).segment_ms)
-        servicer = BrokerLogServicer(self.broker_logs, self.log_usages, self._led)
+        servicer = BrokerLogServicer(
+            self.broker_logs, self.log_usages, self._led, lambda: manager.incarnation
+        )
         self._server = BrokerLogServer(self._config, servicer, self._is_broker_ready)
         await starting.enter_async_context(self._server)
         announcer = self._announcer = Announcer(

@@ -1,6 +1,8 @@
 """What the channels of one process know together: its zone, and the replicas that it cannot reach."""
 
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 
@@ -47,6 +49,10 @@ class Peers:
         if service in self._unusable.values():
             return f"no replica of the {service} service is usable"
         return None
+
+    def stalls(self, *services: str) -> dict[str, Callable[[], str | None]]:
+        """Returns the `stalls` by which a server tells its callers to prefer a replica that can use these services."""
+        return {f"{service} service": partial(self.outage, service) for service in services}
 
     def lost_all(self, channel: object, service: str) -> None:
         """Records that a channel has no usable replica."""

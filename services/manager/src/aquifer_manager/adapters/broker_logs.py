@@ -56,9 +56,11 @@ class GrpcBrokerLogs:
         copy_timeout_s: float,
         copy_stall_timeout_s: float,
         lineages: MutableMapping[TopicIdPartition, Epochs] | None = None,
+        incarnation_check: Callable[[], Callable[[str], object]] = lambda: str,
     ) -> None:
         """`lineages` has the long ones that were last described, and may be shared between brokers."""
         self._lineages = _new_lineages() if lineages is None else lineages
+        self._incarnation_check = incarnation_check
         self.channel = channel
         self._stub: BrokerLogServiceAsyncStub = BrokerLogServiceStub(channel)
         self._call_timeout_s = call_timeout_s
@@ -73,10 +75,12 @@ class GrpcBrokerLogs:
     async def _describe_logs(self, queries: Sequence[LogQuery]) -> list[LogDescription | None]:
         known = [self._lineages.get(query.topic_id_partition, ()) for query in queries]
         request = pb.DescribeLogsRequest(logs=map(query_with_known_epochs, queries, known))
+        check_incarnation = self._incarnation_check()
         with self._unresponsive.watched():
             answer = await call_unary(
                 self._stub.DescribeLogs, request, deadline_s=self._call_timeout_s
             )
+        check_incarnation(answer.incarnation)
         if len(answer.logs) != len(queries):
             raise InternalError(f"requested {len(queries)} logs, received {len(answer.logs)}")
         logs = list(map(description_with_known_epochs, answer.logs, known))
@@ -234,6 +238,8 @@ class GrpcBrokerConnections:
         self._identity = ClusterIdentity.current()
         self._logs: dict[str, GrpcBrokerLogs] = {}
         self._lineages = _new_lineages()
+        self.incarnation_check: Callable[[str], Callable[[str], object]] = lambda _: str
+        """See `Registry.incarnation_check`. By default, every incarnation passes."""
 
     def connect(self, address: str) -> Channel:
         """A new channel to a broker, which the caller closes."""
@@ -251,6 +257,7 @@ class GrpcBrokerConnections:
                 copy_timeout_s=self._copy_timeout_s,
                 copy_stall_timeout_s=self._copy_stall_timeout_s,
                 lineages=self._lineages,
+                incarnation_check=lambda: self.incarnation_check(address),
             )
         return logs
 

@@ -204,6 +204,7 @@ class Manager:
             find_kept_start=partial(find_kept_start, channels[0]) if channels else None,
         )
         parts = factory.build()
+        brokers.incarnation_check = parts.registry.incarnation_check
         self.pool = pool = ReaderPool(
             readers=settings.reader_threads, max_pending=settings.reader_max_pending_tasks
         )
@@ -212,7 +213,12 @@ class Manager:
             "manager", self._identity, partial(refresh_identity, channels[0]) if channels else None
         )
         self.server = GrpcServer(
-            settings.grpc, name="manager", zone=settings.zone, endless_methods=[_WATCH], guard=guard
+            settings.grpc,
+            name="manager",
+            zone=settings.zone,
+            stalls=self._identity.peers.stalls("storage", "metadata"),
+            endless_methods=[_WATCH],
+            guard=guard,
         )
         self.server.add(
             add_RemoteLogManagerServiceServicer_to_server,

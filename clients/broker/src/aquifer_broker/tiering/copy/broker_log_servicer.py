@@ -1,7 +1,7 @@
 """gRPC servicer of BrokerLogService."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any, Final
 
@@ -32,8 +32,13 @@ class BrokerLogServicer(BrokerLogServiceServicer):
     """Serves `aquifer.broker.v1`."""
 
     def __init__(
-        self, logs: BrokerLogs, usages: LogUsages | None = None, led: LedPartitions | None = None
+        self,
+        logs: BrokerLogs,
+        usages: LogUsages | None = None,
+        led: LedPartitions | None = None,
+        incarnation: Callable[[], str] = str,
     ) -> None:
+        self._incarnation = incarnation
         self._led = led
         self._logs = logs
         self._usages = usages
@@ -53,7 +58,7 @@ class BrokerLogServicer(BrokerLogServiceServicer):
             )
             size_bytes += logs[-1].ByteSize()
             LOG_DESCRIPTIONS.check(size_bytes)
-        return pb.DescribeLogsResponse(logs=logs)
+        return pb.DescribeLogsResponse(logs=logs, incarnation=self._incarnation())
 
     async def ListLogChanges(
         self, request: pb.ListLogChangesRequest, context: Context

@@ -18,7 +18,7 @@ from aquifer_broker.tiering.manager.client import ManagerClient, Registration
 logger = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 1.0
-_BACKOFF_MAX_S: Final = 5.0
+_BACKOFF_MAX_S: Final = 2.0
 _ROLES_PER_CALL: Final = 500
 _ROLLED_PER_CALL: Final = 5_000
 # The manager responds only after recording each partition's deletion in metadata.
@@ -150,8 +150,9 @@ class Announcer:
                 return
 
     async def _register(self) -> None:
-        if self._registration is not None:
+        if self._registration is not None and not self._manager.has_moved:
             return
+        self._registration = None
         registration = await self._manager.register(self._broker_log_address(), self._copy_rate)
         self._announced_copy_rate = None
         # Announce everything: the manager may not know this broker, and repeats are harmless.

@@ -74,18 +74,31 @@ class ManagerClient:
         self._wal = WalManagerServiceStub(channel)
         self._broker_id = broker_id
         self._uses_metadata_topic = uses_metadata_topic
-        self._incarnation = str(incarnation)
+        self.incarnation = str(incarnation)
         self._affinity = f"broker {broker_id}".encode()
+        self._channel = channel
+        self._registered_at = ""
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether announcements would go to another replica than the last registration did."""
+        return self._registered_at not in ("", self._channel.address_for(self._affinity))
 
     async def register(
         self, broker_log_address: str, copy_bytes_per_second: int | None = None
     ) -> Registration:
-        """Registers this incarnation. Idempotent."""
+        """Registers this broker. Idempotent.
+
+        After a move it takes a new incarnation, so that no manager goes on with the roles and settings that it knew before.
+        """
+        if self.has_moved:
+            self.incarnation = str(KafkaUuid.random())
+        self._registered_at = self._channel.address_for(self._affinity)
         answer = await self._call(
             self._stub.RegisterBroker,
             pb.RegisterBrokerRequest(
                 broker_id=self._broker_id,
-                incarnation=self._incarnation,
+                incarnation=self.incarnation,
                 broker_log_address=broker_log_address,
                 uses_metadata_topic=self._uses_metadata_topic,
                 copy_max_bytes_per_second=copy_bytes_per_second or 0,
@@ -114,7 +127,7 @@ class ManagerClient:
             self._stub.Heartbeat,
             pb.HeartbeatRequest(
                 broker_id=self._broker_id,
-                incarnation=self._incarnation,
+                incarnation=self.incarnation,
                 rolled=[convert.tip_to_pb(tip) for tip in rolled],
                 copy_max_bytes_per_second=copy_bytes_per_second or 0,
             ),
@@ -131,7 +144,7 @@ class ManagerClient:
             self._stub.OnLeadershipChange,
             pb.OnLeadershipChangeRequest(
                 broker_id=self._broker_id,
-                incarnation=self._incarnation,
+                incarnation=self.incarnation,
                 leaders=[role_to_pb(role) for role in roles if role.is_leader],
                 followers=[role_to_pb(role) for role in roles if not role.is_leader],
             ),

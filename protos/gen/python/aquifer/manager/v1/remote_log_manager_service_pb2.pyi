@@ -320,7 +320,7 @@ class RegisterBrokerRequest(_message.Message):
     broker_id: _builtins.int
     """Broker id."""
     incarnation: _builtins.str
-    """Id of the process's incarnation in Kafka's 22-character form."""
+    """An id in Kafka's 22-character form, which is new when the broker has restarted or has turned to another manager."""
     broker_log_address: _builtins.str
     """`host:port` of its BrokerLogService."""
     uses_metadata_topic: _builtins.bool

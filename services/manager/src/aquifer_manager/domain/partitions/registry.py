@@ -1,11 +1,17 @@
 """Registry of brokers and the partitions they lead and follow."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from math import inf
 
 from aquifer_core.bounds import services as bounds
-from aquifer_core.errors import ErrorReason, RemoteResourceNotFoundError, StaleLeaderEpochError
+from aquifer_core.errors import (
+    ErrorReason,
+    RemoteResourceNotFoundError,
+    StaleLeaderEpochError,
+    UnavailableError,
+)
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
@@ -88,6 +94,28 @@ class Registry:
     def brokers(self) -> list[Broker]:
         """All registered brokers."""
         return list(self._brokers.values())
+
+    def incarnation_check(self, address: str) -> Callable[[str], None]:
+        """Returns a check for the incarnation in the response to a request that is about to go to this address.
+
+        If the broker has restarted or turned to another manager, the check ends its lease and raises `UnavailableError`, because
+        the retention settings here may be outdated. A registration that arrives meanwhile is left alone.
+        """
+        asked = [broker for broker in self._brokers.values() if broker.address == address]
+
+        def check(incarnation: str) -> None:
+            left = [broker for broker in asked if incarnation not in ("", broker.incarnation)]
+            for broker in left:
+                current = self._brokers.get(broker.broker_id)
+                if current is not None and current.incarnation == broker.incarnation:
+                    self._brokers[broker.broker_id] = replace(current, lease_until_s=-inf)
+            if left:
+                raise UnavailableError(
+                    f"broker {left[0].broker_id} has restarted or has turned to another manager",
+                    reason=ErrorReason.PEER_UNAVAILABLE,
+                )
+
+        return check
 
     def expire(self) -> tuple[list[Broker], set[TopicIdPartition]]:
         """Removes brokers with expired leases, and their partition roles."""
