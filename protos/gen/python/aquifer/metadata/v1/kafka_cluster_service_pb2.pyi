@@ -86,6 +86,7 @@ class KafkaBrokerReport(_message.Message):
     KAFKA_VERSION_FIELD_NUMBER: _builtins.int
     SHIELD_PROBLEMS_FIELD_NUMBER: _builtins.int
     UNREACHABLE_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Kafka's cluster id."""
     broker_id: _builtins.int
@@ -104,6 +105,8 @@ class KafkaBrokerReport(_message.Message):
     """For how long, not counting the time in which reports failed too."""
     kafka_version: _builtins.str
     """The broker's release as it logs it, or `unknown`. Empty from a plugin before 0.5.0, which does not shield it from Kafka's faults."""
+    zone: _builtins.str
+    """The zone whose storage replicas the plugin prefers. It is empty without one, and in release 0.6.0 or earlier."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReportedTopic]:
         """The tiered topics of which it has a replica."""
@@ -131,10 +134,11 @@ class KafkaBrokerReport(_message.Message):
         kafka_version: _builtins.str = ...,
         shield_problems: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         unreachable: _abc.Iterable[_health_pb2.UnreachablePeer] | None = ...,
+        zone: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

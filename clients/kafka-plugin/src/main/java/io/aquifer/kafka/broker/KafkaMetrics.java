@@ -17,6 +17,7 @@ import org.slf4j.LoggerFactory;
 public final class KafkaMetrics {
     /** The gauge through which a partition's log is found. */
     static final String PARTITION_GAUGE = "ReplicasCount";
+    private static final String STATE_GAUGE = "kafka.server:type=KafkaServer,name=BrokerState";
     private static final long RUNNING = 3;
     private static final long UNKNOWN = 127;
     private static final Optional<Registry> REGISTRY = Registry.find();
@@ -56,6 +57,11 @@ public final class KafkaMetrics {
         return value("kafka.server:type=BrokerTopicMetrics,name=RemoteCopyErrorsPerSec,topic=" + topic).orElse(0);
     }
 
+    /** The gauge of the broker's state, which exists before Kafka configures a plugin. */
+    static Optional<Object> stateGauge() {
+        return REGISTRY.map(all -> all.metric(STATE_GAUGE));
+    }
+
     /** Whether the registry was found. */
     static boolean isReadable() {
         return REGISTRY.isPresent();
@@ -73,7 +79,7 @@ public final class KafkaMetrics {
     }
 
     private static long state() {
-        return value("kafka.server:type=KafkaServer,name=BrokerState").orElse(RUNNING);
+        return value(STATE_GAUGE).orElse(RUNNING);
     }
 
     private static OptionalLong ofPartition(String prefix, TopicPartition partition) {

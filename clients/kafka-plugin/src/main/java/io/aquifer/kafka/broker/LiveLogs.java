@@ -1,11 +1,10 @@
 package io.aquifer.kafka.broker;
 
 import io.aquifer.kafka.telemetry.LogThrottle;
-import java.lang.reflect.Field;
 import java.lang.reflect.InvocationTargetException;
 import java.util.Optional;
 import java.util.OptionalLong;
-import java.util.regex.Pattern;
+import java.util.Set;
 import org.slf4j.LoggerFactory;
 
 /**
@@ -15,9 +14,6 @@ import org.slf4j.LoggerFactory;
  * first log of a name keeps the gauges of that name until the next restart.
  */
 final class LiveLogs {
-    /** The fields in which Java and Scala keep what a lambda or an anonymous class captures. */
-    private static final Pattern CAPTURED = Pattern.compile("(arg|val|this)\\$.*|\\$outer");
-    private static final int MAX_DEPTH = 4;
     private static final LogThrottle WARNINGS = new LogThrottle();
     private static volatile String mismatch = "";
 
@@ -27,7 +23,8 @@ final class LiveLogs {
     /** The current or future {@code UnifiedLog} of the partition that has this gauge; empty if there is none, or it cannot be reached. */
     static Optional<Object> behind(Object partitionGauge, boolean isFuture) {
         try {
-            Object partition = partitionIn(partitionGauge, MAX_DEPTH).orElseThrow(() -> new NoSuchFieldException("no gauge refers to the partition"));
+            Object partition = Captured.in(partitionGauge, Set.of("Partition"))
+                    .orElseThrow(() -> new NoSuchFieldException("no gauge refers to the partition"));
             Object option = call(partition, isFuture ? "futureLog" : "log");
             return (Boolean) call(option, "isEmpty") ? Optional.empty() : Optional.of(call(option, "get"));
         } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
@@ -57,23 +54,6 @@ final class LiveLogs {
     /** An error of reflection in a few words. */
     static String describe(Throwable error) {
         return error.getClass().getSimpleName() + ": " + error.getMessage();
-    }
-
-    private static Optional<Object> partitionIn(Object holder, int depth) throws IllegalAccessException {
-        if (holder == null || holder.getClass().getSimpleName().equals("Partition")) {
-            return Optional.ofNullable(holder);
-        }
-        if (depth > 0) {
-            for (Field field : holder.getClass().getDeclaredFields()) {
-                if (CAPTURED.matcher(field.getName()).matches() && field.trySetAccessible()) {
-                    Optional<Object> partition = partitionIn(field.get(holder), depth - 1);
-                    if (partition.isPresent()) {
-                        return partition;
-                    }
-                }
-            }
-        }
-        return Optional.empty();
     }
 
     private static Object call(Object target, String name) throws ReflectiveOperationException {

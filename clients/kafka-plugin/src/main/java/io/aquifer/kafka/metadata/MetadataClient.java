@@ -6,6 +6,7 @@ import aquifer.metadata.v1.RemoteLogMetadataServiceOuterClass.GetHighestOffsetFo
 import com.google.common.collect.Iterators;
 import io.aquifer.kafka.background.Prefetcher;
 import io.aquifer.kafka.background.Worker;
+import io.aquifer.kafka.broker.BrokerRack;
 import io.aquifer.kafka.broker.CopiedOffsets;
 import io.aquifer.kafka.broker.KafkaCaller;
 import io.aquifer.kafka.broker.KafkaRelease;
@@ -15,7 +16,6 @@ import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.convert.StorageErrors;
 import io.aquifer.kafka.rpc.Caller;
-import io.aquifer.kafka.rpc.Endpoint;
 import io.aquifer.kafka.rpc.Endpoints;
 import io.aquifer.kafka.rpc.InterruptGrace;
 import io.aquifer.kafka.rpc.RpcException;
@@ -90,7 +90,7 @@ public final class MetadataClient implements AutoCloseable {
                 () -> replicas.values().stream().filter(each -> each.guard().hasGaps()).count());
         telemetry.gauge("DeletionsPending", "metadata.deletions.pending", deletions::count);
         telemetry.gauge("Segments", "metadata.segments", views::segmentCount);
-        endpoints.all().forEach(Endpoint::connect);
+        endpoints.startProbing(BrokerRack.zone(settings));
     }
 
     /** Begins to watch partitions; returns at once. */

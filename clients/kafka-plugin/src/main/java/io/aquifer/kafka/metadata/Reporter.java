@@ -170,6 +170,10 @@ final class Reporter implements AutoCloseable {
                 .putAllShieldProblems(SHIELDS.problems())
                 .setPendingDeletions(sources.deletions.count())
                 .setDeletionError(sources.deletions.count() == 0 ? "" : sources.deletions.lastError());
+        report.addAllUnreachable(caller.unreachable());
+        if (storage.isPresent()) {
+            report.mergeFrom(storage.get().network());
+        }
         sources.views.failure().ifPresent(failure -> report.setWatchError(failure.text()).setWatchFailingMs(
                 TimeUnit.NANOSECONDS.toMillis(Math.min(System.nanoTime() - failure.sinceNanos(), System.nanoTime() - failedNanos))));
         topics.values().forEach(report::addTopics);

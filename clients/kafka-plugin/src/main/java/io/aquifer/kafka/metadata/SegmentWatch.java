@@ -114,7 +114,7 @@ final class SegmentWatch {
 
     private void open() {
         try {
-            Stream stream = new Stream(endpoints.order(null).get(0));
+            Stream stream = new Stream(endpoints.choose(null));
             current = stream;
             stream.start();
         } catch (RuntimeException error) {
@@ -218,7 +218,6 @@ final class SegmentWatch {
             }
             if (!isGreeted) {
                 isGreeted = true;
-                endpoints.markUp(endpoint);
                 laterIfCurrent(HEARTBEAT_MS, this::beat);
             }
             response.getUpdatesList().forEach(partitions::received);
@@ -275,8 +274,12 @@ final class SegmentWatch {
         }
 
         private void broke(RpcException error) {
-            if (error.isEndpointDown()) {
-                endpoints.markDown(endpoint);
+            endpoint.failed(error);
+            if (error.isEndpointDown() && hasSettled && endpoints.all().stream().anyMatch(Endpoint::isServing)) {
+                // This is no outage unless the next stream fails too. A copy that was refused meanwhile would wait for Kafka's task interval.
+                failedStreams++;
+                reopen(backoffMs(++failuresInRow));
+                return;
             }
             failed(endpoint + ": " + (error.code() == Status.Code.UNIMPLEMENTED ? TOO_OLD : Failures.textOf(error)), error.isEndpointDown());
         }

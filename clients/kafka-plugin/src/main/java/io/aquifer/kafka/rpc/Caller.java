@@ -1,5 +1,6 @@
 package io.aquifer.kafka.rpc;
 
+import aquifer.common.v1.Health.UnreachablePeer;
 import com.google.common.collect.ImmutableList;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
@@ -8,13 +9,13 @@ import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientInterceptors;
 import io.grpc.MethodDescriptor;
+import io.grpc.Status.Code;
 import io.grpc.StatusException;
 import io.grpc.StatusRuntimeException;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
 import java.time.Duration;
-import java.util.ArrayDeque;
-import java.util.Deque;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
@@ -45,6 +46,11 @@ public final class Caller {
     /** The same caller with another deadline in place of {@code aquifer.deadline.ms}. */
     public Caller within(Duration other) {
         return new Caller(endpoints, policy, other);
+    }
+
+    /** The replicas that it cannot reach; see {@link Endpoints#unreachable}. */
+    public List<UnreachablePeer> unreachable() {
+        return endpoints.unreachable();
     }
 
     /**
@@ -99,30 +105,28 @@ public final class Caller {
     /**
      * Runs attempts until one succeeds or there is no next one.
      *
-     * @param affinity see {@link Endpoints#order}.
+     * @param affinity see {@link Endpoints#choose(String)}.
      * @param total time for all of them.
      * @throws RpcException the final failure; an interrupt leaves the thread's flag set.
      */
     public <T> T call(Operation operation, String affinity, Duration total, Attempt<T> attempt) throws RpcException {
         long endsNanos = System.nanoTime() + total.toNanos();
-        Deque<Endpoint> queue = new ArrayDeque<>();
+        List<Endpoint> tried = new ArrayList<>();
         RpcException last = null;
         for (int number = 1; ; number++) {
-            if (queue.isEmpty()) {
-                queue.addAll(endpoints.order(affinity));
-            }
-            Endpoint endpoint = queue.removeFirst();
+            // A quota or a conflict is no reason to leave the zone.
+            Endpoint endpoint = endpoints.choose(affinity, tried, last != null && (last.isEndpointDown() || last.code() == Code.UNAVAILABLE));
+            tried.add(endpoint);
             long remainingNanos = endsNanos - System.nanoTime();
             if (remainingNanos <= 0) {
                 throw RpcException.outOfTime(last);
             }
             try {
-                T answer = attempted(operation, endpoint, remainingNanos, attempt);
-                endpoints.markUp(endpoint);
-                return answer;
+                return attempted(operation, endpoint, remainingNanos, attempt);
             } catch (RpcException failure) {
                 last = failure;
-                pauseOrThrow(operation, failure, number, endsNanos, !queue.isEmpty());
+                boolean hasOther = endpoints.all().stream().anyMatch(each -> each.isServing() && !tried.contains(each));
+                pauseOrThrow(operation, failure, number, endsNanos, hasOther);
             }
         }
     }
@@ -142,9 +146,7 @@ public final class Caller {
                 throw RpcException.interrupted(asInterrupt(error));
             }
             RpcException failure = RpcException.of(error);
-            if (failure.isEndpointDown()) {
-                endpoints.markDown(endpoint);
-            }
+            endpoint.failed(failure);
             throw failure;
         }
     }

@@ -4,7 +4,12 @@ import io.aquifer.kafka.config.HostPort;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
+import io.grpc.CallOptions;
+import io.grpc.Channel;
+import io.grpc.ClientCall;
+import io.grpc.ClientInterceptor;
 import io.grpc.ManagedChannel;
+import io.grpc.MethodDescriptor;
 import io.grpc.netty.NettyChannelBuilder;
 import io.netty.channel.ChannelOption;
 import java.util.Optional;
@@ -40,9 +45,12 @@ final class ChannelFactory {
                 .withOption(ChannelOption.CONNECT_TIMEOUT_MILLIS, settings.number(Property.CONNECT_TIMEOUT_MS))
                 // Retries at two levels multiply; ours know RetryInfo.
                 .disableRetry();
-        witness.ifPresent(each -> builder.intercept(each));
+        witness.ifPresent(each -> builder.intercept(exceptForProbes(each)));
         if (!address.equals(target)) {
-            builder.overrideAuthority(target.toString()).proxyDetector(ignored -> null);
+            builder.overrideAuthority(target.toString());
+        }
+        if (!address.host().equalsIgnoreCase(target.host())) {
+            builder.proxyDetector(ignored -> null);
         }
         if (material == null) {
             return builder.usePlaintext().build();
@@ -50,5 +58,15 @@ final class ChannelFactory {
         settings.text(Property.TLS_SERVER_NAME).ifPresent(builder::overrideAuthority);
         token.ifPresent(each -> builder.intercept(each));
         return builder.sslContext(material.context()).build();
+    }
+
+    /** Keeps an interceptor from health checks, which must wait neither for the database nor for this broker's disk. */
+    private static ClientInterceptor exceptForProbes(ClientInterceptor interceptor) {
+        return new ClientInterceptor() {
+            @Override
+            public <Q, A> ClientCall<Q, A> interceptCall(MethodDescriptor<Q, A> method, CallOptions options, Channel next) {
+                return method == HealthCheck.METHOD ? next.newCall(method, options) : interceptor.interceptCall(method, options, next);
+            }
+        };
     }
 }

@@ -1,18 +1,24 @@
 package io.aquifer.kafka.rpc;
 
+import io.aquifer.kafka.background.Worker;
 import io.aquifer.kafka.config.HostPort;
 import io.grpc.Channel;
 import io.grpc.ManagedChannel;
+import io.grpc.Status.Code;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.LongPredicate;
 
-/** One service process and the connection to it. */
+/** One replica of a service, with its connection and its health. */
 public final class Endpoint {
     private final HostPort address;
     private final RenewedChannel channel;
-    private volatile long downUntilNanos = System.nanoTime();
+    private final Health health;
+    private volatile Worker prober;
 
-    Endpoint(HostPort address, RenewedChannel channel) {
+    Endpoint(HostPort address, RenewedChannel channel, Health health) {
+        this.health = health;
         this.address = address;
         this.channel = channel;
     }
@@ -27,9 +33,16 @@ public final class Endpoint {
         return channel;
     }
 
-    /** Starts connecting, without waiting. */
-    public void connect() {
-        channel.connect();
+    /** Whether its last probe succeeded. */
+    public boolean isServing() {
+        return health.rank("").isServing();
+    }
+
+    /** Notes a call's failure. If the replica was unavailable or too slow, it is avoided until a probe succeeds. */
+    public void failed(RpcException failure) {
+        if ((failure.isEndpointDown() || failure.code() == Code.DEADLINE_EXCEEDED) && health.callFailed(System.nanoTime())) {
+            prober.wake();
+        }
     }
 
     /**
@@ -41,13 +54,26 @@ public final class Endpoint {
         return channel.reconnect();
     }
 
-    /** Rejects new calls; calls in flight finish. */
-    void shutdown() {
-        channel.shutdown();
+    /** Connects and probes in the background, until it is shut down. */
+    void startProbing(Duration connectTimeout, LongPredicate hasAnyServedSince) {
+        prober = new Worker("aquifer-probe-" + address, new Prober(toString(), channel, health, connectTimeout, hasAnyServedSince));
+        prober.start();
+    }
+
+    /** Shuts it down if no call is in flight, and returns whether it did. */
+    boolean shutdownIfDrained() {
+        boolean isDrained = channel.drain();
+        if (isDrained) {
+            shutdownNow();
+        }
+        return isDrained;
     }
 
     /** Closes its connections; calls in flight fail. */
     void shutdownNow() {
+        if (prober != null) {
+            prober.close();
+        }
         channel.shutdownNow();
     }
 
@@ -56,17 +82,8 @@ public final class Endpoint {
         return channel.all();
     }
 
-    /** Whether it was recently unavailable. */
-    boolean isDown() {
-        return downUntilNanos - System.nanoTime() > 0;
-    }
-
-    void markDown(long nanos) {
-        downUntilNanos = System.nanoTime() + nanos;
-    }
-
-    void markUp() {
-        downUntilNanos = System.nanoTime();
+    Health health() {
+        return health;
     }
 
     @Override

@@ -5,18 +5,22 @@ import io.grpc.Channel;
 import io.grpc.ClientCall;
 import io.grpc.ConnectivityState;
 import io.grpc.ForwardingClientCall.SimpleForwardingClientCall;
+import io.grpc.ForwardingClientCallListener.SimpleForwardingClientCallListener;
 import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
+import io.grpc.Status;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Function;
+import java.util.function.Supplier;
 
 /**
  * A channel to one service process. New calls use the latest certificates; calls in flight finish on their old
- * connection, which then closes. Thread-safe.
+ * connection, which then closes. The {@link Prober} replaces a connection that fails. Thread-safe.
  */
 final class RenewedChannel extends Channel {
     /** One of gRPC's channels, whose credentials are fixed, and the number of calls that begin. Guarded by the owner's lock. */
@@ -25,6 +29,8 @@ final class RenewedChannel extends Channel {
         private final ManagedChannel channel;
         private CompletableFuture<Void> broken = CompletableFuture.completedFuture(null);
         private int beginning;
+        private boolean isUsed;
+        private volatile String abortedBecause;
 
         Connection(TlsMaterial material, ManagedChannel channel) {
             this.material = material;
@@ -32,6 +38,66 @@ final class RenewedChannel extends Channel {
         }
     }
 
+    /** A connection on trial, which takes no calls and is closed unless it is adopted. */
+    final class Spare implements AutoCloseable {
+        private final Connection connection = made();
+        private boolean isAdopted;
+
+        HealthCheck check() {
+            return new HealthCheck(connection.channel);
+        }
+
+        /** Makes it the connection of new calls. */
+        void adopt() {
+            synchronized (RenewedChannel.this) {
+                isAdopted = replace(() -> connection);
+            }
+            closeRetired();
+        }
+
+        @Override
+        public void close() {
+            if (!isAdopted) {
+                connection.channel.shutdownNow();
+            }
+        }
+    }
+
+    /** Counts a call's signs of life, and tells it why it was aborted. */
+    private final class Observer<A> extends SimpleForwardingClientCallListener<A> {
+        private final Connection connection;
+        private boolean wasReady;
+
+        Observer(ClientCall.Listener<A> listener, Connection connection) {
+            super(listener);
+            this.connection = connection;
+        }
+
+        @Override
+        public void onMessage(A message) {
+            progress.incrementAndGet();
+            super.onMessage(message);
+        }
+
+        @Override
+        public void onReady() {
+            // A new call is ready even on a dead connection. It becomes ready again only when its data has left.
+            if (wasReady) {
+                progress.incrementAndGet();
+            }
+            wasReady = true;
+            super.onReady();
+        }
+
+        @Override
+        public void onClose(Status status, Metadata trailers) {
+            // A response of the service has trailers, and keeps its status.
+            boolean isAborted = connection.abortedBecause != null && !status.isOk() && trailers.keys().isEmpty();
+            super.onClose(isAborted ? Status.UNAVAILABLE.withDescription(connection.abortedBecause) : status, trailers);
+        }
+    }
+
+    private final AtomicLong progress = new AtomicLong();
     private final Function<TlsMaterial, ManagedChannel> make;
     private final TlsFiles files;
     private final List<Connection> retired = new ArrayList<>();
@@ -52,13 +118,13 @@ final class RenewedChannel extends Channel {
 
     @Override
     public <Q, A> ClientCall<Q, A> newCall(MethodDescriptor<Q, A> method, CallOptions options) {
-        Connection connection = taken();
+        Connection connection = taken(true);
         AtomicBoolean begun = new AtomicBoolean();
         return new SimpleForwardingClientCall<>(connection.channel.newCall(method, options)) {
             @Override
             public void start(Listener<A> listener, Metadata headers) {
                 try {
-                    super.start(listener, headers);
+                    super.start(new Observer<>(listener, connection), headers);
                 } finally {
                     if (begun.compareAndSet(false, true)) {
                         begun(connection);
@@ -73,9 +139,38 @@ final class RenewedChannel extends Channel {
         return newest().channel.authority();
     }
 
-    /** Starts connecting, without waiting. */
-    void connect() {
-        newest().channel.getState(true);
+    /** Starts a health check on the connection of new calls. */
+    HealthCheck check() {
+        Connection connection = taken(false);
+        try {
+            return new HealthCheck(connection.channel);
+        } finally {
+            begun(connection);
+        }
+    }
+
+    Spare spare() {
+        return new Spare();
+    }
+
+    /** A number that rises whenever a call receives a message or gets rid of buffered data. */
+    long progress() {
+        return progress.get();
+    }
+
+    /** Fails the calls in flight as unavailable, by closing the connections that have had any. */
+    void abortCalls(String reason) {
+        for (Connection connection : retireUsed()) {
+            connection.abortedBecause = reason;
+            connection.channel.shutdownNow();
+        }
+    }
+
+    /** Lets the connections of calls close when those finish, and returns whether all have. Health checks go on. */
+    boolean drain() {
+        List<Connection> used = retireUsed();
+        closeRetired();
+        return used.stream().allMatch(each -> each.channel.isTerminated());
     }
 
     /**
@@ -103,14 +198,6 @@ final class RenewedChannel extends Channel {
         return wait;
     }
 
-    /** Rejects new calls; calls in flight finish. */
-    void shutdown() {
-        synchronized (this) {
-            closed = true;
-        }
-        all().forEach(ManagedChannel::shutdown);
-    }
-
     /** Closes all connections; calls in flight fail. */
     void shutdownNow() {
         synchronized (this) {
@@ -126,9 +213,27 @@ final class RenewedChannel extends Channel {
         return found;
     }
 
-    private Connection taken() {
+    private synchronized List<Connection> retireUsed() {
+        if (current.isUsed) {
+            replace(this::made);
+        }
+        return retired.stream().filter(each -> each.isUsed).toList();
+    }
+
+    /** Retires the current connection, unless the channel is closed. The caller holds the lock. */
+    private boolean replace(Supplier<Connection> next) {
+        if (!closed) {
+            Connection former = current;
+            current = next.get();
+            retired.add(former);
+        }
+        return !closed;
+    }
+
+    private Connection taken(boolean isForCall) {
         renewWhenDue();
         synchronized (this) {
+            current.isUsed |= isForCall;
             current.beginning++;
             return current;
         }
@@ -154,11 +259,10 @@ final class RenewedChannel extends Channel {
         }
         files.lookWhenDue();
         synchronized (this) {
-            if (files.material() == current.material || closed) {
+            if (files.material() == current.material) {
                 return;
             }
-            retired.add(current);
-            current = made();
+            replace(this::made);
         }
         closeRetired();
     }

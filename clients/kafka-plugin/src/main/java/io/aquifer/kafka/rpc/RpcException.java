@@ -131,7 +131,8 @@ public final class RpcException extends Exception {
         return status.getCode() == Code.UNAVAILABLE || cut ? PEER_UNAVAILABLE : status.getCode().name();
     }
 
-    private static String text(Status status) {
+    /** The description of a status, with that of its cause. */
+    static String text(Status status) {
         String text = status.getDescription() == null ? "no details" : status.getDescription();
         return status.getCause() == null ? text : text + " (" + status.getCause().getMessage() + ")";
     }

@@ -8,6 +8,7 @@ import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedReplica;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataResponse;
 import com.google.common.base.Throwables;
 import io.aquifer.kafka.background.Prefetcher;
+import io.aquifer.kafka.broker.BrokerRack;
 import io.aquifer.kafka.broker.KafkaCaller;
 import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
@@ -58,7 +59,7 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
         owners = new SegmentOwners(client);
         telemetry = new Telemetry(settings, MANAGER, this);
         client.showIn(telemetry);
-        client.connect();
+        client.connect(BrokerRack.zone(settings));
     }
 
     /** The storage manager's traces and metrics. */
@@ -162,6 +163,11 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
     @Override
     public byte[] failures(TopicIdPartition partition) {
         return ReportedReplica.newBuilder().addAllFailures(failures.of(partition)).build().toByteArray();
+    }
+
+    @Override
+    public byte[] network() {
+        return client.network().toByteArray();
     }
 
     @Override

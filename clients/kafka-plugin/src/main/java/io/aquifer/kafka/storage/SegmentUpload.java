@@ -29,7 +29,7 @@ import java.util.zip.CRC32C;
 import org.apache.kafka.server.log.remote.storage.LogSegmentData;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 
-/** One attempt to send a segment: spec, indexes, log, finish. Files are read no faster than the service takes them. */
+/** Sends a segment: spec, indexes, log, finish. Files are read no faster than the service takes them. */
 final class SegmentUpload {
     private static final int PIECE_BYTES = 1024 * 1024;
 
@@ -47,13 +47,14 @@ final class SegmentUpload {
         this.operation = operation;
     }
 
-    /** Whether the service took anything; then the same segment id must not be sent again. */
+    /** Whether the service took anything in the last attempt. */
     boolean hasBegun() {
         return begun;
     }
 
     /** Sends everything and waits for the response. Ends the call whatever happens. */
     CopyLogSegmentDataResponse run(Channel channel, CallOptions options) throws RpcException, StatusException, InterruptedException {
+        begun = false;
         // The next piece is read and checked while this one is in flight.
         CallOptions buffered = options.withOnReadyThreshold(2 * PIECE_BYTES);
         call = ClientCalls.blockingClientStreamingCall(channel, RemoteStorageServiceGrpc.getCopyLogSegmentDataMethod(), buffered);

@@ -1,5 +1,6 @@
 package io.aquifer.kafka.storage;
 
+import aquifer.metadata.v1.KafkaClusterServiceOuterClass.KafkaBrokerReport;
 import aquifer.storage.v1.RemoteStorageServiceGrpc;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataResponse;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.DeleteLogSegmentDataRequest;
@@ -11,7 +12,6 @@ import io.aquifer.kafka.config.Property;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.convert.Segments;
 import io.aquifer.kafka.rpc.Caller;
-import io.aquifer.kafka.rpc.Endpoint;
 import io.aquifer.kafka.rpc.Endpoints;
 import io.aquifer.kafka.rpc.RpcException;
 import io.aquifer.kafka.telemetry.Operation;
@@ -23,6 +23,7 @@ import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.time.Duration;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.kafka.server.log.remote.storage.LogSegmentData;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteStorageManager.IndexType;
@@ -61,24 +62,33 @@ public final class StorageClient implements AutoCloseable {
                 fetchDeadline.dividedBy(2));
     }
 
-    /** Starts connecting to every endpoint, so that the first read does not spend its fetch's wait on loading Netty and on handshakes. */
-    public void connect() {
-        endpoints.all().forEach(Endpoint::connect);
+    /** Starts probing every endpoint, so that the first read does not spend its fetch's wait on loading Netty and on handshakes. */
+    public void connect(String zone) {
+        endpoints.startProbing(zone);
+    }
+
+    /** A report with only the preferred zone and the unreachable replicas. */
+    KafkaBrokerReport network() {
+        return KafkaBrokerReport.newBuilder().setZone(endpoints.zone()).addAllUnreachable(endpoints.unreachable()).build();
     }
 
     /**
-     * Copies a segment. Retried only before the service has accepted data, because a second copy of an id could race
-     * with the first one's cleanup.
+     * Copies a segment. A copy that has begun starts again if its replica fails, and once if another replica may still reach the store,
+     * because Kafka would first wait for its task interval. The service lets copies of one id race: one that succeeds is whole, and
+     * one that is ABORTED needs a new id from Kafka.
      */
     public CopyLogSegmentDataResponse copy(Operation operation, RemoteLogSegmentMetadata metadata, LogSegmentData data)
             throws RpcException, IOException {
         SegmentUpload upload = new SegmentUpload(metadata, data, stall, operation);
+        AtomicBoolean mayTryAnother = new AtomicBoolean(endpoints.all().size() > 1);
         return caller.call(operation, affinity(metadata), copyDeadline, (channel, options) -> {
             try {
                 return upload.run(channel, options);
             } catch (RpcException | StatusException error) {
                 RpcException failure = RpcException.of(error);
-                throw upload.hasBegun() && !failure.isRefusal() ? failure.unrepeatable() : failure;
+                boolean isRepeatable = !upload.hasBegun() || failure.isRefusal() || failure.isEndpointDown()
+                        || (failure.code() == Code.UNAVAILABLE && mayTryAnother.getAndSet(false));
+                throw isRepeatable ? failure : failure.unrepeatable();
             }
         });
     }

@@ -26,6 +26,9 @@ public interface StorageLink {
     /** An encoded {@code ReportedReplica} with only the partition's failures. */
     byte[] failures(TopicIdPartition partition);
 
+    /** An encoded {@code KafkaBrokerReport} with only the preferred zone and the unreachable storage replicas. */
+    byte[] network();
+
     /** Whether there is a previous manager. */
     boolean hasPrevious();
 

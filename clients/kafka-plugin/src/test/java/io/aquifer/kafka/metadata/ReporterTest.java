@@ -16,12 +16,15 @@ import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedLog;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedReplica;
 import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedTopic;
 import io.aquifer.kafka.GrpcRemoteLogMetadataManager;
+import io.aquifer.kafka.GrpcRemoteStorageManager;
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.rpc.Caller;
 import io.aquifer.kafka.rpc.Endpoints;
 import io.aquifer.kafka.support.BuiltSegment;
+import io.aquifer.kafka.support.CuttingProxy;
 import io.aquifer.kafka.support.Eventually;
+import io.aquifer.kafka.support.ScriptedHealth;
 import io.aquifer.kafka.support.ScriptedMetadata;
 import io.aquifer.kafka.telemetry.Operation;
 import io.aquifer.kafka.telemetry.Telemetry;
@@ -107,6 +110,35 @@ class ReporterTest {
             Eventually.eventually("the partition is ready", () -> manager.isReady(partition));
             manager.onPartitionLeadershipChanges(Set.of(partition), Set.of());
             Eventually.eventually("the failure has ended", () -> reports.last.getWatchError().isEmpty());
+        }
+    }
+
+    @Test
+    void watchAndWriteLeaveASilentReplicaWhichIsReported() throws Exception {
+        ScriptedHealth health = new ScriptedHealth();
+        health.zone = "a";
+        try (ScriptedMetadata near = new ScriptedMetadata(health); CuttingProxy path = new CuttingProxy(near.address());
+                GrpcRemoteStorageManager storage = new GrpcRemoteStorageManager();
+                GrpcRemoteLogMetadataManager manager = new GrpcRemoteLogMetadataManager()) {
+            Map<String, String> configs = Map.of("cluster.id", "own", "broker.id", "1", "aquifer.zone", "a",
+                    "aquifer.metadata.endpoints", path.address() + "," + service.address(), "aquifer.storage.endpoints", path.address(),
+                    "aquifer.keepalive.ms", "3600000", "aquifer.deadline.ms", "3600000");
+            manager.configure(configs);
+            health.awaitProbe();
+            manager.onPartitionLeadershipChanges(Set.of(partition), Set.of());
+            Eventually.eventually("the partition is ready", () -> manager.isReady(partition));
+            assertEquals(0, service.streams());
+
+            path.freeze();
+            storage.configure(configs);
+            var segment = new RemoteLogSegmentMetadata(new RemoteLogSegmentId(partition, Uuid.randomUuid()), 0, 99, 1, 1, 1, 10, Map.of(0, 0L));
+            service.acknowledgeWrites();
+            service.put(1, segment);
+            manager.addRemoteLogSegmentMetadata(segment).get(60, TimeUnit.SECONDS);
+            Eventually.eventually("both are reported", () -> reports.last.getUnreachableCount() == 2);
+            assertEquals(List.of("metadata " + path.address(), "storage " + path.address()),
+                    reports.last.getUnreachableList().stream().map(peer -> peer.getService() + " " + peer.getAddress()).toList());
+            assertEquals("a", reports.last.getZone());
         }
     }
 

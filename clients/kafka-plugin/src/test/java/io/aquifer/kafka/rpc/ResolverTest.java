@@ -6,8 +6,11 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
+import io.aquifer.kafka.support.Eventually;
+import io.aquifer.kafka.support.ScriptedStorage;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -40,8 +43,46 @@ class ResolverTest {
         }
     }
 
+    @Test
+    void aNameIsFollowedWhenItAppearsAndWhenItsOnlyAddressChanges() throws Exception {
+        hosts = List.of();
+        try (ScriptedStorage service = new ScriptedStorage(new byte[0])) {
+            String name = service.address().replace("127.0.0.1", "storage.invalid");
+            Settings settings = Settings.parse(Role.STORAGE, Map.of("aquifer.storage.endpoints", name, "aquifer.dns.refresh.ms", "10"));
+            try (Endpoints endpoints = Endpoints.open(settings, this::lookup)) {
+                Endpoint unresolved = endpoints.choose(null);
+                hosts = List.of("127.0.0.2");
+                Eventually.eventually("the name has appeared", () -> endpoints.choose(null) != unresolved);
+                endpoints.startProbing("");
+                hosts = List.of("127.0.0.1");
+                Eventually.eventually("the new address serves", () -> endpoints.choose(null).isServing());
+                assertEquals(name, endpoints.choose(null).toString());
+            }
+        }
+    }
+
+    @Test
+    void lookupsGetPastACacheAndNeverGoBackToAnOlderAnswer() throws Exception {
+        Map<String, InetAddress[]> cache = new HashMap<>();
+        FreshLookup fresh = new FreshLookup(host -> {
+            cache.putIfAbsent(host, lookup(host));
+            return cache.get(host).clone();
+        });
+        for (int round = 1; round <= 8; round++) {
+            hosts = List.of("127.0.0." + round);
+            assertEquals("127.0.0." + Math.min(round, 4), fresh.addresses("q-1.z")[0].getHostAddress());
+        }
+        assertEquals(Set.of("q-1.z", "Q-1.z", "q-1.Z", "Q-1.Z"), cache.keySet());
+    }
+
+    @Test
+    void theCacheOfThisJvmKeepsAnAnswerForEachSpelling() throws Exception {
+        Eventually.eventually("an answer is cached", () -> InetAddress.getByName("localhost") == InetAddress.getByName("localhost"));
+        assertTrue(InetAddress.getByName("localhost") != InetAddress.getByName("Localhost"));
+    }
+
     private static List<Endpoint> owners(Endpoints endpoints) {
-        return IntStream.range(0, 100).mapToObj(number -> endpoints.order("segment-" + number).get(0)).toList();
+        return IntStream.range(0, 100).mapToObj(number -> endpoints.choose("segment-" + number)).toList();
     }
 
     private InetAddress[] lookup(String host) throws UnknownHostException {

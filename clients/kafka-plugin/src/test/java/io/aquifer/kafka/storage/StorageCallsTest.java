@@ -130,7 +130,7 @@ class StorageCallsTest {
     }
 
     @Test
-    void aCopyThatTheServiceHasBegunIsNotRepeated() {
+    void aCopyIsNotRepeatedOnASoleReplicaWithoutItsStore() {
         service.failures.add(ScriptedStorage.error(Code.UNAVAILABLE, "OBJECT_STORE_UNAVAILABLE", null));
         assertThrows(RemoteStorageException.class, () -> manager.copyLogSegmentData(segment.metadata(), segment.data()));
         assertEquals(List.of("copy"), service.calls);
@@ -265,6 +265,7 @@ class StorageCallsTest {
     void aSegmentKeepsItsEndpointAndSegmentsAreSpread() throws Exception {
         try (ScriptedStorage other = new ScriptedStorage(log)) {
             configure(Map.of("aquifer.storage.endpoints", other.address() + "," + service.address()));
+            Eventually.eventually("both have been probed", () -> service.health.checks.get() > 2 && other.health.checks.get() > 1);
             for (int round = 0; round < 5; round++) {
                 manager.deleteLogSegmentData(segment.metadata());
             }

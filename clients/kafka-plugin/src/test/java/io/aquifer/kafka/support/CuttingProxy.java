@@ -9,12 +9,14 @@ import java.net.Socket;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** A TCP proxy in front of a service, whose connections a test can cut. */
+/** A TCP proxy in front of a service, whose connections a test can cut or silence. */
 public final class CuttingProxy implements AutoCloseable {
     private final ServerSocket listener;
     private final InetSocketAddress target;
     private final Set<Socket> open = ConcurrentHashMap.newKeySet();
+    private final Set<Socket> forgotten = ConcurrentHashMap.newKeySet();
     private volatile boolean refusing;
+    private volatile boolean frozen;
 
     /** A proxy to {@code host:port}. */
     public CuttingProxy(String address) throws IOException {
@@ -35,8 +37,19 @@ public final class CuttingProxy implements AutoCloseable {
         open.forEach(CuttingProxy::shut);
     }
 
-    /** Takes connections again. */
+    /** Holds back all bytes, on new connections too, as a host does that has vanished or is very busy. */
+    public void freeze() {
+        frozen = true;
+    }
+
+    /** Passes nothing more on the connections that are open, as a firewall does that has forgotten them. */
+    public void forget() {
+        forgotten.addAll(open);
+    }
+
+    /** Takes connections and passes bytes again. */
     public void mend() {
+        frozen = false;
         refusing = false;
     }
 
@@ -73,8 +86,14 @@ public final class CuttingProxy implements AutoCloseable {
     private void copy(Socket from, Socket to) {
         try {
             InputStream input = from.getInputStream();
-            input.transferTo(to.getOutputStream());
-        } catch (IOException error) {
+            byte[] buffer = new byte[8192];
+            for (int count = input.read(buffer); count >= 0; count = input.read(buffer)) {
+                while ((frozen || forgotten.contains(from)) && !from.isClosed()) {
+                    Thread.sleep(10);
+                }
+                to.getOutputStream().write(buffer, 0, count);
+            }
+        } catch (IOException | InterruptedException error) {
             // Cut.
         } finally {
             shut(from);

@@ -21,6 +21,7 @@ import io.grpc.Server;
 import io.grpc.ServerCall;
 import io.grpc.ServerCallHandler;
 import io.grpc.ServerInterceptor;
+import io.grpc.ServerInterceptors;
 import io.grpc.ServerTransportFilter;
 import io.grpc.Status.Code;
 import io.grpc.StatusRuntimeException;
@@ -34,8 +35,8 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
-import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.UnaryOperator;
 import java.util.zip.CRC32C;
@@ -46,6 +47,8 @@ import javax.net.ssl.SSLSession;
 public final class ScriptedStorage extends RemoteStorageServiceImplBase implements AutoCloseable {
     private static final int PIECE_BYTES = 64 * 1024;
 
+    /** Its health service. */
+    public final ScriptedHealth health = new ScriptedHealth();
     /** What the next calls fail with, one each. */
     public final Queue<StatusRuntimeException> failures = new ConcurrentLinkedQueue<>();
     /** First positions of fetches. */
@@ -87,7 +90,8 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
     public ScriptedStorage(byte[] log, UnaryOperator<NettyServerBuilder> with) throws IOException {
         this.log = log;
         NettyServerBuilder builder = NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
-                .addService(this).intercept(new Recorder()).addTransportFilter(new ServerTransportFilter() {
+                .addService(ServerInterceptors.intercept(this, new Recorder())).addService(health)
+                .addTransportFilter(new ServerTransportFilter() {
                     @Override
                     public Attributes transportReady(Attributes attributes) {
                         connections.incrementAndGet();
@@ -179,6 +183,11 @@ public final class ScriptedStorage extends RemoteStorageServiceImplBase implemen
             Sender sender = new Sender((ServerCallStreamObserver<FetchLogSegmentResponse>) observer, (int) request.getStartPosition(), end);
             sender.observer.setOnReadyHandler(sender::send);
         }
+    }
+
+    /** Refuses new connections and calls, and lets those in flight finish. */
+    public void drain() {
+        server.shutdown();
     }
 
     @Override
