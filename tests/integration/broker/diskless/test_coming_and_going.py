@@ -15,7 +15,6 @@ from aquifer_broker.cluster.topic_kind import Sequencer
 from aquifer_broker.diskless import store, withdrawal, writer
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
 from aquifer_broker.protocol.versions import ApiKey
-from aquifer_client.journal.coordinator import CoordinatorClient
 from aquifer_core.cluster_metadata.topology import Endpoint
 from aquifer_core.errors import UnavailableError
 from fixtures.broker.cluster_steps import (
@@ -91,17 +90,12 @@ async def until_written(topic):
 
 
 def cut_from_coordinator(monkeypatch, node):
-    client, call = (
-        node.services.wal_writers[Sequencer.BATCH_COORDINATOR]._committer._clients.of(0),
-        CoordinatorClient._call,
-    )
+    client = node.services.wal_writers[Sequencer.BATCH_COORDINATOR]._committer._clients.of(0)
 
-    async def fail_there(self, *arguments, **options):
-        if self is client:
-            raise UnavailableError("no route")
-        return await call(self, *arguments, **options)
+    async def fail():
+        raise UnavailableError("no route")
 
-    monkeypatch.setattr(CoordinatorClient, "_call", fail_there)
+    monkeypatch.setattr(client, "_stub", fail)
 
 
 @pytest.mark.parametrize("fault", ["refused", "silent", "coordinator"])
@@ -167,8 +161,9 @@ async def test_a_broker_without_metadata_refuses_clients_once_the_others_have_go
         lambda: all(c.config.node_id in each.view.brokers for each in cluster.nodes.values())
     )
     await link.refuse()
-    monkeypatch.setattr(c._exclusion, "_is_lease_overdue", lambda: not link._is_accepting)
-    assert not await c._exclusion._is_unlisted()
+    monkeypatch.setattr(c._exclusion, "_is_lease_overdue", lambda _: not link._is_accepting)
+    await c._exclusion._ask_witnesses()
+    assert not c._exclusion._is_unlisted
 
     await a.services.metadata.unregister_broker(c.config.node_id, c.view.broker_epoch)
     with pytest.raises(asyncio.IncompleteReadError):

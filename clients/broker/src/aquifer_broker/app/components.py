@@ -24,6 +24,7 @@ from aquifer_broker.security.components import Security
 
 if TYPE_CHECKING:
     from aquifer_broker.app.read_replica import ReadReplica
+    from aquifer_broker.diskless.coordinated.votes import CoordinatorVotes
     from aquifer_broker.tiering.metadata_topic import MetadataTopicKeeper
     from aquifer_broker.tiering.tiering import TieringComponents
 
@@ -36,6 +37,7 @@ class Components:
     peer_requests: PeerDispatcher
     departure: Departure
     withdrawal: Withdrawal | None
+    votes: "CoordinatorVotes | None"
     tiering: "TieringComponents | None"
     metadata_topic: "MetadataTopicKeeper | None"
     broker_log_address: str
@@ -58,7 +60,7 @@ async def start_components(
     transactions, hot = coordinators.transactions, HotTraffic()
     await base.partitions.start()
     await enter(base.partitions.loop)
-    remote = diskless = withdrawal = replica = remote_log = None
+    remote = diskless = withdrawal = votes = replica = remote_log = None
     if plugins is not None and base.config.read_replica_of:
         from aquifer_broker.app.read_replica import start_read_replica  # noqa: PLC0415
 
@@ -98,7 +100,7 @@ async def start_components(
     await enter(peers)
     await enter(replication)
     if remote is not None:
-        diskless, withdrawal = await remote.start_diskless(
+        diskless, withdrawal, votes = await remote.start_diskless(
             starting, base, transactions, peers, peer_requests
         )
     if diskless is not None:
@@ -138,6 +140,7 @@ async def start_components(
         peer_requests=peer_requests,
         departure=departure,
         withdrawal=withdrawal,
+        votes=votes,
         tiering=remote.tiering if remote else None,
         metadata_topic=remote.metadata_topic if remote else None,
         broker_log_address=served.broker_log_address if served else "",

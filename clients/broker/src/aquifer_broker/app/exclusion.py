@@ -1,17 +1,19 @@
-"""Turns clients away from a broker that has lost the metadata service, once the cluster has gone on without it."""
+"""Turns clients away from a broker that has lost the metadata service, if the cluster can go on without it."""
 
 import asyncio
-import random
 from collections.abc import Callable, Collection
-from contextlib import suppress
+from math import inf
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata.ring import rack_alternated
 from aquifer_core.errors import UnavailableError
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.peers.client import Peer
+from aquifer_broker.peers.silence import is_silence
 from aquifer_broker.protocol.listener.server import KafkaServer
 from aquifer_broker.protocol.versions import ApiKey
 
@@ -19,7 +21,9 @@ logger = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 0.5
 _ANSWER_S: Final = 2.0
-_WITNESSES: Final = 3
+_WITNESSES: Final = 6
+_SILENT_ROUNDS: Final = 2
+_DISMISSAL_S: Final = 15.0
 _METADATA_VERSION: Final = 7
 
 
@@ -29,6 +33,9 @@ class Exclusion:
     A broker that is cut off would go on naming itself as the leader ("home") of its coordinated partitions while its WAL files get too old to commit. It
     cannot learn where clients should go, so it closes their connections. While the service is down for
     all, no lease expires, and the other brokers still list this one.
+
+    If those are silent too, this broker is probably cut off with its zone, but it may be the last one left. So if it can still serve
+    a partition, it refuses clients only for long enough that those with another broker have gone.
 
     Attributes:
         is_active: Whether requests must be refused.
@@ -41,7 +48,7 @@ class Exclusion:
         view: ClusterView,
         servers: Collection[KafkaServer],
         peer: Callable[[int, str], Peer],
-        is_lease_overdue: Callable[[], bool],
+        is_lease_overdue: Callable[[float], bool],
         has_homes: Callable[[], bool],
     ) -> None:
         self.is_active = False
@@ -52,30 +59,68 @@ class Exclusion:
         self._peer = peer
         self._is_lease_overdue = is_lease_overdue
         self._has_homes = has_homes
+        self._is_unlisted = False
+        self._silent: set[int] = set()
+        self._silent_rounds = 0
+        self._refuses_until_s = inf
 
     async def _review(self) -> None:
-        if not self._is_lease_overdue():
+        if not self._is_lease_overdue(0.5):
+            self._is_unlisted, self._silent_rounds = False, 0
+        elif not self._is_unlisted:
+            await self._ask_witnesses()
+        now_s = asyncio.get_running_loop().time()
+        is_cut_off = self._is_unlisted or self._silent_rounds >= _SILENT_ROUNDS
+        if not (is_cut_off and self._is_lease_overdue(1.0)):
+            self.is_active, self._refuses_until_s = False, inf
+        elif not self._is_unlisted and now_s >= self._refuses_until_s:
             self.is_active = False
-        elif not self.is_active and self._has_homes() and await self._is_unlisted():
-            self.is_active = True
-            logger.error(
-                "broker_excluded",
-                remedy="restore this broker's path to the metadata service; it refuses clients until then",
-            )
-            for server in self._servers:
-                for connection in server.client_connections():
-                    connection.drain()
+        elif not self.is_active:
+            self._exclude(now_s)
 
-    async def _is_unlisted(self) -> bool:
-        """Whether one of a few other brokers answers Metadata without this broker."""
-        others = self._view.live_brokers(but=self._node_id)
-        for broker in random.sample(others, min(len(others), _WITNESSES)):
-            with suppress(UnavailableError, TimeoutError):
-                async with asyncio.timeout(_ANSWER_S):
-                    response = await self._peer(broker.broker_id, "exclusion").request(
-                        ApiKey.METADATA, _METADATA_VERSION, {"topics": ()}
-                    )
-                listed = [broker.node_id for broker in response.brokers]
-                if response.cluster_id == self._view.cluster_id and self._node_id not in listed:
-                    return True
-        return False
+    def _exclude(self, now_s: float) -> None:
+        """Closes the clients' connections, unless no other broker could serve any of this one's partitions."""
+        isrs = {
+            info.isr
+            for topic in self._view.topics.values()
+            if kind_of(topic.configs).is_replicated
+            for info in topic.partitions
+            if info.leader == self._node_id
+        }
+        if isrs == {(self._node_id,)} and not self._has_homes():
+            return
+        self.is_active = True
+        if any(map(self._silent.isdisjoint, isrs)):
+            self._refuses_until_s = now_s + _DISMISSAL_S
+        logger.error(
+            "broker_excluded",
+            silent_brokers=sorted(self._silent),
+            remedy="restore this broker's path to the metadata service",
+        )
+        for server in self._servers:
+            for connection in server.client_connections():
+                connection.abort()  # Its requests may be waiting for what is cut off.
+
+    async def _ask_witnesses(self) -> None:
+        """Asks a few other brokers. The round is silent if all of other racks are or, without such brokers, if most are."""
+        witnesses = rack_alternated(self._view.live_brokers(but=self._node_id))[:_WITNESSES]
+        self._silent = set()
+        await asyncio.gather(*(self._ask(broker.broker_id) for broker in witnesses))
+        own = self._view.brokers.get(self._node_id)
+        distant = {broker.broker_id for broker in witnesses if own and broker.rack != own.rack}
+        is_silent = distant <= self._silent if distant else 2 * len(self._silent) > len(witnesses)
+        self._silent_rounds = self._silent_rounds + 1 if is_silent else 0
+
+    async def _ask(self, broker_id: int) -> None:
+        try:
+            async with asyncio.timeout(_ANSWER_S):
+                response = await self._peer(broker_id, "exclusion").request(
+                    ApiKey.METADATA, _METADATA_VERSION, {"topics": ()}
+                )
+        except (UnavailableError, TimeoutError) as error:
+            if is_silence(error):
+                self._silent.add(broker_id)
+            return
+        listed = [broker.node_id for broker in response.brokers]
+        if response.cluster_id == self._view.cluster_id and self._node_id not in listed:
+            self._is_unlisted = True

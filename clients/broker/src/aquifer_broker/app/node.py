@@ -20,6 +20,7 @@ from aquifer_core.cluster_metadata.topology import (
     CONVERSION_FEATURE,
     DECLARED_FACTOR_FEATURE,
     LEADER_RECOVERY_FEATURE,
+    MISSED_COORDINATOR,
     REPLICATION_FEATURE,
     STATELESS_FEATURE,
     VERIFIED_CONVERSION_FEATURE,
@@ -47,6 +48,7 @@ from aquifer_broker.app.drain_clients import send_clients_away
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.exclusion import Exclusion
 from aquifer_broker.app.listening import advertised_endpoints, inter_broker_listener, listen
+from aquifer_broker.app.new_address import OWN_ADDRESS, wait_for_dns_caches
 from aquifer_broker.cluster.id_claim import BrokerIdClaim, acquire_id
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
@@ -212,11 +214,12 @@ class BrokerNode:
             incarnation=self._incarnation,
         )
         services = self._made_services = components.services
+        addresses = await wait_for_dns_caches(self.config, self.view)
         await self._listen(starting, services, components.peer_requests, dynamic)
         starting.callback(self._start_ended.set)
         # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
-        broker = await self._describe(components)
+        broker = (await self._describe(components)).with_feature_values(OWN_ADDRESS, addresses)
         await end_predecessors(broker, self.view, metadata, peer_listener=INTER_BROKER_ENDPOINT)
         starting.push_async_callback(
             send_clients_away,
@@ -283,6 +286,9 @@ class BrokerNode:
         if components.withdrawal is not None:
             components.withdrawal.announce = lease.set_withdrawn
             await starting.enter_async_context(components.withdrawal.loop)
+        if components.votes is not None:
+            components.votes.announce = partial(lease.announce, MISSED_COORDINATOR)
+            await starting.enter_async_context(components.votes.loop)
         self._exclusion = Exclusion(
             node_id=self.config.node_id,
             view=self.view,

@@ -25,6 +25,7 @@ from aquifer_broker.config.plugins import Plugins
 from aquifer_broker.config.stateless import STATELESS
 from aquifer_broker.config.suite_tls import client_settings
 from aquifer_broker.diskless.components import CoordinatedPorts, DisklessComponents
+from aquifer_broker.diskless.coordinated.votes import CoordinatorVotes
 from aquifer_broker.diskless.leader_based.messages import CommitRequest
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.diskless.storage_probe import probe_storage
@@ -64,10 +65,10 @@ class RemoteStorage:
         transactions: Transactions,
         peers: PeerClient,
         peer_requests: PeerDispatcher,
-    ) -> tuple[DisklessComponents, Withdrawal] | tuple[None, None]:
+    ) -> tuple[DisklessComponents, Withdrawal, CoordinatorVotes] | tuple[None, None, None]:
         """Enables diskless topics if the broker has the storage service; `running` stops them."""
         if self.wal_store is None:
-            return None, None
+            return None, None, None
         clients, coordinated_store = await _connect_coordinator(running, base)
         store = PatientStore(self.wal_store)
         diskless = DisklessComponents(
@@ -120,7 +121,7 @@ class RemoteStorage:
         withdrawal = Withdrawal(
             {
                 "storage service": storage,
-                **_coordinators(diskless, clients),
+                **_coordinators(clients),
                 "log directories": _log_dirs(base),
             },
             node_id=node_id,
@@ -129,10 +130,10 @@ class RemoteStorage:
             on_draining=diskless.give_up,
         )
         peer_requests.register(RequestKind.PROBE_NEED, withdrawal.probe_for)
-        return diskless, withdrawal
+        return diskless, withdrawal, CoordinatorVotes(clients, view)
 
 
-def _coordinators(diskless: DisklessComponents, clients: ShardClients) -> dict[str, Dependency]:
+def _coordinators(clients: ShardClients) -> dict[str, Dependency]:
     """The dependency on the owner of each shard. Brokers compare them one by one, so a shard that is down for all moves nothing."""
 
     async def probe(shard: int) -> None:
@@ -140,7 +141,7 @@ def _coordinators(diskless: DisklessComponents, clients: ShardClients) -> dict[s
 
     return {
         name_in_shard("batch coordinator", shard): Dependency(
-            partial(diskless.misses_coordinator, shard), partial(probe, shard)
+            partial(clients.is_troubled, shard), partial(probe, shard)
         )
         for shard in range(MAX_SHARDS)
     }

@@ -1,7 +1,7 @@
 """Keeps this broker registered and its view of the cluster current."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import replace
 from typing import Any, Final, Self, cast
@@ -139,20 +139,19 @@ class BrokerLease:
         await self._running.enter_async_context(self._loop)
         return self
 
-    def is_overdue(self) -> bool:
-        """Whether the lease has not been renewed for its whole length."""
+    def is_overdue(self, share: float = 1.0) -> bool:
+        """Whether the lease has not been renewed for this share of its length."""
         if self._loop is None or self._lease is None:
             return False
-        return self._loop.seconds_since_success() > self._lease.lease_ms / 1000
+        return self._loop.seconds_since_success() > share * self._lease.lease_ms / 1000
 
     def set_withdrawn(self, is_withdrawn: bool) -> None:
-        """Announces that this broker has withdrawn from diskless topics, or returned. The registration keeps its epoch."""
-        features = tuple(
-            feature for feature in self._broker.features if feature != WITHDRAWN_FEATURE
-        )
-        self._broker = replace(
-            self._broker, features=features + (WITHDRAWN_FEATURE,) * is_withdrawn
-        )
+        """Announces that this broker has withdrawn from diskless topics, or returned."""
+        self.announce(WITHDRAWN_FEATURE, [""] if is_withdrawn else [])
+
+    def announce(self, prefix: str, values: Iterable[str]) -> None:
+        """Replaces this broker's `feature_values`. The registration keeps its epoch."""
+        self._broker = self._broker.with_feature_values(prefix, values)
         if self._loop is not None:
             self._loop.wake()
 

@@ -167,10 +167,6 @@ class DisklessComponents:
     async def __aexit__(self, *_: object) -> None:
         await self._running.aclose()
 
-    def misses_coordinator(self, shard: int) -> bool:
-        """Whether the latest request to a shard's batch coordinator has failed."""
-        return self._shards is not None and self._shards.is_failing(shard)
-
     def give_up(self, cause: str) -> None:
         """Fails all batches without a result, so that their producers turn to another broker."""
         for writer in self._writers:

@@ -3,7 +3,6 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,6 +14,7 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.messages import RequestKind
+from aquifer_broker.peers.silence import is_silence
 
 logger = structlog.get_logger(__name__)
 
@@ -23,6 +23,8 @@ _PROBE_S: Final = 2.0
 _COMPARISONS: Final = 2
 _COMPARISON_PAUSE_S: Final = 0.25
 _WITNESSES: Final = 3
+# By then a witness that has vanished has lost its lease, and is no longer asked.
+_UNWITNESSED_S: Final = 7.0
 _SUCCESSES_TO_RETURN: Final = 4
 _WORKS: Final = b"works"
 
@@ -44,7 +46,8 @@ class Withdrawal:
     """Decides when this broker withdraws and when it returns. The owner enters `loop`.
 
     A broker withdraws only if its probes fail before and after those of another broker succeed. So an
-    outage of a service, and its end, move nothing.
+    outage of a service, and its end, move nothing. A witness that keeps its lease but stays silent counts as
+    a success, because the cut then lies between the two.
 
     Attributes:
         announce: Set by the owner; tells the cluster whether this broker has withdrawn.
@@ -102,28 +105,37 @@ class Withdrawal:
 
     async def _failure_only_here(self, name: str) -> str | None:
         dependency = self._dependencies[name]
-        for _ in range(_COMPARISONS):
-            if not (
-                self._others() and await _failure(dependency) and await self._works_elsewhere(name)
-            ):
-                return None
+        now_s = asyncio.get_running_loop().time
+        began_s, comparisons = now_s(), 0
+        while self._others() and (failure := await _failure(dependency)):
+            # Probes that fail at once need a second comparison to outlast a reconnection.
+            if comparisons >= (1 if now_s() - began_s >= 2 * _PROBE_S else _COMPARISONS):
+                return failure if self._others() else None
+            if (works := await self._works_elsewhere(name)) is False:
+                break
+            if works or now_s() - began_s >= _UNWITNESSED_S:
+                comparisons += 1
             await asyncio.sleep(_COMPARISON_PAUSE_S)
-        return await _failure(dependency)
+        return None
 
     def _others(self) -> list[BrokerInfo]:
         others = self._view.live_brokers(but=self._node_id)
         return [broker for broker in others if not broker.is_withdrawn]
 
-    async def _works_elsewhere(self, name: str) -> bool:
-        """Whether another broker's probe succeeds. Brokers before 0.4.0 refuse the request."""
+    async def _works_elsewhere(self, name: str) -> bool | None:
+        """Whether another broker's probe succeeds; None if some are silent instead. Brokers before 0.4.0 refuse the request."""
         others = self._others()
-        for broker in random.sample(others, min(len(others), _WITNESSES)):
-            with suppress(AquiferError, TimeoutError):
-                async with asyncio.timeout(_PROBE_S + 1):
-                    peer = self._peer(broker.broker_id, "withdrawal")
-                    if bytes(await peer.call(RequestKind.PROBE_NEED, name.encode())) == _WORKS:
-                        return True
-        return False
+        witnesses = random.sample(others, min(len(others), _WITNESSES))
+        answers = await asyncio.gather(*(self._ask(broker.broker_id, name) for broker in witnesses))
+        return any(answers) or (None if None in answers else False)
+
+    async def _ask(self, broker_id: int, name: str) -> bool | None:
+        try:
+            async with asyncio.timeout(_PROBE_S + 1):
+                peer = self._peer(broker_id, "withdrawal")
+                return bytes(await peer.call(RequestKind.PROBE_NEED, name.encode())) == _WORKS
+        except (AquiferError, TimeoutError) as error:
+            return None if is_silence(error) else False
 
 
 async def _failure(dependency: Dependency) -> str | None:

@@ -5,6 +5,8 @@ from contextvars import copy_context
 from typing import Final, Self
 
 from aquifer_core.journal.store import JournalStore
+from aquifer_rpc.channel import connect
+from aquifer_rpc.client.readiness import is_ready
 from aquifer_rpc.settings import GrpcClientSettings
 
 from aquifer_client.journal.coordinator import CoordinatorClient
@@ -26,6 +28,16 @@ class ShardClients:
 
     async def __aexit__(self, *_: object) -> None:
         await self._open.aclose()
+
+    def is_troubled(self, shard: int) -> bool:
+        """Whether a call to a shard's owner is overdue, or has just failed."""
+        return shard in self._clients and self._clients[shard].is_troubled
+
+    async def ping(self, address: str, deadline_s: float) -> None:
+        """Raises `AquiferError` unless a coordinator answers on a new connection, since an old one may be broken by itself."""
+        settings = self._settings.model_copy(update={"private_connection": True})
+        async with self._context.run(connect, address, settings=settings) as channel:
+            await is_ready(channel, deadline_s)
 
     def of(self, shard: int) -> CoordinatorClient:
         """Returns the client of a shard. It connects on its first call."""

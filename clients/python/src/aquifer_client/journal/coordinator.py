@@ -1,7 +1,9 @@
 """Client of the batch coordinator that owns a shard."""
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Any, Final, Self
 
@@ -25,12 +27,17 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings
 
 _DEADLINE_S: Final = 5.0
+_OVERDUE_S: Final = 1.0
+_LOOKUP_PAUSE_S: Final = 0.5
+_MIRROR_WAIT_S: Final = 2.0
 _MAX_WAITING: Final = 100_000
 _STREAM_RETRY_S: Final = 60.0
 
 
 class CoordinatorClient:
     """Calls a shard's coordinator, once per call, and looks the owner up again after a failure. An async context manager.
+
+    It also does so while a call is overdue, and fails that call once the shard has another owner.
 
     Raises from every call:
         UnavailableError: No coordinator serves the shard now, or it did not respond; the outcome is unknown.
@@ -48,13 +55,25 @@ class CoordinatorClient:
         self._address = ""
         self._streams_from_s = -inf
         self._owner: tuple[Channel, BatchCoordinatorServiceStub] | None = None
+        self._failed_s = -inf
+        self._overdue: set[object] = set()
+        self._watch: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self._overdue.clear()
+        if self._watch is not None:
+            self._watch.cancel()
+            await asyncio.wait([self._watch])
         if self._owner is not None:
             await self._owner[0].close()
+
+    @property
+    def is_troubled(self) -> bool:
+        """Whether a call is overdue, or has just failed."""
+        return bool(self._overdue) or time.monotonic() - self._failed_s < 2 * _OVERDUE_S
 
     async def commit(self, commits: Sequence[Commit], ids: Mapping[int, str]) -> list[Result]:
         """Has the coordinator assign offsets to batches. `ids` has the transactional ids by producer id."""
@@ -100,7 +119,8 @@ class CoordinatorClient:
                 self._poll(stub, request)
                 if is_poll
                 else _unary(stub.FollowLogs, request, max_wait_s)
-            )
+            ),
+            max_wait_s,
         )
         return decode_updates(response.updates)
 
@@ -109,7 +129,9 @@ class CoordinatorClient:
     ) -> Sequence[int]:
         """Returns end offsets that are no lower than any acknowledged one, and -1 for an unknown log."""
         request = pb.SyncLogsRequest(shard=self._shard, keys=keys, mirrored=mirrored, paced=paced)
-        return list((await self._call(lambda stub: _unary(stub.SyncLogs, request))).end_offsets)
+        wait_s = _MIRROR_WAIT_S if mirrored else 0
+        response = await self._call(lambda stub: _unary(stub.SyncLogs, request), wait_s)
+        return list(response.end_offsets)
 
     async def _poll(self, stub: Any, request: pb.FollowLogsRequest) -> Any:
         """Sends a request on a stream, and as a call of its own if that gives no response."""
@@ -130,12 +152,29 @@ class CoordinatorClient:
                 self._streams_from_s = time.monotonic() + _STREAM_RETRY_S
         return await _unary(stub.FollowLogs, request, wait_s)
 
-    async def _call(self, send: Callable[[BatchCoordinatorServiceStub], Awaitable[Any]]) -> Any:
+    async def _call(
+        self, send: Callable[[BatchCoordinatorServiceStub], Awaitable[Any]], wait_s: float = 0
+    ) -> Any:
+        timer = asyncio.get_running_loop().call_later(wait_s + _OVERDUE_S, self._note_overdue, send)
         try:
             return await send(await self._stub())
         except (NotLeaderError, UnavailableError, DeadlineExceededError) as error:
-            self._is_current = False
+            self._is_current, self._failed_s = False, time.monotonic()
             raise UnavailableError(f"the batch coordinator is unavailable: {error}") from error
+        finally:
+            timer.cancel()
+            self._overdue.discard(send)
+
+    def _note_overdue(self, call: object) -> None:
+        self._overdue.add(call)
+        if self._watch is None or self._watch.done():
+            self._watch = asyncio.create_task(self._watch_owner())
+
+    async def _watch_owner(self) -> None:
+        while self._overdue:
+            with suppress(AquiferError):
+                await self._connect()
+            await asyncio.sleep(_LOOKUP_PAUSE_S)
 
     async def _stub(self) -> BatchCoordinatorServiceStub:
         if not self._is_current:
@@ -146,17 +185,17 @@ class CoordinatorClient:
     async def _look_up(self, callers: Sequence[None]) -> Sequence[None]:
         """Finds the shard's owner and connects. Callers share a lookup, so they do not wait for one failure after another."""
         if not self._is_current:
-            shards = (await self._store.describe()).shards
-            address = next((shard.address for shard in shards if shard.shard == self._shard), "")
-            if not address:
-                raise UnavailableError(
-                    f"no coordinator owns shard {self._shard}; start aquifer-coordinator"
-                )
-            await self._connect(address)
+            await self._connect()
             self._is_current = True
         return callers
 
-    async def _connect(self, address: str) -> None:
+    async def _connect(self) -> None:
+        shards = (await self._store.describe()).shards
+        address = next((shard.address for shard in shards if shard.shard == self._shard), "")
+        if not address:
+            raise UnavailableError(
+                f"no coordinator owns shard {self._shard}; start aquifer-coordinator"
+            )
         if address != self._address:
             previous = self._owner
             channel = connect(address, settings=self._settings, identity=self._identity)

@@ -36,6 +36,8 @@ STATELESS_FEATURE: Final = "stateless"
 """The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
 WITHDRAWN_FEATURE: Final = "withdrawn"
 """The broker lacks a dependency of diskless topics that another broker has. This feature comes and goes within a registration."""
+MISSED_COORDINATOR: Final = "misses="
+"""Followed by an address, this feature is the broker's vote that a running coordinator cannot be reached. It comes and goes too."""
 HELD_UNTIL: Final = "heldUntil"
 """Error metadata of a refused claim on a broker id; it changes whenever the holder renews."""
 
@@ -82,6 +84,15 @@ class BrokerInfo:
     def is_withdrawn(self) -> bool:
         """Whether the broker asks that other brokers serve the clients of diskless topics."""
         return WITHDRAWN_FEATURE in self.features
+
+    def feature_values(self, prefix: str) -> list[str]:
+        """Returns what follows the prefix in the features that have it."""
+        return [name.removeprefix(prefix) for name in self.features if name.startswith(prefix)]
+
+    def with_feature_values(self, prefix: str, values: Iterable[str] = ()) -> Self:
+        """Returns the broker with other `feature_values`."""
+        kept = (name for name in self.features if not name.startswith(prefix))
+        return replace(self, features=(*kept, *(prefix + value for value in sorted(values))))
 
     def endpoint(self, listener: str) -> Endpoint | None:
         """The endpoint of a listener name; None: the broker has no such listener."""

@@ -72,6 +72,7 @@ class Shards:
 
     Attributes:
         candidates: By address, the shards wanted by each coordinator that has just made a `ShardClaim` without an impediment.
+        unreachable: The running coordinators that brokers have voted unreachable. They are no candidates.
     """
 
     cluster_id: str
@@ -79,6 +80,7 @@ class Shards:
     wal_floor: int
     shards: tuple[ShardInfo, ...]
     candidates: Mapping[str, frozenset[int]] = field(default_factory=dict, hash=False)
+    unreachable: frozenset[str] = frozenset()
 
 
 class StoredLog(NamedTuple):

@@ -81,6 +81,7 @@ def shards_to_pb(shards: Shards) -> pb.JournalShards:
             pb.ShardCandidate(address=address, wanted=wanted)
             for address, wanted in shards.candidates.items()
         ),
+        unreachable=sorted(shards.unreachable),
     )
 
 
@@ -107,6 +108,7 @@ def shards_from_pb(message: pb.JournalShards) -> Shards:
         candidates={
             candidate.address: frozenset(candidate.wanted) for candidate in message.candidates
         },
+        unreachable=frozenset(message.unreachable),
     )
 
 

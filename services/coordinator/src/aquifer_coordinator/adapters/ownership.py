@@ -38,6 +38,9 @@ _FAILURE_BACKOFF_S: Final = 30.0
 _PROBLEM_CHARACTERS: Final = 500
 # A move must be planned for longer than a stopped coordinator stays among the candidates.
 _SETTLE_S: Final = 5.0
+# A process whose claims are this far apart may have been too busy to answer brokers, who then need time to take back their votes.
+_LATE_CLAIM_S: Final = 2.5
+_RECOUNT_S: Final = 8.0
 
 
 @dataclass(slots=True)
@@ -86,6 +89,7 @@ class Ownership:
         self._has_several = False
         self.meter: Final = LoadMeter(self._now_s, time.process_time)
         self._claimed_s = self._now_s() - LEASE_S
+        self._yields_from_s = 0.0
         self._claim_error: AquiferError | None = None
         self._next_claim = asyncio.Event()
         self._is_leaving = False
@@ -188,7 +192,8 @@ class Ownership:
         written = {number: term.written_sequence for number, term in self._terms.items()}
         asked_s, claim = self._now_s(), self._make_claim()
         shards = await self._store.claim(*claim)
-        self._claimed_s = asked_s
+        self._note_claim(asked_s)
+        may_yield = bool(shards.candidates) and asked_s >= self._yields_from_s
         # A process whose event loop is too busy to claim takes no further shard.
         renewal = claim._replace(shards=claim.shards._replace(wanted=frozenset()))
         self._keep(renewal if any(info.owner == self._id for info in shards.shards) else None)
@@ -199,6 +204,8 @@ class Ownership:
                 term.lose("the lease has ended")
             elif info.head.sequence < written[number]:
                 term.lose("the database lacks rounds that it had")
+            elif may_yield and claim.address in shards.unreachable:
+                term.lose("brokers cannot reach this coordinator, but can reach another")
             elif term.shard is not None and not term.is_over:
                 term.shard.advance(shards.wal_epoch, shards.wal_floor)
         self._has_several = len(shards.shards) > 1
@@ -217,6 +224,11 @@ class Ownership:
                 self._followed[number] = followed
                 if not info.owner and number not in claim.shards.wanted:
                     self._claims.wake()
+
+    def _note_claim(self, asked_s: float) -> None:
+        if self._terms and self._now_s() - self._claimed_s > _LATE_CLAIM_S:
+            self._yields_from_s = self._now_s() + _RECOUNT_S
+        self._claimed_s = asked_s
 
     async def _withdraw(self) -> None:
         """Makes this process's last claim. Counted beside its replacement, it would give a small cluster more shards for good."""

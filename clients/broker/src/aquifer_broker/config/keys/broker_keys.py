@@ -68,6 +68,13 @@ _NODE: Final = (
         "Addresses that clients connect to; defaults to `listeners`. An empty host means this machine's host name.",
     ),
     define(
+        "aquifer.advertised.dns.cache.ms",
+        ConfigType.LONG,
+        30_000,
+        "How long a broker whose name has a new address waits before it joins running brokers.",
+        validator=at_least(0),
+    ),
+    define(
         "listener.security.protocol.map",
         ConfigType.LIST,
         (),

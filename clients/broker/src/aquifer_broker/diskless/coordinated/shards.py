@@ -89,11 +89,6 @@ class ShardSessions:
             self._tasks.start(self._run(logs.loops))
         return session
 
-    def is_failing(self, shard: int) -> bool:
-        """Whether the latest request to a shard's owner, to commit or to follow logs, has failed."""
-        session = self._sessions.get(shard)
-        return session is not None and (session.committer.is_failing or session.logs.is_failing)
-
     def refusal(self, partitions: Iterable[TopicIdPartition]) -> CommitResult | None:
         refusals = {
             shard: refusal

@@ -144,6 +144,7 @@ class JournalShards(_message.Message):
     WAL_FLOOR_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
     CANDIDATES_FIELD_NUMBER: _builtins.int
+    UNREACHABLE_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id."""
     wal_epoch: _builtins.int
@@ -158,6 +159,10 @@ class JournalShards(_message.Message):
     def candidates(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShardCandidate]:
         """The coordinators that have made a `ShardClaim` without an impediment in the last 3 seconds."""
 
+    @_builtins.property
+    def unreachable(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The running coordinators that brokers have voted unreachable. While there is a candidate, they get no shard and should release theirs."""
+
     def __init__(
         self,
         *,
@@ -166,10 +171,11 @@ class JournalShards(_message.Message):
         wal_floor: _builtins.int = ...,
         shards: _abc.Iterable[Global___JournalShard] | None = ...,
         candidates: _abc.Iterable[Global___ShardCandidate] | None = ...,
+        unreachable: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["candidates", b"candidates", "cluster_id", b"cluster_id", "shards", b"shards", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["candidates", b"candidates", "cluster_id", b"cluster_id", "shards", b"shards", "unreachable", b"unreachable", "wal_epoch", b"wal_epoch", "wal_floor", b"wal_floor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -44,7 +44,10 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     load_partitions,
 )
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
-from aquifer_metadata.adapters.postgres.cluster.updates.membership import MembershipChanges
+from aquifer_metadata.adapters.postgres.cluster.updates.membership import (
+    MembershipChanges,
+    may_move_partitions,
+)
 from aquifer_metadata.adapters.postgres.cluster.updates.renewals import Renewals
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
@@ -320,6 +323,7 @@ class SqlBrokerStore:
         )
         if broker_values(broker_from_row(existing)) != broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
+        if may_move_partitions(brokers, await load_brokers(changes.connection)):
             await apply_transition(
                 changes,
                 topic_partition.c.replicas.contains([announced.broker_id]),

@@ -6,6 +6,7 @@ import uuid
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
+from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
 from aquifer_core.errors import (
     ErrorReason,
@@ -70,10 +71,20 @@ _CURRENT_SHARDS: Final = f"""RECURSIVE shards AS (
 _IS_CLAIMED: Final = f"""(owner = %(owner)s
   OR (lease_expires_at <= clock_timestamp() AND coalesce(shard = ANY (CAST(%(wanted)s AS int[])), shard = {FIRST_SHARD})))"""
 _REPORT: Final = "CAST(%(reports)s AS jsonb) -> CAST(shard AS text)"
+_UNREACHABLE: Final = "brokers cannot reach it"
+# The votes of most brokers decide, and so do those of all that have not withdrawn. If all have, the lowest id breaks the tie.
+_VERDICT: Final = f"""
+SELECT coalesce(2 * count(*) FILTER (WHERE misses) > count(*) OR coalesce(
+  bool_and(misses) FILTER (WHERE '{topology.WITHDRAWN_FEATURE}' <> ALL (features)),
+  (array_agg(misses ORDER BY broker_id))[1]), false) AS is_unreachable
+FROM broker, LATERAL (SELECT CAST(%(vote)s AS text) = ANY (features) AS misses) vote
+WHERE alive AND '{topology.COORDINATED_FEATURE}' = ANY (features)"""
+# An unreachable owner keeps its leases until it releases them, because only it knows whether it was merely too busy to answer.
 # One statement, because rounds wait while their shard's row is locked. The table `coordinator` has the standbys too.
 _CLAIM: Final = DriverStatement(
     f"""
 WITH {_CURRENT_SHARDS},
+verdict AS ({_VERDICT}),
 claimed AS (SELECT shard, head_sequence FROM shards WHERE {_IS_CLAIMED}),
 forgotten AS (
   DELETE FROM coordinator WHERE address IN (
@@ -81,7 +92,8 @@ forgotten AS (
     FOR UPDATE SKIP LOCKED)),
 seen AS (
   INSERT INTO coordinator (address, seen_at, impediment, wanted)
-  VALUES (%(address)s, now() - make_interval(secs => %(backdated_s)s), %(impediment)s, CAST(%(wanted)s AS int[]))
+  VALUES (%(address)s, now() - make_interval(secs => %(backdated_s)s),
+    CASE WHEN (TABLE verdict) THEN '{_UNREACHABLE}' ELSE %(impediment)s END, CAST(%(wanted)s AS int[]))
   ON CONFLICT (address) DO UPDATE SET seen_at = excluded.seen_at, impediment = excluded.impediment, wanted = excluded.wanted)
 UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = coalesce({_REPORT} ->> 'problem', %(problem)s),
   load = coalesce(CAST({_REPORT} ->> 'load' AS float8), 0),
@@ -90,7 +102,7 @@ UPDATE journal_shard SET owner = %(owner)s, address = %(address)s, problem = coa
     ELSE greatest(term + 1, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint) END,
   lease_expires_at = clock_timestamp() + interval '{LEASE_S} seconds'
 WHERE shard = ANY (ARRAY(SELECT shard FROM claimed)) AND {at_least("head_sequence", "(SELECT min(head_sequence) FROM claimed)")}
-  AND {_IS_CLAIMED} AND (%(impediment)s = '' OR NOT EXISTS (
+  AND {_IS_CLAIMED} AND ((%(impediment)s = '' AND (owner = %(owner)s OR NOT (TABLE verdict))) OR NOT EXISTS (
   SELECT FROM coordinator WHERE address <> %(address)s AND impediment = '' AND seen_at > now() - interval '3 seconds'))
 RETURNING shard
 """,
@@ -108,6 +120,7 @@ WITH {_CURRENT_SHARDS}
 SELECT cluster_id, wal_epoch, wal_floor, (
     SELECT jsonb_object_agg(address, wanted) FROM coordinator
     WHERE wanted IS NOT NULL AND impediment = '' AND seen_at > now() - interval '3 seconds'),
+  ARRAY(SELECT address FROM coordinator WHERE impediment = '{_UNREACHABLE}' AND seen_at > now() - interval '3 seconds'),
   shard, term, lease_expires_at > clock_timestamp(), owner,
   owner = '' AND address IN (SELECT address FROM coordinator WHERE seen_at > now() - interval '3 seconds'), address,
   head_sequence, head_hash, checkpoint_sequence, floor, problem, load, batches_per_s
@@ -234,6 +247,7 @@ class SqlJournalStore:
             "address": address,
             "problem": "" if shards else problem,
             "impediment": impediment,
+            "vote": topology.MISSED_COORDINATOR + address,
             "backdated_s": LEASE_S if shards and shards.is_last else 0.0,
             "wanted": sorted(shards.wanted) if shards else None,
             "reports": json.dumps({shard: report._asdict() for shard, report in reports.items()}),
@@ -396,13 +410,14 @@ async def describe_shards(connection: AsyncConnection) -> Shards:
     """Reads the shards, and the coordinators that can take them."""
     if not (rows := await _SHARDS.rows(connection, {})):
         raise change_log.not_initialized()
-    cluster_id, wal_epoch, wal_floor, candidates = rows[0][:4]
+    cluster_id, wal_epoch, wal_floor, candidates, unreachable = rows[0][:5]
     return Shards(
         cluster_id=cluster_id,
         wal_epoch=wal_epoch,
         wal_floor=wal_floor,
-        shards=tuple(_shard(row[4:]) for row in rows if row[4] is not None),
+        shards=tuple(_shard(row[5:]) for row in rows if row[5] is not None),
         candidates={address: frozenset(wanted) for address, wanted in (candidates or {}).items()},
+        unreachable=frozenset(unreachable),
     )
 
 

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from aquifer_core.cluster_metadata.topology import MISSED_COORDINATOR, BrokerInfo
 from aquifer_core.errors import UnavailableError
 from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -85,7 +86,7 @@ class MembershipChanges:
                     await changes.finish()
                     changes = await change_log.begin(connection)
                 results.append(await change.work(changes))
-            if (after := await load_brokers(connection)) != before:
+            if may_move_partitions(before, after := await load_brokers(connection)):
                 registered = {
                     broker.broker_id for broker in after if broker.broker_epoch > first_version
                 }
@@ -99,6 +100,15 @@ class MembershipChanges:
         results = await self._database.write(transaction)
         self._signal.changed(CLUSTER)
         return results
+
+
+def may_move_partitions(before: Sequence[BrokerInfo], after: Sequence[BrokerInfo]) -> bool:
+    """Whether brokers have changed in more than their votes on coordinators, which must not wait for a pass over all partitions."""
+    old, new = (
+        [broker.with_feature_values(MISSED_COORDINATOR) for broker in brokers]
+        for brokers in (before, after)
+    )
+    return old != new
 
 
 def _may_be_of_one(error: Exception) -> bool:

@@ -1,0 +1,79 @@
+"""Tells the cluster which running coordinators this broker cannot reach."""
+
+import asyncio
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Final
+
+import structlog
+from aquifer_client.journal._shard_clients import ShardClients
+from aquifer_core.cluster_metadata.topology import MISSED_COORDINATOR
+from aquifer_core.errors import AquiferError
+from aquifer_core.journal._shards import MAX_SHARDS
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.cluster.view import ClusterView
+
+logger = structlog.get_logger(__name__)
+
+_INTERVAL_S: Final = 0.5
+# A coordinator that has died no longer counts as running after this long, so it gets no vote.
+_SILENCE_S: Final = 3.0
+_SECONDING_S: Final = 2.0
+_HOLD_S: Final = 30.0
+
+
+class CoordinatorVotes:
+    """Probes all coordinators while this broker's calls fail or any broker has a vote. The owner enters `loop`.
+
+    A broker votes against a coordinator only while it reaches another. The metadata service counts the votes. Unless the
+    coordinator owns a shard or is needed, a vote outlasts the fault, so that no shard returns to a path that comes and goes.
+
+    Attributes:
+        announce: Set by the owner; puts the addresses into this broker's registration.
+    """
+
+    def __init__(self, clients: ShardClients, view: ClusterView) -> None:
+        self.announce: Callable[[Collection[str]], None] = lambda _: None
+        self.loop = SupervisedLoop(
+            "coordinator votes", self._review, interval_s=_INTERVAL_S, backoff_max_s=1.0
+        )
+        self._clients = clients
+        self._view = view
+        self._held_until_s: dict[str, float] = {}
+
+    async def _review(self) -> None:
+        voted = set(self._held_until_s).union(
+            *(broker.feature_values(MISSED_COORDINATOR) for broker in self._view.live_brokers())
+        )
+        if not (voted or any(map(self._clients.is_troubled, range(MAX_SHARDS)))):
+            return
+        shards = await self._clients.store.describe()
+        addresses = sorted({*shards.candidates, *shards.unreachable})
+        answers = await asyncio.gather(
+            *(self._answers(address, address in voted) for address in addresses)
+        )
+        reached = {address for address, answer in zip(addresses, answers, strict=True) if answer}
+        now_s = asyncio.get_running_loop().time()
+        votes = {address: end_s for address, end_s in self._held_until_s.items() if end_s > now_s}
+        if reached and (silent := set(addresses) - reached):
+            shards = await self._clients.store.describe()
+            silent &= {*shards.candidates, *shards.unreachable}
+            votes |= dict.fromkeys(silent, now_s + _HOLD_S)
+        owners = {shard.address for shard in shards.shards if shard.owner}
+        for address in reached if reached <= votes.keys() else reached & owners:
+            votes.pop(address, None)
+        if votes.keys() != self._held_until_s.keys():
+            logger.warning("unreachable_coordinators_changed", addresses=sorted(votes))
+            self.announce(votes)
+        self._held_until_s = votes
+
+    async def _answers(self, address: str, has_vote: bool) -> bool:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_SECONDING_S if has_vote else _SILENCE_S):
+                while True:
+                    with suppress(AquiferError):
+                        await self._clients.ping(address, _SILENCE_S)
+                        return True
+                    await asyncio.sleep(_INTERVAL_S)
+        return False
