@@ -159,6 +159,14 @@ groups:
           summary: "aquifer status fails with {{ $value }} findings of the kind {{ $labels.aquifer_finding_code }}"
           description: "`aquifer status` reports an error. Run it, and look up the finding (docs/operate/failures.md#symptoms-and-findings)."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
+      - alert: AquiferRedundancyLost
+        expr: max by (aquifer_finding_code) (aquifer_health_findings{aquifer_finding_code=~"peer_unreachable|coordinator_impaired",aquifer_finding_severity="warning"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "a replica is down or cannot be reached: {{ $labels.aquifer_finding_code }}"
+          description: "A coordinator is down, or callers cannot reach a replica. `aquifer status` names them."
+          runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferLinkBehind
         expr: max by (aquifer_finding_code) (aquifer_health_findings{aquifer_finding_code=~"link_behind|link_too_late"}) > 0
         for: 10m

@@ -74,6 +74,19 @@ CASES = [
             'aquifer_health_findings{aquifer_finding_code="link_behind",aquifer_finding_severity="warning"}': "0x25 1x15"
         },
     ),
+    *(
+        (
+            alert,
+            {
+                f'aquifer_health_findings{{aquifer_finding_code="{code}",aquifer_finding_severity="{severity}"}}': "0x35 1x5"
+            },
+        )
+        for alert, code, severity in (
+            ("AquiferRedundancyLost", "peer_unreachable", "warning"),
+            ("AquiferRedundancyLost", "coordinator_impaired", "warning"),
+            ("AquiferFinding", "peer_unreachable", "error"),
+        )
+    ),
     ("AquiferShardsUnserved", {"aquifer_cluster_shards_unserved": "0x35 1x5"}),
     ("AquiferCoordinatorBusy", {LOAD % (1, "a"): "0.3x40"}),
     ("AquiferShardBusy", {LOAD % (0, "a"): "0.8x40"}),

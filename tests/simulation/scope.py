@@ -30,6 +30,7 @@ LEFT_OUT = {
     "The rules search the bucket for the bytes of records, so it is not encrypted.": "segments rewrap, keys rewrap",
     "They need Apache Kafka, or librdkafka's admin client and its threads.": "kafka forget, metadata import, metadata export",
     "Each simulated cluster has one store, which is its own and has no S3 protocol to check.": "store adopt, store share, store check",
+    "It only dismisses a finding.": "services forget",
     "It only names `trash restore`.": "topics restore",
     "It needs a read replica, which is not simulated.": "groups copy",
     "Its only change, --release, gives up a topic that no database knows. No event leaves one.": "wal",

@@ -62,7 +62,7 @@ DRAINED_ROWS = {
 }
 EXPIRED_ROWS = dict.fromkeys(("group_offset", "group_state", "transaction_log"), 0)
 # These hold the last minutes, or the last 32 epochs of each partition.
-RECENT_ROWS = ("change_mark", "journal", "remote_log_epoch", "clock_skew")
+RECENT_ROWS = ("change_mark", "journal", "remote_log_epoch", "clock_skew", "process")
 # Each WAL epoch adds a change that names nothing, up to 10,000 in all.
 COUNTED = {"cluster_change": "broker_ids <> '{}' OR topic_ids || deleted_topic_ids <> '{}'"}
 SLACK = {"rows": 20, "objects": 8, "files": 20, "threads": 16, "descriptors": 16, "MB": 25}

@@ -95,6 +95,7 @@ def test_a_coordinator_reaches_only_its_journal_and_transaction_states():
         "GetCapabilities",
         "DescribeClocks",
         "ReportClock",
+        "ReportProcess",
     }
 
 

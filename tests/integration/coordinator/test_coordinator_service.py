@@ -17,8 +17,8 @@ from aquifer_coordinator.settings import ENV_PREFIX
 from aquifer_core.errors import InvalidRequestError, NotLeaderError, UnavailableError
 from aquifer_core.journal.commits import EndRequest, encode_commits
 from aquifer_core.journal.following import Position
+from aquifer_metadata.adapters.postgres.cluster.roster import SqlRosterStore
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
-from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.health_check import check
@@ -121,10 +121,10 @@ async def test_a_shard_with_partitions_counts_as_unserved_without_a_sound_owner(
     meter = MeterProvider(metric_readers=[reader], shutdown_on_exit=False).get_meter("test")
 
     async with Database(DatabaseOptions(dsn=services.dsn)) as database:
-        health = ShardHealth(database, meter)
+        store = SqlRosterStore(database, meter)
 
         async def unserved():
-            await health.record()
+            await store.exchange({})
             [metric] = reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
             return metric.data.data_points[0].value
 

@@ -26,6 +26,7 @@ COMMANDS: Final = {
     "groups": "List and describe groups, and reset or copy their offsets.",
     "transactions": "End the hanging transactions that `aquifer status` reports.",
     "brokers": "List brokers with their load, and retire them.",
+    "services": "Forget a dead replica of a service.",
     "link": "Copy topics from a Kafka cluster with their offsets, and take them over.",
     "kafka": "Check an Apache Kafka cluster, count its segments by plugin, or forget it.",
     "store": "Check, adopt or share the object store.",

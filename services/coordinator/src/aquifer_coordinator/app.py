@@ -16,6 +16,8 @@ from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
+from aquifer_rpc.presence import present
+from aquifer_rpc.process.addresses import WILDCARD_HOSTS
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -27,7 +29,7 @@ from aquifer_coordinator.adapters.ownership import Ownership
 from aquifer_coordinator.adapters.storage_probe import StorageProbe
 from aquifer_coordinator.domain.shard import ShardOptions, ShardPorts
 from aquifer_coordinator.servicer import ENDLESS_METHODS, BatchCoordinatorServicer
-from aquifer_coordinator.settings import WILDCARD_HOSTS, CoordinatorSettings
+from aquifer_coordinator.settings import CoordinatorSettings
 
 
 async def serve(settings: CoordinatorSettings) -> None:
@@ -102,6 +104,8 @@ async def running_server(
         await enter(server)
         await enter(ownership)
         await enter(SupervisedLoop("coordinator gauges", Gauges(ownership).record, interval_s=1.0))
+        address = _address(settings, server.port)
+        await enter(present(metadata, "coordinator", address, identity.peers, server.state))
         yield server
 
 

@@ -1,10 +1,10 @@
 """Coordinator settings (`AQUIFER_COORDINATOR_*`)."""
 
+from aquifer_rpc.process.addresses import WILDCARD_HOSTS
 from aquifer_rpc.settings import Group, GrpcClientSettings, ServiceSettings
 from pydantic import PositiveInt, field_validator
 
 ENV_PREFIX = "AQUIFER_COORDINATOR_"
-WILDCARD_HOSTS = ("0.0.0.0", "[::]", "")
 
 
 class Dependency(Group):

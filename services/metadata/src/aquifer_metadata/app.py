@@ -38,6 +38,7 @@ from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import (
     add_RemoteStoreServiceServicer_to_server,
 )
+from aquifer.metadata.v1.roster_service_pb2_grpc import add_RosterServiceServicer_to_server
 from aquifer.metadata.v1.segment_replacement_service_pb2_grpc import (
     add_SegmentReplacementServiceServicer_to_server,
 )
@@ -53,7 +54,9 @@ from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import (
 )
 from aquifer_core.bounds.services import REPLICA_WATCHES
 from aquifer_core.runtime.clock import SystemClock
+from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.dependency_health import DATABASE
+from aquifer_rpc.presence import serving
 from aquifer_rpc.process.gc_tuning import collect_less_often
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -71,6 +74,7 @@ from aquifer_metadata.adapters.postgres.cluster.metadata_topic import SqlMetadat
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
 from aquifer_metadata.adapters.postgres.cluster.older_processes import record_older_processes
 from aquifer_metadata.adapters.postgres.cluster.partitions import SqlPartitionStore
+from aquifer_metadata.adapters.postgres.cluster.roster import SqlRosterStore
 from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
 from aquifer_metadata.adapters.postgres.cluster.watch import SqlClusterWatch
 from aquifer_metadata.adapters.postgres.conversion.driver import ConversionDriver
@@ -84,7 +88,6 @@ from aquifer_metadata.adapters.postgres.engine.change_marks import PRUNE_INTERVA
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.tracing import trace_statements
-from aquifer_metadata.adapters.postgres.journal.health import ShardHealth
 from aquifer_metadata.adapters.postgres.journal.inspection import SqlJournalInspection
 from aquifer_metadata.adapters.postgres.journal.release import LogRelease
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
@@ -108,6 +111,7 @@ from aquifer_metadata.domain.lease_expiry import LeaseExpiryGuard
 from aquifer_metadata.domain.older_processes import OlderProcesses
 from aquifer_metadata.domain.ports import BrokerStore
 from aquifer_metadata.domain.rollback import RollbackDetector
+from aquifer_metadata.domain.roster.attendance import STORE_INTERVAL_S, Attendance
 from aquifer_metadata.domain.trash import TrashPolicy
 from aquifer_metadata.servicer.access_control_servicer import AccessControlServicer
 from aquifer_metadata.servicer.audit_servicer import AuditServicer
@@ -131,6 +135,7 @@ from aquifer_metadata.servicer.read_replica_servicer import (
 )
 from aquifer_metadata.servicer.remote_log_history_servicer import RemoteLogHistoryServicer
 from aquifer_metadata.servicer.remote_store_servicer import RemoteStoreServicer
+from aquifer_metadata.servicer.roster_servicer import RosterServicer
 from aquifer_metadata.servicer.segment_replacement_servicer import SegmentReplacementServicer
 from aquifer_metadata.servicer.segment_watch_servicer import SegmentWatchServicer
 from aquifer_metadata.servicer.transaction_servicer import TransactionServicer
@@ -181,6 +186,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         positions = SqlPositionStore(database.reserved)
         detector = RollbackDetector(positions, SystemClock())
         older = OlderProcesses(partial(record_older_processes, database))
+        attendance = Attendance(SqlRosterStore(database), SystemClock())
         server = GrpcServer(
             settings.grpc,
             name="metadata",
@@ -206,7 +212,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             SupervisedLoop("older processes", older.flush, interval_s=2.0),
             *_serve_cluster(settings, server, database, signal),
             *_serve_remote_logs(settings, server, database, signal),
-            *_serve_other_clusters(server, database, signal),
+            *_serve_reports(server, database, signal, attendance),
             _serve_trash(settings, server, database, signal),
             _serve_conversions(server, database, signal),
             _serve_links(settings, server, database, signal),
@@ -216,7 +222,9 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
         await epochs.tick(database, signal)  # a restored backup's floor must not be served
         for loop in _serve_diskless(settings, server, database, signal):
             await stack.enter_async_context(loop)
-        yield await stack.enter_async_context(server)
+        yield await stack.enter_async_context(
+            serving(server, "metadata", attendance.report, Peers(settings.zone))
+        )
 
 
 def database_options(settings: MetadataSettings) -> DatabaseOptions:
@@ -361,10 +369,10 @@ def _serve_links(
     return SupervisedLoop("link health", servicer.record_findings, interval_s=10.0)
 
 
-def _serve_other_clusters(
-    server: GrpcServer, database: Database, signal: ChangeSignal
+def _serve_reports(
+    server: GrpcServer, database: Database, signal: ChangeSignal, attendance: Attendance
 ) -> list[SupervisedLoop]:
-    """Adds the services for Apache Kafka and read replicas, and returns their loops."""
+    """Adds the services for Apache Kafka, read replicas and the roster, and returns their loops."""
     source, own = (
         SqlReadReplicaSource(database),
         ReadReplicaServicer(SqlReadReplicaStore(database, signal)),
@@ -377,7 +385,10 @@ def _serve_other_clusters(
     gauges = KafkaGauges(
         kafka.brokers, revisions=clusters.revisions, watch_refusal=partial(_watch_refusal, server)
     )
+    roster = RosterServicer(attendance, gauges)
+    server.add(add_RosterServiceServicer_to_server, roster)
     return [
+        SupervisedLoop("roster", roster.survey, interval_s=STORE_INTERVAL_S, backoff_max_s=2.0),
         SupervisedLoop("Kafka health", gauges.record, interval_s=10.0),
         SupervisedLoop("replica health", own.record_findings, interval_s=10.0),
     ]
@@ -411,7 +422,6 @@ def _serve_cluster(
         SupervisedLoop("cluster defaults", change_defaults, interval_s=2.0),
         _lease_loop(settings, stores.brokers),
         SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0),
-        SupervisedLoop("shard health", ShardHealth(database).record, interval_s=5.0),
     ]
 
 

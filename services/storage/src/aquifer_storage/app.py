@@ -28,6 +28,7 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.dependency_health import KEY_RING, OBJECT_STORE, STORE_WRITES
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
+from aquifer_rpc.presence import serving
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.server.probing import OverlappingProbe, Probe
@@ -281,7 +282,10 @@ async def running_server(
                 leftover_sweeping(settings, backend, limits, identity, metadata, purge=purge),
             ):
                 await stack.enter_async_context(loop)
-        yield await stack.enter_async_context(server)
+        # One that only reads serves another cluster than that of its metadata service.
+        yield await stack.enter_async_context(
+            serving(server, "storage", None if settings.read_only else source, cluster.peers)
+        )
 
 
 def _secrets(settings: StorageSettings, ring: KeyRing | None) -> SecretServicer:

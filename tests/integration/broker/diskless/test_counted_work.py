@@ -27,8 +27,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 WRITES = 200
 ROLLS = 32
-IDLE_PER_S = {"sql": 14, "rpc": 7, "put": 0.1}
-BUSY_PER_S = {"sql": 16, "rpc": 11, "put": 2}
+IDLE_PER_S = {"sql": 14, "rpc": 9, "put": 0.1}
+BUSY_PER_S = {"sql": 16, "rpc": 13, "put": 2}
 """A busy cluster also mirrors its journal and follows its logs once a second."""
 RARE = {"sql": 90, "rpc": 35, "put": 5}
 """The work of all tasks with long intervals together."""

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import asdict
 
 import typer
+from aquifer_core.health._roster import RUNNING, Replica
 from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes, as_duration
 from rich.console import RenderableType
@@ -33,6 +34,12 @@ _SERVICE = (
     Column(key="version", header="VERSION"),
     Column(key="capabilities", header="CAPABILITIES", wraps=True),
     _ERROR,
+)
+_REPORTED = (
+    Column(key="service", header="SERVICE"),
+    _ADDRESS,
+    Column(key="host", header="HOST"),
+    Column(key="state", header="STATE", bad=lambda state: state != RUNNING),
 )
 _BROKER = (
     Column(key="broker_id", header="BROKER", justify="right"),
@@ -135,6 +142,7 @@ async def status(session: Session) -> Report:
         "findings": finding_documents(health.findings),
         "audit": {"partitions": health.audit.partitions, "age_ms": health.audit.age_ms},
         "services": list(map(_service_document, health.services)),
+        "replicas": list(map(_replica_document, health.roster.replicas)),
         "brokers": None if health.brokers is None else list(map(asdict, health.brokers)),
         "kafka_clusters": [await _cluster_document(view) for view in health.kafka_clusters],
         "coordinators": list(map(asdict, health.journal.coordinators)),
@@ -175,6 +183,11 @@ def _read_replica_tables(replica: ReadReplicaState) -> Iterator[RenderableType]:
     )
 
 
+def _replica_document(replica: Replica) -> Document:
+    keys = ("service", "address", "host", "zone", "state", "reported_ago_ms")
+    return {key: getattr(replica, key) for key in keys}
+
+
 def _service_document(service: ServiceState) -> Document:
     row: Document = {
         "service": service.role,
@@ -201,6 +214,10 @@ def _service_document(service: ServiceState) -> Document:
 
 def _tables(health: Health, document: Document) -> Iterator[RenderableType]:
     yield table("Services", _SERVICE, document["services"])
+    if others := health.roster.others:
+        yield table(
+            "Replicas known from their reports", _REPORTED, list(map(_replica_document, others))
+        )
     if health.brokers or (health.brokers is not None and not document["kafka_clusters"]):
         yield table("Brokers", _BROKER, document["brokers"])
     for cluster in document["kafka_clusters"]:

@@ -164,9 +164,9 @@ async def _outage(peer: Peer, state: State, deadline_s: float | None) -> Outage 
     return None
 
 
-async def describe_service(peer: Peer) -> ServiceState:
+async def describe_service(peer: Peer, deadline_s: float | None = None) -> ServiceState:
     """Describes a replica of a service, and adds a storage service's capabilities. Nothing is asked of its store or database."""
-    found = await probe_service(peer)
+    found = await probe_service(peer, deadline_s)
     if not isinstance(peer, Storage) or found.state is State.UNREACHABLE:
         return found
     try:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final
 
@@ -40,6 +40,7 @@ from aquifer_admin.health.replicas import (
     unhealthy_partitions,
     withdrawal_findings,
 )
+from aquifer_admin.health.roster import Roster, read_roster, roster_findings
 from aquifer_admin.health.service_watch import ServiceWatch
 from aquifer_admin.health.tiering import (
     TieringTotals,
@@ -96,6 +97,7 @@ class Health:
     read_replica: ReadReplicaState | None = None
     trash: TrashSummary | None = None
     has_nodes: bool = True
+    roster: Roster = field(default_factory=Roster)
 
 
 async def read_health(session: Session) -> Health:
@@ -111,17 +113,27 @@ async def read_health(session: Session) -> Health:
             findings=[*health.findings, failed_check("cluster", Role.METADATA, error)],
             read_replica=health.read_replica,
             has_nodes=health.has_nodes,
+            roster=health.roster,
         )
     health.services = _own_services(watch, health)
-    health.findings = errors_first([*service_findings(health.services), *health.findings])
+    probed = {
+        f"coordinator at {row.address}"
+        for row in health.journal.coordinators
+        if row.state is State.UNREACHABLE
+    }
+    reported = (finding for finding in health.roster.findings if finding.subject not in probed)
+    health.findings = errors_first(
+        [*service_findings(health.services), *reported, *health.findings]
+    )
     return health
 
 
 def _own_services(watch: ServiceWatch, health: Health) -> Sequence[ServiceState]:
     """Returns the services as this kind of cluster needs them. A read replica has only a metadata service."""
+    states = health.roster.without_stopped(watch.states)
     if health.read_replica is not None:
-        return [service for service in watch.states if service.role is Role.METADATA]
-    return watch.states if health.has_nodes else without_nodes(watch.states)
+        return [service for service in states if service.role is Role.METADATA]
+    return states if health.has_nodes else without_nodes(states)
 
 
 async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
@@ -129,6 +141,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
     session = watch.session
     with despite_outdated_database():
         snapshot = await session.metadata.snapshot()
+        await _check_roster(watch, health)
         health.read_replica = await read_replica_state(session.metadata)
         if health.read_replica is not None:
             await _check_read_replica(watch, snapshot, health, health.read_replica)
@@ -185,6 +198,14 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
     )
 
 
+async def _check_roster(watch: ServiceWatch, health: Health) -> None:
+    try:
+        roster = await read_roster(watch.session.metadata, watch.states)
+        health.roster = replace(roster, findings=await roster_findings(roster))
+    except AquiferError as error:
+        health.findings.append(failed_check("replicas", Role.METADATA, error))
+
+
 async def _check_read_replica(
     watch: ServiceWatch, snapshot: Snapshot, health: Health, replica: ReadReplicaState
 ) -> None:
@@ -196,6 +217,7 @@ async def _check_read_replica(
     serving = {service.address for service in watch.states if service.is_serving}
     health.findings = errors_first(
         [
+            *health.findings,
             *await database_findings(session, snapshot),
             *([] if health.brokers else [_NO_BROKER]),
             *broker_findings(health.brokers),

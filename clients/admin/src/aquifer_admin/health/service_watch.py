@@ -12,6 +12,7 @@ from aquifer_rpc.dependency_health import Trouble
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.health.processes import (
     ServiceState,
+    State,
     describe_service,
     probe_service,
     with_store_sample,
@@ -22,24 +23,33 @@ from aquifer_admin.services.peer import Peer, Role
 T = TypeVar("T")
 
 _RECHECK_S: Final = 1.0
+_ONE_OF_SEVERAL_S: Final = 5.0
+"""How long a silent replica may delay the checks, which the others can answer."""
 
 
 class ServiceWatch:
     """The states of all replicas during one run of the checks.
 
     Attributes:
-        session: Avoids the replicas that were cut off from their store or database at the start, if others were not.
+        session: Avoids the replicas that were down or cut off from their store or database at the start, if others were not.
     """
 
     def __init__(self, session: Session, states: dict[Peer, ServiceState]) -> None:
         self._states = states
-        self.session = session.without({state.address for state in states.values() if state.outage})
+        down = {row.address for row in states.values() if row.state is State.UNREACHABLE}
+        impaired = {row.address for row in states.values() if row.outage or not row.is_serving}
+        self.session = session.without(down).without(impaired)
 
     @classmethod
     async def begin(cls, session: Session) -> Self:
-        """Probes every replica."""
+        """Probes every replica, also behind one name."""
+        session = await session.by_address()
+        short_s = min(session.options.timeout_s, _ONE_OF_SEVERAL_S)
+        several = {role for role in Role if session.replicas(role)[1:]}
         peers = [peer for role in Role for peer in session.replicas(role)]
-        states = await in_parallel(map(describe_service, peers))
+        states = await in_parallel(
+            describe_service(peer, short_s if peer.role in several else None) for peer in peers
+        )
         return cls(session, dict(zip(peers, states, strict=True)))
 
     @property

@@ -1,5 +1,6 @@
 """A command's session, which hands out the typed clients."""
 
+import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import AsyncExitStack
 from copy import copy
@@ -7,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self, cast
 
-from aquifer_rpc.channel import connect
+from aquifer_rpc.channel import connect, replicas_of
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.settings import GrpcClientSettings, TlsClientSettings
 
@@ -66,6 +67,7 @@ class Session:
         self._identity = ClusterIdentity()
         self._changes = SentChanges()
         self._peers: dict[tuple[Role | None, tuple[str, ...]], Peer] = {}
+        self._names: dict[str, str] = {}
 
     async def __aenter__(self) -> Self:
         return self
@@ -115,23 +117,45 @@ class Session:
         """The log service of a broker."""
         return cast(Broker, self._peer(None, (address,)))
 
+    async def by_address(self) -> Self:
+        """A view of this session in which each address of a name is a replica."""
+
+        async def addresses(role: Role) -> tuple[str, ...]:
+            names = self.options.addresses(role)
+            found = await asyncio.gather(*map(replicas_of, names))
+            own = {at: name for name, row in zip(names, found, strict=True) for at in row}
+            self._names.update((at, name) for at, name in own.items() if at != name)
+            return tuple(own)
+
+        view = copy(self)
+        metadata, manager, storage = await asyncio.gather(*map(addresses, Role))
+        view.options = replace(self.options, metadata=metadata, manager=manager, storage=storage)
+        return view
+
     def without(self, avoided: Collection[str]) -> Self:
-        """A view of this session that leaves out some replicas of metadata and storage, unless a service has no others."""
+        """A view of this session that leaves out some replicas, unless a service has no others."""
 
         def others(addresses: tuple[str, ...]) -> tuple[str, ...]:
             return tuple(address for address in addresses if address not in avoided) or addresses
 
         view, options = copy(self), self.options
         view.options = replace(
-            options, metadata=others(options.metadata), storage=others(options.storage)
+            options,
+            metadata=others(options.metadata),
+            manager=others(options.manager),
+            storage=others(options.storage),
         )
         return view
 
     def _peer(self, role: Role | None, addresses: tuple[str, ...]) -> Peer:
         key = (role, addresses)
         if key not in self._peers:
+            # Certificates have the name. A channel takes only one, so it looks up several names itself.
+            names = list(dict.fromkeys(self._names.get(address, address) for address in addresses))
+            authority = self._names.get(addresses[0]) if len(names) == 1 else None
             channel = connect(
-                list(addresses),
+                list(addresses) if authority else names,
+                authority=authority,
                 settings=self._client_settings(),
                 identity=self._identity,
                 is_source=role is Role.METADATA,

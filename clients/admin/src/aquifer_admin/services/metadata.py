@@ -19,6 +19,7 @@ from aquifer.metadata.v1 import metadata_topic_service_pb2 as topic_pb
 from aquifer.metadata.v1 import read_replica_service_pb2 as read_replica_pb
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as segments_pb
 from aquifer.metadata.v1 import remote_store_service_pb2 as store_pb
+from aquifer.metadata.v1 import roster_service_pb2 as roster_pb
 from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
 from aquifer.metadata.v1 import wal_metadata_service_pb2 as wal_pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
@@ -35,6 +36,7 @@ from aquifer.metadata.v1.metadata_topic_service_pb2_grpc import MetadataTopicSer
 from aquifer.metadata.v1.read_replica_service_pb2_grpc import ReadReplicaServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
+from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer_core.capabilities.task_pauses import TaskPause
@@ -149,6 +151,12 @@ class Metadata(Peer):
         conversion = ConversionServiceStub(self.channel)
         self.list_conversions = Stream(
             self, conversion.ListConversions, conversion_pb.ListConversionsRequest
+        )
+
+        roster = RosterServiceStub(self.channel)
+        self.describe_roster = Unary(self, roster.DescribeRoster, roster_pb.DescribeRosterRequest)
+        self.forget_replica = Unary(
+            self, roster.ForgetReplica, roster_pb.ForgetReplicaRequest, once=True
         )
 
         database = DatabaseServiceStub(self.channel)

@@ -26,4 +26,6 @@ def findings(services: Sequence[ServiceState], health: Health | None) -> list[Fi
         if finding.code != FindingCode.SERVICE_DOWN
         and (finding.code, finding.subject) not in explained
     )
-    return errors_first([*service_findings(services), *others])
+    reported = health.roster.findings if health else ()
+    unprobed = (finding for finding in reported if finding.code == FindingCode.SERVICE_DOWN)
+    return errors_first([*service_findings(services), *unprobed, *others])

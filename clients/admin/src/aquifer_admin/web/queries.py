@@ -2,10 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, Self, TypeVar
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.errors import AquiferError
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.runtime.clock import SystemClock
@@ -20,6 +22,7 @@ from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_sta
 from aquifer_admin.health.processes import ServiceState, probe_service, without_nodes
 from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
 from aquifer_admin.health.reader import Health, read_health
+from aquifer_admin.health.roster import read_roster
 from aquifer_admin.health.service_watch import ServiceWatch
 from aquifer_admin.kafka.positions import TopicPositions
 from aquifer_admin.links.status import LinkStatus, read_links
@@ -103,12 +106,19 @@ class Queries:
 
     async def services(self) -> Reading[list[ServiceState]]:
         """Probes the services apart from `health`, so that an outage shows while that waits for its deadlines."""
-        peers = [peer for role in Role for peer in self._session.replicas(role)]
-        reading = await self._read_of_cluster(
-            "services",
-            lambda: in_parallel(probe_service(peer, _HEALTH_DEADLINE_S) for peer in peers),
-        )
-        return reading.current
+        return (await self._read_of_cluster("services", self._services)).current
+
+    async def _services(self) -> list[ServiceState]:
+        session = await self._session.by_address()
+        peers = [peer for role in Role for peer in session.replicas(role)]
+        rows = await in_parallel(probe_service(peer, _HEALTH_DEADLINE_S) for peer in peers)
+        down = {row.address: row.role for row in rows if not row.is_serving}
+        if any(row.is_serving and row.role in down.values() for row in rows):
+            with suppress(AquiferError, TimeoutError):  # Without the roster, all count as down.
+                async with asyncio.timeout(_HEALTH_DEADLINE_S):
+                    roster = await read_roster(session.without(down).metadata, rows)
+                return roster.without_stopped(rows)
+        return rows
 
     async def outage(self) -> Reading[list[Finding]]:
         """Lists the findings about the services that the cluster needs. Unlike `health`, it is cheap enough for every page."""

@@ -40,6 +40,7 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
+from aquifer_rpc.presence import present
 
 from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components
@@ -220,6 +221,10 @@ class BrokerNode:
         # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
         broker = (await self._describe(components)).with_feature_values(OWN_ADDRESS, addresses)
+        if channel is not None and (identity := ClusterIdentity.current()):
+            listener, name = broker.endpoints[-1], f"broker {broker.broker_id}"
+            address = broker.broker_log_address or f"{listener.host}:{listener.port}"
+            await enter(present(channel, "broker", address, identity.peers, name=name))
         await end_predecessors(broker, self.view, metadata, peer_listener=INTER_BROKER_ENDPOINT)
         starting.push_async_callback(
             send_clients_away,

@@ -68,6 +68,10 @@ BROKER_FIELD: Final = Bound(
     "Length of a broker's rack, listener name, host or other field", 1_000, "bytes", _BROKER
 )
 BROKER_REGISTRATION: Final = Bound("Size of a broker registration", 64 * 1024, "bytes", _BROKER)
+PROCESS_REPORT: Final = Bound(
+    "Size of a process's report", 32 * 1024, "bytes", "Shorten its names."
+)
+REPORTING_PROCESSES: Final = Bound("Remembered processes", 5_000, "processes", "Run fewer.")
 SKEWED_CLOCKS: Final = Bound(
     "Processes that report a wrong clock", 1_000, "processes", "Synchronize the clocks."
 )

@@ -29,6 +29,7 @@ class FindingCode(StrEnum):
 
     # fmt: off
     SERVICE_DOWN = "service_down", "error", "A replica of a service, the object store or the database does not serve. The finding says which."
+    PEER_UNREACHABLE = "peer_unreachable", "warning", "Callers cannot reach a replica. An error if it owns a shard, or one of them reaches no other."
     STORE_REFUSED = "store_refused", "error", "A storage service refuses its store or this database. The finding has its remedy."
     BROKER_DOWN = "broker_down", "error", "A broker has no lease, does not respond, or has stopped reporting. Start it, or drain and remove it."
     BROKER_WITHDRAWN = "broker_withdrawn", "warning", "A broker cannot use storage, the batch coordinator or any log directory, and others serve its diskless partitions. Its log has the cause."

@@ -262,6 +262,11 @@ _SERVICES: Final = {
         "ReportLocalLogs": Rule(_BROKER),
         "ReportLocalLogsInParts": Rule(_BROKER),
     },
+    "aquifer.metadata.v1.RosterService": {
+        "ReportProcess": Rule(_BROKER | _COORDINATOR | _MANAGER),
+        "DescribeRoster": Rule(_OPERATOR | _VIEWER),
+        "ForgetReplica": Rule(_OPERATOR, audited=True),
+    },
     "aquifer.metadata.v1.DatabaseService": {
         "DescribeDatabase": Rule(_ANY),
         "CompleteSegmentRebuild": Rule(_OPERATOR, audited=True),

@@ -1,7 +1,11 @@
-"""Converts findings and gaps to and from protobuf."""
+"""Converts findings, gaps and replicas to and from protobuf."""
+
+from collections.abc import Iterable
 
 from aquifer.common.v1 import health_pb2 as pb
+from aquifer.metadata.v1.roster_service_pb2 import ServiceReplica
 from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.health._roster import Callee, Replica
 from aquifer_core.health.findings import Finding, Severity
 
 
@@ -38,3 +42,18 @@ def finding_from_pb(message: pb.Finding) -> Finding:
         remedy=message.remedy,
         partitions=((where.topic, where.partition),) if where.topic else (),
     )
+
+
+def replica_to_pb(value: Replica) -> ServiceReplica:
+    callees = [pb.UnreachablePeer(**callee._asdict()) for callee in value.unreachable]
+    return ServiceReplica(**value._asdict() | {"unreachable": callees})
+
+
+def replica_from_pb(message: ServiceReplica) -> Replica:
+    return Replica._make(getattr(message, name) for name in Replica._fields)._replace(
+        addresses=tuple(message.addresses), unreachable=callees_from_pb(message.unreachable)
+    )
+
+
+def callees_from_pb(messages: Iterable[pb.UnreachablePeer]) -> tuple[Callee, ...]:
+    return tuple(Callee(peer.service, peer.address, peer.cause) for peer in messages)

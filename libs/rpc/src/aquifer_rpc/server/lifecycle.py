@@ -1,6 +1,7 @@
 """gRPC server lifecycle: start, readiness, draining and shutdown."""
 
 import asyncio
+import re
 import signal
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AsyncExitStack
@@ -10,6 +11,7 @@ import grpc
 import grpc.aio
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_core.health._roster import NOT_SERVING, RUNNING, STOPPED
 from grpc_health.v1 import health, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
@@ -119,6 +121,15 @@ class GrpcServer:
     def ready(self) -> bool:
         """Whether every probe succeeded last time and the server is not draining."""
         return self._readiness.ready
+
+    @property
+    def address(self) -> str:
+        """The listen address, with the port that was bound."""
+        return re.sub(r":0$", f":{self.port}", self._settings.listen)
+
+    def state(self) -> str:
+        """The state of a started server for the roster. It counts as stopped as soon as it drains."""
+        return STOPPED if self._server is None else RUNNING if self.ready else NOT_SERVING
 
     def stream_refusal(self, method: str) -> str:
         """Why streams of a method, given by its full name, were refused in the last seconds; empty if none were."""

@@ -8,12 +8,14 @@ from functools import partial
 from typing import Final
 
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as pb
+from aquifer_core.health._roster import Replica
 from aquifer_core.health.audit import ranges_text
 from aquifer_core.health.findings import Finding
 from opentelemetry import metrics
 from opentelemetry.metrics import CallbackOptions, Observation
 
 from aquifer_rpc import kafka_reports as reports
+from aquifer_rpc.convert.health import callees_from_pb
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.findings import FindingsGauge
 
@@ -29,7 +31,7 @@ _GAUGES: Final["weakref.WeakSet[KafkaGauges]"] = weakref.WeakSet()
 
 
 class KafkaGauges:
-    """Reports the values of the last `record` for as long as it exists."""
+    """Reports the values of the last `record` for as long as it exists. `callers` are the running brokers, with whom they cannot reach."""
 
     def __init__(
         self,
@@ -51,6 +53,7 @@ class KafkaGauges:
         self._brokers = brokers
         self._findings = FindingsGauge()
         self.values: _Values = {}
+        self.callers: list[Replica] = []
         _GAUGES.add(self)
 
     async def record(self) -> None:
@@ -73,6 +76,12 @@ class KafkaGauges:
             }
         )
         self.values = values
+        self.callers = [
+            Replica("broker", name, unreachable=callees_from_pb(broker.report.unreachable))
+            for cluster_id, brokers in clusters.items()
+            for broker in filter(reports.is_reporting, brokers)
+            for name in [reports.broker_name(cluster_id, broker.report.broker_id)]
+        ]
 
 
 def _measure(brokers: Sequence[reports.ReportedBroker], values: _Values) -> Iterator[Finding]:

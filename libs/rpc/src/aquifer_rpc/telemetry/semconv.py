@@ -687,7 +687,7 @@ HEALTH_FINDINGS: Final = Metric(
     name="aquifer.health.findings",
     unit="{finding}",
     kind=InstrumentKind.GAUGE,
-    doc="Findings in the whole cluster. Every manager reports those of its audit, every metadata replica those of Apache Kafka's brokers and of links, and every console all those of `aquifer status`.",
+    doc="Findings in the whole cluster. Every manager reports those of its audit, every metadata replica those of replicas, Apache Kafka's brokers and links, and every console all those of `aquifer status`.",
     attributes=(FINDING_CODE, FINDING_SEVERITY),
 )
 LINK: Final = Attribute(key="aquifer.link", doc="Name of a link.")

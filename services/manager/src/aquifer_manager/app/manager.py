@@ -32,6 +32,7 @@ from aquifer_rpc.clock_check import ClockCheck
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.known_bounds import SharedDeclarations
+from aquifer_rpc.presence import serving
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
 from aquifer_rpc.telemetry.findings import FindingsGauge
@@ -292,7 +293,9 @@ class Manager:
                 telemetry=self._telemetry,
             )
             parts.scheduler.gives_way = (await self._start_links(stack, link_parts)).is_hurried
-        await stack.enter_async_context(self.server)
+        await stack.enter_async_context(
+            serving(self.server, "manager", channels[0] if channels else None, self._identity.peers)
+        )
 
     async def _start_links(self, stack: AsyncExitStack, parts: LinkParts) -> Links:
         links = await stack.enter_async_context(Links(parts))

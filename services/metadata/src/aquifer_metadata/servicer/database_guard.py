@@ -41,6 +41,8 @@ _PART_OF_RECOVERY: Final = frozenset(
     }
 )
 
+_UNGUARDED: Final = frozenset({"ReportProcess", "DescribeRoster", "ForgetReplica"})
+"""The roster corrects itself in any database, and behind a pooler each check would cost a statement."""
 _FOLLOWED_BY_REPLICAS: Final = frozenset(
     {"ListSourceTopics", "ListSourceChanges", "DescribeSourceRanges", "DescribeSourceEnds"}
 )
@@ -61,6 +63,8 @@ class DatabaseGuard:
         self._older = older
 
     async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:
+        if call.name in _UNGUARDED:
+            return await handle()
         detector, is_admitted = self._detector, await self._admit(call)
         try:
             response = await handle()

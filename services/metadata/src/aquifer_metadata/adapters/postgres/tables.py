@@ -245,6 +245,17 @@ clock_skew = Table(
     Column("reported_at", DateTime(timezone=True), nullable=False),
 )
 
+process = Table(
+    "process",
+    metadata,
+    Column("process_id", BigInteger, primary_key=True, autoincrement=False),
+    Column("service", Text, nullable=False),
+    Column("state", Text, nullable=False),
+    Column("report", LargeBinary, nullable=False),
+    Column("started_at", DateTime(timezone=True), nullable=False),
+    Column("reported_at", DateTime(timezone=True), nullable=False),
+)
+
 older_process = Table(
     "older_process",
     metadata,

@@ -1,0 +1,101 @@
+"""Joins what the replicas report to the metadata service with what probes from here have found."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from aquifer_core.health._roster import SILENT, STOPPED, Replica, replica_at
+from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_rpc.convert.health import finding_from_pb, replica_from_pb
+from aquifer_rpc.process.addresses import resolved
+
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.health.processes import ServiceState, State, connect_error
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import if_supported
+
+_CONNECT_S: Final = 1.0
+_ADDRESS_KEPT_MS: Final = 3_600_000
+"""After this time, whatever listens at the address of a silent replica may well be another program."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Roster:
+    """The metadata service's replicas and findings. It is empty with release 0.6.0 or earlier.
+
+    Attributes:
+        probed: The result of each replica that was also probed from here.
+    """
+
+    replicas: Sequence[Replica] = ()
+    findings: Sequence[Finding] = ()
+    probed: Mapping[Replica, ServiceState] = field(default_factory=dict)
+
+    @property
+    def others(self) -> list[Replica]:
+        """The replicas that no other table shows: those that were not probed, and coordinators that have fallen silent."""
+        return [
+            row
+            for row in self.replicas
+            if row not in self.probed and row.state != STOPPED and row.service != "broker"
+            if row.service != "coordinator" or row.state == SILENT
+        ]
+
+    def without_stopped(self, rows: Sequence[ServiceState]) -> list[ServiceState]:
+        """Leaves out the replicas that were stopped on purpose, if another of their service serves."""
+        serving = {row.role for row in rows if row.is_serving}
+        stopped = {
+            row.address
+            for replica, row in self.probed.items()
+            if replica.state == STOPPED
+            and row.role in serving
+            and not (row.is_serving or row.outage)
+        }
+        return [row for row in rows if row.address not in stopped]
+
+
+async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roster:
+    """Reads the roster, and finds the probed replicas in it."""
+    if (response := await if_supported(metadata.describe_roster())) is None:
+        return Roster()
+    replicas = list(map(replica_from_pb, response.replicas))
+    addresses = await in_parallel(resolved(row.address) for row in rows)
+    return Roster(
+        replicas=[replica for replica in replicas if not replica.is_replaced],
+        findings=list(map(finding_from_pb, response.findings)),
+        probed={
+            replica: row
+            for row, own in zip(rows, addresses, strict=True)
+            if (replica := replica_at(replicas, row.role, row.address, own))
+        },
+    )
+
+
+async def roster_findings(roster: Roster) -> list[Finding]:
+    """Returns what the roster adds to the probes, which are newer. A silent replica that answers here is cut off, and not down."""
+    states = {replica.name: row.state for replica, row in roster.probed.items()}
+
+    async def is_cut_off(replica: Replica) -> bool:
+        if replica.name in states:
+            return states[replica.name] is not State.UNREACHABLE
+        host, _, port = replica.address.rpartition(":")
+        is_recent = replica.reported_ago_ms < _ADDRESS_KEPT_MS and port.isdecimal()
+        return is_recent and not await connect_error(host.strip("[]"), int(port), _CONNECT_S)
+
+    silent = [row for row in roster.replicas if row.state == SILENT and row.service != "metadata"]
+    answers = await in_parallel(map(is_cut_off, silent))
+    cut_off = [replica.name for replica, answer in zip(silent, answers, strict=True) if answer]
+    found = [
+        finding
+        for finding in roster.findings
+        if finding.subject not in cut_off and states.get(finding.subject) is not State.UNREACHABLE
+        if finding.subject not in states or finding.code == FindingCode.PEER_UNREACHABLE
+    ]
+    if cut_off:
+        finding = FindingCode.PEER_UNREACHABLE.found(
+            "metadata",
+            f"{', '.join(cut_off)} cannot reach the metadata service: connections from here succeed, but no reports arrive",
+            "check the network and the firewalls between them, and that no process hangs",
+        )
+        found.append(replace(finding, severity=Severity.ERROR))
+    return found

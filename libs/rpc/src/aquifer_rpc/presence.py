@@ -1,0 +1,85 @@
+"""Tells the metadata service that a process runs, whom it cannot reach, and that it stops on purpose."""
+
+import asyncio
+import secrets
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
+from typing import Final
+
+from aquifer.metadata.v1.roster_service_pb2 import ReportProcessRequest
+from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
+from aquifer_core.errors import AquiferError
+from aquifer_core.health._roster import RUNNING, STOPPED, Callee, Replica
+
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.client.peers import Peers
+from aquifer_rpc.convert.health import replica_to_pb
+from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.process.addresses import own_addresses
+from aquifer_rpc.process.supervised import SupervisedLoop
+from aquifer_rpc.server.lifecycle import GrpcServer
+
+Report = Callable[[int, Replica], Awaitable[None]]
+
+_INTERVAL_S: Final = 2.0
+_DEADLINE_S: Final = 5.0
+_UNREACHABLE_S: Final = 5.0
+_MAX_CALLEES: Final = 64
+
+
+@asynccontextmanager
+async def present(
+    metadata: Channel | Report,
+    service: str,
+    address: str,
+    peers: Peers,
+    state: Callable[[], str] = lambda: RUNNING,
+    *,
+    name: str = "",
+) -> AsyncIterator[None]:
+    """Reports a process while the context is open. Leaving it without an exception reports an orderly stop, which waits up to 2 s."""
+    process_id, addresses = secrets.randbits(63), await own_addresses(address)
+    name = name or f"{service} at {addresses[0]}"
+    own = Replica(service, name, socket.gethostname(), addresses, peers.zone)
+    send = metadata if callable(metadata) else _through(metadata)
+
+    async def report() -> None:
+        lost = peers.unreachable(_UNREACHABLE_S)[:_MAX_CALLEES]
+        callees = tuple(Callee(peer.service, peer.address, peer.cause[-100:]) for peer in lost)
+        await send(process_id, own._replace(state=state(), unreachable=callees))
+
+    async with SupervisedLoop("presence", report, interval_s=_INTERVAL_S, backoff_max_s=2.0):
+        yield
+    with suppress(AquiferError, TimeoutError):
+        async with asyncio.timeout(_INTERVAL_S):
+            await send(process_id, own._replace(state=STOPPED))
+
+
+@asynccontextmanager
+async def serving(
+    server: GrpcServer, service: str, metadata: Channel | Report | None, peers: Peers
+) -> AsyncIterator[GrpcServer]:
+    """Runs a service's server, and reports it if there is a metadata service."""
+    async with (
+        server,
+        present(metadata, service, server.address, peers, server.state)
+        if metadata
+        else nullcontext(),
+    ):
+        yield server
+
+
+def _through(metadata: Channel) -> Report:
+    method = RosterServiceStub(metadata).ReportProcess
+
+    async def send(process_id: int, replica: Replica) -> None:
+        request = ReportProcessRequest(process_id=process_id, replica=replica_to_pb(replica))
+        try:
+            await call_unary(method, request, deadline_s=_DEADLINE_S)
+        except AquiferError as error:
+            if not is_unimplemented(error):  # Release 0.6.0 or earlier keeps no roster.
+                raise
+
+    return send

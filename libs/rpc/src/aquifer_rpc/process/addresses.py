@@ -1,0 +1,52 @@
+"""Finds the addresses under which callers may know a server."""
+
+import asyncio
+import fcntl
+import ipaddress
+import socket
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from aquifer_rpc.auth.exposure import is_exposed
+
+WILDCARD_HOSTS: Final = ("0.0.0.0", "[::]", "")
+_LOOKUP_S: Final = 1.0
+_SIOCGIFADDR: Final = 0x8915
+_MAX_ADDRESSES: Final = 16
+
+
+async def resolved(address: str) -> set[str]:
+    """Returns each `ip:port` of a `host:port`, or none if the lookup fails."""
+    host, _, port = address.rpartition("/")[2].removeprefix("dns:").rpartition(":")
+    hosts = []
+    try:
+        hosts = [str(ipaddress.ip_address(host.strip("[]")))]
+    except ValueError:
+        with suppress(OSError, ValueError):
+            async with asyncio.timeout(_LOOKUP_S):
+                records = await asyncio.get_running_loop().getaddrinfo(host, None)
+            hosts = [str(record[4][0]) for record in records]
+    return {f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in hosts}
+
+
+async def own_addresses(listen: str) -> tuple[str, ...]:
+    """Returns the addresses of a server in this process, beginning with the one that best identifies it."""
+    host, _, port = listen.rpartition(":")
+    if host in WILDCARD_HOSTS:
+        name = f"{socket.gethostname()}:{port}"
+        found = [*sorted(await resolved(name)), *(f"{ip}:{port}" for ip in _interfaces())]
+        found = [*filter(is_exposed, found[:_MAX_ADDRESSES]), name, f"127.0.0.1:{port}"]
+    else:
+        found = [listen, *sorted(await resolved(listen))[:_MAX_ADDRESSES]]
+    return tuple(dict.fromkeys(found))
+
+
+def _interfaces() -> Iterator[str]:
+    """Yields the IPv4 address of each interface, because many machines resolve their own name to the loopback. See netdevice(7)."""
+    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as handle:
+        for _, name in socket.if_nameindex() if sys.platform == "linux" else ():
+            with suppress(OSError):
+                answer = fcntl.ioctl(handle, _SIOCGIFADDR, name.encode().ljust(40, b"\0"))
+                yield socket.inet_ntoa(answer[20:24])

@@ -1,0 +1,70 @@
+"""gRPC front end of the roster, which also keeps the gauge of its findings."""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from aquifer.metadata.v1 import roster_service_pb2 as pb
+from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceServicer
+from aquifer_core.bounds.stored import PROCESS_REPORT
+from aquifer_core.errors import InvalidRequestError
+from aquifer_core.health._roster import NOT_SERVING, RUNNING, STOPPED
+from aquifer_rpc.convert.health import finding_to_pb, replica_from_pb, replica_to_pb
+from aquifer_rpc.process.addresses import resolved
+from aquifer_rpc.telemetry.findings import FindingsGauge
+from aquifer_rpc.telemetry.kafka_gauges import KafkaGauges
+
+from aquifer_metadata.domain.roster.attendance import Attendance
+from aquifer_metadata.domain.roster.findings import down_findings, path_findings
+from aquifer_metadata.domain.roster.succession import replicas_of
+
+_CALLERS: Final = ("storage", "manager", "coordinator", "broker")
+_KAFKA_REPORTS_S: Final = 1.0
+
+
+class RosterServicer(RosterServiceServicer):
+    """Serves `RosterService`."""
+
+    def __init__(self, attendance: Attendance, kafka: KafkaGauges) -> None:
+        self._attendance = attendance
+        self._kafka = kafka
+        self._gauge = FindingsGauge()
+
+    async def ReportProcess(
+        self, request: pb.ReportProcessRequest, context: object
+    ) -> pb.ReportProcessResponse:
+        PROCESS_REPORT.check(request.ByteSize())
+        replica = replica_from_pb(request.replica)
+        is_known = replica.service in _CALLERS and replica.state in (RUNNING, NOT_SERVING, STOPPED)
+        if not (is_known and replica.name and replica.addresses):
+            raise InvalidRequestError(
+                "a report needs a name, an address, and a known service and state"
+            )
+        await self._attendance.report(request.process_id, replica)
+        return pb.ReportProcessResponse()
+
+    async def DescribeRoster(
+        self, request: pb.DescribeRosterRequest, context: object
+    ) -> pb.DescribeRosterResponse:
+        with suppress(TimeoutError):  # For a large cluster, the last periodic reading has to do.
+            await asyncio.wait_for(self._kafka.record(), _KAFKA_REPORTS_S)
+        return await self.survey()
+
+    async def ForgetReplica(
+        self, request: pb.ForgetReplicaRequest, context: object
+    ) -> pb.ForgetReplicaResponse:
+        return pb.ForgetReplicaResponse(names=await self._attendance.forget(request.address))
+
+    async def survey(self) -> pb.DescribeRosterResponse:
+        """Stores the reports, and returns the replicas and findings after counting those in the gauge."""
+        roster = await self._attendance.refresh()
+        replicas = replicas_of(roster.processes.values())
+        callers = [*replicas, *self._kafka.callers]
+        names = sorted({callee.address for caller in callers for callee in caller.unreachable})
+        addresses = dict(zip(names, await asyncio.gather(*map(resolved, names)), strict=True))
+        findings = list(down_findings(roster, replicas))
+        findings += path_findings(roster, replicas, callers, addresses)
+        self._gauge.record(findings)
+        return pb.DescribeRosterResponse(
+            replicas=map(replica_to_pb, replicas), findings=map(finding_to_pb, findings)
+        )
