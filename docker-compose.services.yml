@@ -12,11 +12,13 @@ services:
   storage:
     extends: {file: docker-compose.yml, service: storage}
     environment:
+      AQUIFER_STORAGE_ZONE:
       AQUIFER_STORAGE_TELEMETRY__OTLP_ENDPOINT:
 
   metadata:
     extends: {file: docker-compose.yml, service: metadata}
     environment:
+      AQUIFER_METADATA_ZONE:
       AQUIFER_METADATA_TELEMETRY__OTLP_ENDPOINT:
 
   console:

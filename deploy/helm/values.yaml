@@ -54,7 +54,7 @@ links:
 zones:
   # Values of the nodes' label topology.kubernetes.io/zone. Brokers run in these, with theirs as broker.rack.
   names: []
-  # Storage replicas in each zone, for the WAL files of its brokers. They take the other values of `storage`.
+  # Storage replicas in each zone, which its broker nodes or Apache Kafka brokers prefer. They take the other values of `storage`.
   storageReplicas: 1
   # Where a broker reads that label: `node` (adds a ClusterRole), `pod`, or `auto`, which is `pod` since Kubernetes 1.35.
   source: auto
@@ -155,7 +155,7 @@ migration:
 storage:
   replicas: 2
   maxUnavailable: 1
-  # Time for clients to learn a new address: CoreDNS and the JVM each cache for 30 s, and clients look again every 10 s.
+  # Time for clients to learn a new address: CoreDNS caches for 30 s, and a plugin of release 0.6.0 or earlier for 35 s more.
   # A rollout waits this long after each new pod, and a storage or metadata pod serves this long after its deletion.
   minReadySeconds: 70
   terminationGracePeriodSeconds: 60

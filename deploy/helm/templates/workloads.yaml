@@ -32,7 +32,9 @@
 apiVersion: apps/v1
 kind: {{ include "aquifer.kind" $component }}
 metadata: {{- include "aquifer.metadata" $component | nindent 2 }}
-  annotations: {aquifer/replicas: {{ quote $replicas.value }}}
+  annotations:
+    aquifer/replicas: {{ quote $replicas.value }}
+    aquifer/knows-zones: {{ include "aquifer.knowsZones" $component | quote }}
 spec:
   {{- with $replicas.count }}
   replicas: {{ . }}
@@ -155,12 +157,13 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             {{- end }}
-            {{- if $broker }}
-            {{- if and (or $zones (contains "$(POD_ZONE)" $arguments)) (not $readsNode) }}
+            {{- $needsZone := ternary (or $zones (contains "$(POD_ZONE)" $arguments)) (include "aquifer.knowsZones" $component) $broker }}
+            {{- if and $needsZone (not $readsNode) }}
             # Kubernetes copies this label from the node since 1.35. Without it the variable is empty.
             - name: POD_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- end }}
+            {{- if $broker }}
             {{- include "aquifer.env" (list $ "" $name) | nindent 12 }}
             {{- else }}
             {{- include "aquifer.env" (list $ (include "aquifer.settings" $component) $name) | nindent 12 }}

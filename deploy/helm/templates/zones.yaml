@@ -1,7 +1,4 @@
 {{- $zones := include "aquifer.zones" . | splitList " " | compact }}
-{{- if and $zones (not .Values.broker.enabled) }}
-{{- fail "zones.names needs broker.enabled=true; for Apache Kafka, spread the pods with topologySpreadConstraints" }}
-{{- end }}
 {{- range $zones }}
 {{- $service := include "aquifer.name" (list $ (print "storage-" .)) }}
 {{- if gt (len $service) 63 }}

@@ -1,13 +1,16 @@
 """Zones in the rendered Helm chart. tests/soak/test_kubernetes.py runs the init container."""
 
+import json
 import subprocess
 
 import pytest
 from fixtures.deployment.helm import DOMAIN, config_of, helm, of_kind, pods, pods_of, render
+from fixtures.deployment.kubernetes_api import installed
 
 ZONE = "topology.kubernetes.io/zone"
 BROKERS = {"enabled": True}
 ZONES = {"names": ["eu-1a", "EU-1B"]}
+ALL_STORAGE = ",".join(f"aquifer-storage{zone}.{DOMAIN}:7100" for zone in ("", "-eu-1a", "-eu-1b"))
 
 
 @pytest.fixture(scope="module", params=["1.34.0", "1.35.0"])
@@ -27,22 +30,57 @@ def zoned(kubernetes):
 
 
 @pytest.mark.parametrize("workload", ["broker", "stateless"])
-def test_a_broker_has_its_zone_as_rack_and_prefers_the_storage_replicas_there(
+def test_a_broker_has_its_zone_as_rack_and_knows_the_storage_of_every_zone(
     zoned, tmp_path, workload
 ):
     for pod, zone in zip(pods_of(zoned, workload), ZONES["names"], strict=False):
         pod.zone = zone
         config = config_of(zoned, pod, tmp_path)
         assert (config.rack, config.unknown_keys) == (zone, ())
-        [endpoint] = config.values["diskless.storage.endpoints"]
-        service = zoned["Service", endpoint.removesuffix(f".{DOMAIN}:7100").lower()]["spec"]
-        replicas = [each for each in pods(zoned) if each.matches(service["selector"])]
-        assert [each.spec["nodeSelector"] for each in replicas] == [{"pool": "a", ZONE: zone}] * 2
+        assert not config.values["diskless.storage.endpoints"]
+        properties = zoned["ConfigMap", f"aquifer-{workload}"]["data"]["server.properties"]
+        assert f"remote.log.storage.endpoints={ALL_STORAGE}\n" in properties
+
+
+@pytest.mark.parametrize("service", ["storage", "metadata", "manager", "coordinator"])
+def test_a_service_has_the_zone_of_its_pod_and_can_fall_back(zoned, service):
+    pod = pods_of(zoned, service)[0]
+    pod.zone = "eu-1a"
+    variables, prefix = pod.variables(zoned), f"AQUIFER_{service.upper()}"
+    assert variables[f"{prefix}_ZONE"] == "eu-1a"
+    if service in ("manager", "coordinator"):
+        assert variables[f"{prefix}_STORAGE__ENDPOINTS"] == ALL_STORAGE
+
+
+def test_apache_kafka_gets_storage_that_knows_its_zone_without_a_label_or_a_role():
+    manifests = render(kubernetes="1.34.0", zones=ZONES)
+    for zone in ZONES["names"]:
+        selector = manifests["Service", f"aquifer-storage-{zone.lower()}"]["spec"]["selector"]
+        [pod] = (each for each in pods(manifests) if each.matches(selector))
+        assert pod.spec["nodeSelector"] == {ZONE: zone}
+        assert pod.variables(manifests)["AQUIFER_STORAGE_ZONE"] == zone
+    assert not any(kind == "ClusterRole" for kind, _ in manifests)
+
+
+def test_images_held_by_an_upgrade_get_no_zone_variable_and_keep_wal_files_in_the_zone(tmp_path):
+    older = render(broker=BROKERS, zones=ZONES, image={"repository": "x", "tag": "v0.6.0"})
+    with installed(older, tmp_path) as options:
+        mixed = render(
+            "aquifer", *options, broker=BROKERS, zones=ZONES, metadata={"imageTag": "next"}
+        )
+    names = {variable["name"] for pod in pods(mixed) for variable in pod.container["env"]}
+    assert {name for name in names if name.endswith("_ZONE")} == {"POD_ZONE", "AQUIFER_METADATA_ZONE"}
+    pod = pods_of(mixed, "broker")[0]
+    pod.zone = "eu-1a"
+    [endpoint] = config_of(mixed, pod, tmp_path).values["diskless.storage.endpoints"]
+    assert endpoint == f"aquifer-storage-eu-1a.{DOMAIN}:7100"
 
 
 def test_the_replicas_of_a_zone_are_configured_like_the_others_and_have_their_own_budget(zoned):
     shared, local = (pods_of(zoned, each)[0] for each in ("storage", "storage-eu-1a"))
-    assert local.container == shared.container
+    assert json.dumps(local.container) == json.dumps(shared.container).replace("$(POD_ZONE)", "eu-1a")
+    assert local.spec["nodeSelector"] == {"pool": "a", ZONE: "eu-1a"}
+    assert local.workload["replicas"] == 2
     for key in ("volumes", "serviceAccountName"):
         assert local.spec[key] == shared.spec[key]
     assert shared.spec["nodeSelector"] == {"pool": "a"}
@@ -85,7 +123,6 @@ def test_any_property_can_use_the_pods_variables(tmp_path):
 @pytest.mark.parametrize(
     ("values", "named"),
     [
-        ({"zones": ZONES}, "broker.enabled=true"),
         ({"broker": BROKERS, "zones": {"names": ["a b"]}}, "names"),
         ({"broker": BROKERS, "zones": {"names": ["a" * 48]}}, "63 characters"),
     ],

@@ -13,8 +13,8 @@
 {{- if ne (toString (.Values.statelessBroker).replicas) "0" }} stateless{{ end }}
 {{- if ne (include "aquifer.namedReplicas" .) "0" }} named{{ end }}
 {{- end }}
-{{- range (.Values.zones).names }} storage-{{ . }}{{ end }}
 {{- end }}
+{{- range (.Values.zones).names }} storage-{{ . }}{{ end }}
 {{- end }}
 
 {{/*

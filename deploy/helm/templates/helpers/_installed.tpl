@@ -47,7 +47,7 @@ A newer chart's appVersion would otherwise upgrade them all, against the order i
 {{ $tag | default (include "aquifer.heldImage" . | fromJson).tag | default $root.Chart.AppVersion }}
 {{- end }}
 
-{{/* While any component has an `imageTag`: the `tag` that this one runs, and whether its pods have a `readinessPort`, as JSON. */}}
+{{/* While any component has an `imageTag`: the `tag` that this one runs, whether its pods have a `readinessPort`, and whether it `knowsZones`, as JSON. */}}
 {{- define "aquifer.heldImage" -}}
 {{- $root := first . -}}
 {{- $held := dict -}}
@@ -61,9 +61,11 @@ A newer chart's appVersion would otherwise upgrade them all, against the order i
 {{- /* A new kind of broker joins the others on their tag. */ -}}
 {{- if eq $program "broker" }}{{ $workloads = concat $workloads (list "stateless" "named" "broker") }}{{ end -}}
 {{- range $workloads -}}
-{{- range include "aquifer.installed" (list $root .) | fromJson | dig "spec" "template" "spec" "containers" list -}}
+{{- $installed := include "aquifer.installed" (list $root .) | fromJson -}}
+{{- range dig "spec" "template" "spec" "containers" list $installed -}}
 {{- if and (eq .name $program) (not $held) -}}
 {{- $held = dict "tag" (regexFind `:[^/]+$` .image | trimPrefix ":") "readinessPort" (hasKey (.readinessProbe | default dict) "httpGet") -}}
+{{- $_ := set $held "knowsZones" (dig "metadata" "annotations" "aquifer/knows-zones" "" $installed) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -80,6 +82,17 @@ A tag that is not a version counts as old while an upgrade holds it on pods with
 {{- $held := include "aquifer.heldImage" . | fromJson -}}
 {{- if regexMatch `^v?0\.[1-5]\.\d+\b` $tag }}true
 {{- else if and (eq $tag ($held.tag | default "")) (not $held.readinessPort) }}true{{ end -}}
+{{- end }}
+
+{{/*
+Not empty if the component's image chooses replicas by zone. Release 0.6.0 or earlier does not, and refuses the variable ZONE.
+For a tag that an upgrade holds, the workload's annotation has the answer.
+*/}}
+{{- define "aquifer.knowsZones" -}}
+{{- $tag := include "aquifer.imageTag" . -}}
+{{- $held := include "aquifer.heldImage" . | fromJson -}}
+{{- if eq $tag ($held.tag | default "") }}{{ $held.knowsZones }}
+{{- else if or (eq $tag (first .).Chart.AppVersion) (not (regexMatch `^v?0\.([1-5]\.\d+|6\.0)\b` $tag)) }}true{{ end -}}
 {{- end }}
 
 {{/* A quantity in bytes: the API server returns 1024Mi as 1Gi. */}}

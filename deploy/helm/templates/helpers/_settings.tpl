@@ -28,6 +28,9 @@ tls.server.name: {{ .Values.tls.serverName | quote }}
 {{- $root := first . -}}
 GRPC__LISTEN: 0.0.0.0:{{ include "aquifer.port" . }}
 LOG__FORMAT: json
+{{- if include "aquifer.knowsZones" . }}
+ZONE: {{ include "aquifer.zoneOf" . | default "$(POD_ZONE)" | quote }}
+{{- end }}
 {{- with $root.Values.otlpEndpoint }}
 TELEMETRY__OTLP_ENDPOINT: {{ quote . }}
 {{- end }}
@@ -122,7 +125,7 @@ DATABASE__AUTO_MIGRATE: {{ not .Values.migration.enabled }}
 
 {{- define "aquifer.settings.manager" -}}
 DATA_DIR: /var/lib/aquifer/data/manager
-STORAGE__ENDPOINTS: {{ include "aquifer.address" (list . "storage") }}
+STORAGE__ENDPOINTS: {{ include "aquifer.storageAddresses" . }}
 METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- if .Values.broker.enabled }}
 DELETION_FAILURE_BOOTSTRAP_SERVERS: {{ include "aquifer.address" (list . "bootstrap") }}
@@ -142,7 +145,7 @@ DELETION_FAILURE_CLIENT_PROPERTIES__SASL.PASSWORD: {name: {{ include "aquifer.cr
 {{/* Brokers dial the advertised address, and check the certificate against tls.serverName. */}}
 {{- define "aquifer.settings.coordinator" -}}
 ADVERTISED: $(POD_IP):{{ include "aquifer.port" (list . "coordinator") }}
-STORAGE__ENDPOINTS: {{ include "aquifer.address" (list . "storage") }}
+STORAGE__ENDPOINTS: {{ include "aquifer.storageAddresses" . }}
 METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- include "aquifer.clientSecurityVariables" (list . "STORAGE__CLIENT") }}
 {{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
@@ -156,7 +159,7 @@ METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 LISTEN: 0.0.0.0:{{ include "aquifer.port" $console }}
 ALLOW_HOST: {{ concat $hosts ((.Values.console).allowedHosts | default list) | join "," | quote }}
 {{- if include "aquifer.deployed" (list . "storage") }}
-STORAGE: {{ include "aquifer.address" (list . "storage") }}
+STORAGE: {{ include "aquifer.storageAddresses" . }}
 {{- end }}
 METADATA: {{ include "aquifer.address" (list . "metadata") }}
 {{- if include "aquifer.deployed" (list . "manager") }}
@@ -236,7 +239,7 @@ default.replication.factor: {{ $replicas }}
 min.insync.replicas: {{ max 1 (sub $replicas 1) }}
 remote.log.storage.enable: true
 remote.log.storage.manager.class.name: aquifer_client.GrpcRemoteStorageManager
-remote.log.storage.endpoints: {{ include "aquifer.address" (list . "storage") }}
+remote.log.storage.endpoints: {{ include "aquifer.storageAddresses" . }}
 remote.log.metadata.manager.class.name: aquifer_client.GrpcRemoteLogMetadataManager
 remote.log.metadata.endpoints: {{ include "aquifer.address" (list . "metadata") }}
 aquifer.metadata.endpoints: {{ include "aquifer.address" (list . "metadata") }}
@@ -249,7 +252,6 @@ diskless.wal.puts.per.second: 1000
 {{- if include "aquifer.zones" . }}
 broker.rack: $(POD_ZONE)
 replica.selector.class: org.apache.kafka.common.replica.RackAwareReplicaSelector
-diskless.storage.endpoints: {{ include "aquifer.name" (list . "storage") }}-$(POD_ZONE).{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ include "aquifer.port" (list . "storage") }}
 {{- end }}
 {{- with .Values.otlpEndpoint }}
 aquifer.telemetry.endpoint: {{ quote . }}
@@ -274,6 +276,12 @@ This and the following take (list $ COMPONENT), which is `broker`, `stateless` o
 {{- $_ := set $properties "broker.rack" "$(POD_ZONE)" -}}
 {{- else -}}
 {{- $_ := set $properties "aquifer.shutdown.isr.wait.ms" 480000 -}}
+{{- end -}}
+{{- /* An older broker, or one beside older storage, keeps WAL files in its zone only if it is given that zone's Service. */ -}}
+{{- $storage := list (first .) "storage" -}}
+{{- if and (include "aquifer.zones" (first .)) (not (and (include "aquifer.knowsZones" .) (include "aquifer.knowsZones" $storage))) -}}
+{{- $name := include "aquifer.name" $storage -}}
+{{- $_ := set $properties "diskless.storage.endpoints" (print $name "-$(POD_ZONE)" (include "aquifer.address" $storage | trimPrefix $name)) -}}
 {{- end -}}
 {{- if ((first .).Values.readReplica).of -}}
 {{- $properties = merge (include "aquifer.replicaProperties" (first .) | fromYaml) $properties -}}

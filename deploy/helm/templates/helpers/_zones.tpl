@@ -10,11 +10,17 @@
 {{ if hasPrefix "storage-" (last .) }}{{ trimPrefix "storage-" (last .) }}{{ end }}
 {{- end }}
 
+{{/* The addresses of all storage replicas, separated by commas. A caller prefers those of its zone. Takes $. */}}
+{{- define "aquifer.storageAddresses" -}}
+{{ include "aquifer.address" (list . "storage") }}
+{{- range (.Values.zones).names }},{{ include "aquifer.address" (list $ (print "storage-" .)) }}{{ end }}
+{{- end }}
+
 {{/* Not empty if brokers read the zone from their node. Kubernetes copies it to pods since 1.35. Takes $. */}}
 {{- define "aquifer.readsNodes" -}}
 {{- $source := (.Values.zones).source | default "auto" -}}
 {{- $isOld := semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version -}}
-{{ if and (include "aquifer.zones" .) (or (eq $source "node") (and (eq $source "auto") $isOld)) }}true{{ end }}
+{{ if and .Values.broker.enabled (include "aquifer.zones" .) (or (eq $source "node") (and (eq $source "auto") $isOld)) }}true{{ end }}
 {{- end }}
 
 {{/* The init container that reads the node. Only it gets a token. Takes (list $ COMPONENT). */}}

@@ -456,7 +456,7 @@ class Stack:
         no_manager = f"{LOOPBACK}:{stable_port('manager', self.settings.port_offset)}"
         values = dict.fromkeys(_CREDENTIAL_VARIABLES, "") | {
             "METADATA": self.address("metadata"),
-            "STORAGE": self.address("storage"),
+            "STORAGE": self._storage_addresses(),
             "MANAGER": self.address("manager") if self.runs("manager") else no_manager,
             "COLLECTOR": self.settings.otlp_endpoint if self.settings.console_shows_traces else "",
         }
@@ -482,6 +482,10 @@ class Stack:
     def _metadata_environment(self) -> dict[str, str]:
         own = {"AQUIFER_METADATA_DATABASE__DSN": self._postgres.dsn} if self._postgres else {}
         return {**own, **self.settings.metadata}
+
+    def _storage_addresses(self) -> str:
+        numbers = range(len(self._ports["storage"]))
+        return ",".join(self.address("storage", number) for number in numbers)
 
     def _storage_environment(self) -> dict[str, str]:
         return {
@@ -509,7 +513,7 @@ class Stack:
         # Without broker nodes it deletes nothing, and so has no failure to report.
         failures = (self.bootstrap or self.address("broker")) if self.runs("broker") else None
         return {
-            "AQUIFER_MANAGER_STORAGE__ENDPOINTS": self.address("storage"),
+            "AQUIFER_MANAGER_STORAGE__ENDPOINTS": self._storage_addresses(),
             "AQUIFER_MANAGER_METADATA__ENDPOINTS": self.address("metadata"),
             "AQUIFER_MANAGER_DATA_DIR": str(self._root / "manager"),
             **(
@@ -526,7 +530,7 @@ class Stack:
     def _coordinator_environment(self, number: int) -> dict[str, str]:
         return {
             "AQUIFER_COORDINATOR_METADATA__ENDPOINTS": self.address("metadata"),
-            "AQUIFER_COORDINATOR_STORAGE__ENDPOINTS": self.address("storage"),
+            "AQUIFER_COORDINATOR_STORAGE__ENDPOINTS": self._storage_addresses(),
             "AQUIFER_COORDINATOR_ADVERTISED": self._coordinator_address(number),
             **self.settings.coordinator,
         }
@@ -573,7 +577,7 @@ class Stack:
             "log.retention.check.interval.ms": "1000",
             "remote.log.storage.enable": "true",
             "remote.log.storage.manager.class.name": "aquifer_client.GrpcRemoteStorageManager",
-            "remote.log.storage.endpoints": self.address("storage"),
+            "remote.log.storage.endpoints": self._storage_addresses(),
             "remote.log.metadata.manager.class.name": "aquifer_client.GrpcRemoteLogMetadataManager",
             "remote.log.metadata.endpoints": self.address("metadata"),
             "aquifer.metadata.endpoints": self.address("metadata"),

@@ -20,7 +20,7 @@ def zone_client(number: int) -> dict[str, str]:
 
 
 class ZonedStack(Stack):
-    """A stack of `settings.brokers` zones, which added brokers join in turn. Coordinators use the first zone's storage.
+    """A stack of `settings.brokers` zones, which added brokers join in turn. The manager and the coordinators are in the first.
 
     A list of links has one entry per storage replica, coordinator or broker, or none if that traffic is not metered.
     """
@@ -103,7 +103,14 @@ class ZonedStack(Stack):
     def _storage_spec(self, number: int) -> ProcessSpec:
         environment = self._storage_environment()
         environment["AQUIFER_STORAGE_S3__ENDPOINT"] = self.store_links[number].address
+        environment["AQUIFER_STORAGE_ZONE"] = _zone(number)
         return self.service_spec("storage", ("s3",), environment, number)
+
+    def _manager_environment(self) -> dict[str, str]:
+        return {"AQUIFER_MANAGER_ZONE": _zone(0)} | super()._manager_environment()
+
+    def _coordinator_environment(self, number: int) -> dict[str, str]:
+        return {"AQUIFER_COORDINATOR_ZONE": _zone(0)} | super()._coordinator_environment(number)
 
     def _broker_spec(self, number: int) -> ProcessSpec:
         spec = super()._broker_spec(number)
@@ -121,7 +128,6 @@ class ZonedStack(Stack):
         return super()._broker_properties(number) | {
             "broker.rack": _zone(zone),
             "replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector",
-            "remote.log.storage.endpoints": self.address("storage", zone),
             "listeners": listeners(clients, brokers),
             "advertised.listeners": listeners(
                 self.client_links[number].address if self.client_links else clients,
