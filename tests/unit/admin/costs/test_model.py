@@ -10,6 +10,7 @@ from aquifer_admin.costs.model import DEFAULT_WAL_LIMITS, Assumptions, estimate_
 from aquifer_admin.costs.prices import MONTH_S
 from aquifer_admin.costs.rates import NoEstimate, Rate
 from aquifer_admin.costs.sources import BrokerUsage
+from aquifer_admin.costs.zones import crossing_share
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.views.lookup import Clusters
 from aquifer_admin.web.templating import load_templates
@@ -109,6 +110,32 @@ def test_each_broker_or_worker_adds_its_uploads():
     said = " ".join(estimate_costs(found, now_ms=NOW_MS).assumed)
     assert "over 3 broker(s)" in said
     assert "4 partly filled WAL files a second, for 52.56 USD a month" in said
+
+
+@pytest.mark.parametrize(
+    ("storage_zones", "of_leader", "of_all", "said"),
+    [
+        (["a", "b", "c", ""], 0, 0, None),
+        (["a", "a"], 0, 2 / 3, "Storage works in a."),
+        (["b", "c"], 1, 1 / 3, "Storage works in b, c."),
+        (["", ""], 2 / 3, 2 / 3, "2 storage replica(s) do not set AQUIFER_STORAGE_ZONE"),
+        ([], 2 / 3, 2 / 3, "No storage replica is known to work"),
+    ],
+)
+def test_traffic_with_storage_in_another_zone_is_priced(storage_zones, of_leader, of_all, said):
+    unasked = extents({"t": ({}, log())})
+    found = replace(unasked, storage_zones=storage_zones)
+    before, after = priced(unasked)["t"], priced(found)["t"]
+    for kind, times in {"untiered": 0, "tiered": of_leader, "diskless": of_leader + 3 * of_all}.items():
+        added = getattr(after, kind).cross_zone_bytes - getattr(before, kind).cross_zone_bytes
+        assert added == pytest.approx(times * MIB * MONTH_S)
+    texts = [text for text in estimate_costs(found, now_ms=NOW_MS).assumed if "torage" in text]
+    assert [text.startswith(said) for text in texts] == ([True] if said else [])
+    assert priced(found, zones=3) == priced(unasked, zones=3)
+
+
+def test_a_plugin_that_prefers_no_zone_spreads_its_copies_over_all():
+    assert crossing_share(["a", "a", "b", "c"], rack="a", preferred="", zones=3) == 1 / 2
 
 
 def test_a_young_topic_is_priced_at_its_measured_rate():

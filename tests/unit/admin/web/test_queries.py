@@ -31,7 +31,7 @@ def test_a_large_cluster_shortens_the_wait_for_its_own_and_a_topics_queries(
     topic = TopicInfo(topic_id=KafkaUuid.random(), name="wide", partitions=tuple(leaderless))
     clusters = Clusters(None, Snapshot(version=0, topics=(topic,)))
 
-    async def read_extents(_, name=None):
+    async def read_extents(_, name=None, **_options):
         return await hang() if name else combine(clusters, [topic], [], [], {})
 
     monkeypatch.setattr(module, "read_extents", read_extents)

@@ -81,7 +81,7 @@ async def site(monkeypatch):
     site = SimpleNamespace(down=set(), is_hanging=False, groups=OneMemberGroups())
 
     def answering(answer, *, hangs=False):
-        async def call(*arguments):
+        async def call(*arguments, **_options):
             if hangs and site.is_hanging:
                 await asyncio.Event().wait()
             return answer(*arguments)

@@ -129,7 +129,7 @@ async def cost(
         raise typer.BadParameter(error.message) from error
     if print_prices:
         return Report(document=asdict(prices), body=Text(prices.as_toml()))
-    extents = await read_extents(session)
+    extents = await read_extents(session, ask_storage=True)
     for name in sorted(set(topics or ()) - {topic.name for topic in extents.topics}):
         topic_in(extents.clusters.nodes.snapshot, name)
     assumptions = Assumptions(consumers=consumers, zones=zones, brokers=brokers)

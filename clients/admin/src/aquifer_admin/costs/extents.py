@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
@@ -195,6 +195,7 @@ class Extents:
         wal_limits: of the brokers that answered.
         notices: what is missing from the figures, and why; one sentence each.
         traffic: of the same brokers, by id, if all topics were read.
+        storage_zones: of each working storage replica, empty for one without a zone; None if they were not asked.
     """
 
     topics: Sequence[TopicExtents]
@@ -202,6 +203,7 @@ class Extents:
     wal_limits: Sequence[WalLimits] = ()
     notices: Sequence[str] = ()
     traffic: Mapping[int, RecentTraffic] = field(default_factory=dict)
+    storage_zones: Sequence[str] | None = None
 
 
 async def read_extents(
@@ -210,6 +212,7 @@ async def read_extents(
     *,
     clusters: Clusters | None = None,
     ask_brokers: bool = True,
+    ask_storage: bool = False,
 ) -> Extents:
     """Finds where the records are, for all topics or those with a name, of the broker nodes and of Apache Kafka.
 
@@ -219,6 +222,7 @@ async def read_extents(
     Args:
         clusters: a recent answer of `read_clusters`, to save reading it again.
         ask_brokers: False leaves disks and WAL files unknown.
+        ask_storage: True also asks each storage replica for its zone.
 
     Raises:
         RemoteResourceNotFoundError: no topic has the name.
@@ -242,6 +246,9 @@ async def read_extents(
     extents = combine(clusters, topics, remote, brokers, defaults)
     if topic is not None and not extents.topics:
         topic_in(snapshot, topic)
+    if ask_storage:
+        zones = await session.storage.connection.zones() if session.options.storage else []
+        return replace(extents, storage_zones=zones)
     return extents
 
 

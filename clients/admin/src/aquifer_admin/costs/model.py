@@ -3,6 +3,7 @@
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from statistics import fmean
 from typing import Final, NamedTuple
 
 from aquifer.broker.v1.broker_log_service_pb2 import WalLimits
@@ -21,6 +22,8 @@ from aquifer_admin.costs.rates import (
     write_rate,
 )
 from aquifer_admin.costs.storage import projected_bytes
+from aquifer_admin.costs.zones import assumed_of_storage, crossing_share
+from aquifer_admin.views.cluster_view import ClusterView
 
 DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, segment_ms=600_000)
 """The broker's defaults, for when no broker reports its own."""
@@ -140,6 +143,7 @@ class _Load:
         settings: the topic's own.
         tiered_settings: its own if it is tiered, and otherwise with the advised changes.
         crossings: followers in another zone than their leader, per partition.
+        copy_share, wal_share: how much of the storage traffic of its leaders, and of all brokers, crosses zones.
     """
 
     topic: TopicExtents
@@ -148,6 +152,8 @@ class _Load:
     tiered_settings: Retention
     replicas: float
     crossings: float
+    copy_share: float
+    wal_share: float
     zones: int
     brokers: int
 
@@ -267,6 +273,11 @@ class _Cluster:
         self._assumptions = assumptions
         views = extents.clusters.views
         self._by_cluster = {view: _Brokers.of(view.snapshot.brokers) for view in views}
+        self._storage_zones = extents.storage_zones
+        self._preferred: dict[ClusterView | None, Mapping[int, str]] = {
+            view: view.preferred_zones for view in extents.clusters.of_kafka
+        }
+        self._shares: dict[tuple[ClusterView | None, int], dict[int, float]] = {}
         self.limits = reported = next(iter(extents.wal_limits), DEFAULT_WAL_LIMITS)
         self._puts_per_s = wal_puts_per_s(extents.traffic.values())
         self._has_free_requests = reported.puts_per_second >= FREE_PUTS_PER_S
@@ -291,6 +302,10 @@ class _Cluster:
         changes = {} if topic.kind is Kind.TIERED else settings.changes_to_tier()
         zones = self._zones(topic)
         replicas, crossings = self._placement(topic, zones)
+        if (topic.cluster, zones) not in self._shares:
+            self._shares[topic.cluster, zones] = self._storage_shares(topic.cluster, zones)
+        shares = self._shares[topic.cluster, zones]
+        led = [shares[part.leader] for part in topic.partitions if part.leader in shares]
         return _Load(
             topic=topic,
             rate=rate,
@@ -298,6 +313,8 @@ class _Cluster:
             tiered_settings=settings.changed(changes),
             replicas=replicas,
             crossings=crossings,
+            copy_share=fmean(led or shares.values()),
+            wal_share=fmean(shares.values()),
             zones=zones,
             brokers=self._assumptions.brokers or self._brokers(topic).live,
         )
@@ -326,9 +343,11 @@ class _Cluster:
             " new (--consumers). Clients of diskless topics stay in their zone; others do not."
         ]
         if zones is not None:
-            texts.append(f"Replicas and clients are spread evenly over {zones} zone(s).")
+            texts.append(f"Replicas and clients are spread evenly over {zones} zone(s), each with its own storage.")
         elif any(not self._brokers(load.topic).zones for load in loads):
             texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
+        if any(load.wal_share for load in loads):
+            texts.append(assumed_of_storage(self._storage_zones or ()))
         if writers := max(
             (load.brokers for load in loads if load.topic.kind in _DISKLESS), default=0
         ):
@@ -377,6 +396,19 @@ class _Cluster:
     def _zones(self, topic: TopicExtents) -> int:
         return self._assumptions.zones or max(1, self._brokers(topic).zones)
 
+    def _storage_shares(self, cluster: ClusterView | None, zones: int) -> dict[int, float]:
+        """The `crossing_share` of each live broker. The id -1 stands for all if they need not or cannot be told apart."""
+        if self._storage_zones is None or self._assumptions.zones is not None:
+            return {-1: 0}
+        shares = {}
+        for broker in cluster.snapshot.brokers if cluster else ():
+            if broker.alive:
+                preferred = self._preferred.get(cluster, {}).get(broker.broker_id, broker.rack)
+                shares[broker.broker_id] = crossing_share(
+                    self._storage_zones, rack=broker.rack or preferred, preferred=preferred, zones=zones
+                )
+        return shares or {-1: 1 - 1 / zones}
+
     def _placement(self, topic: TopicExtents, zones: int) -> tuple[float, float]:
         """Replicas and crossings. A coordinated topic has no replicas, so its alternatives get the usual number."""
         brokers, layout = self._brokers(topic), topic.layout
@@ -406,11 +438,14 @@ class _Cluster:
             gets = files * load.zones
             crossings = load.crossings if kind is Kind.DISKLESS else elsewhere * load.zones
             traffic = load.rate.batches_per_s * _PLACEHOLDER_BYTES * (crossings + elsewhere)
+            # A record is uploaded in a WAL file, read in each other zone, and copied in a segment.
+            traffic += load.rate.bytes_per_s * (load.zones * load.wal_share + load.copy_share)
         else:
             is_copied = kind is Kind.TIERED and load.tiered_settings.is_copied
             puts = _segment_puts_per_s(load.rate, segment) if is_copied else 0
             clients = 1 + self._assumptions.consumers
             gets, traffic = 0, load.rate.bytes_per_s * (load.crossings + clients * elsewhere)
+            traffic += load.rate.bytes_per_s * load.copy_share if is_copied else 0
         prices = self._prices
         return Bill(
             disk_bytes=disk_bytes,

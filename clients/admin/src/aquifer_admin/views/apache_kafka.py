@@ -46,6 +46,7 @@ class ApacheView:
     Attributes:
         topics: by id, including those of which only segments are left.
         report_ages_ms: the age of each broker's last report.
+        preferred_zones: the zone whose storage replicas each broker's plugin prefers, if any.
     """
 
     def __init__(self, session: Session, cluster: ApacheCluster) -> None:
@@ -55,6 +56,7 @@ class ApacheView:
         self.is_asked = cluster.is_asked
         self.topics = {topic.info.topic_id: topic for topic in cluster.topics}
         self.report_ages_ms = {broker.report.broker_id: broker.age_ms for broker in cluster.reports}
+        self.preferred_zones = {own.report.broker_id: own.report.zone for own in cluster.reports}
         self._logs = {log.where: log for topic in cluster.topics for log in topic.logs}
         self._session = session
 

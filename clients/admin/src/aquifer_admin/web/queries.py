@@ -277,7 +277,7 @@ class Queries:
         return sorted(pins, key=lambda pin: -pin.oldest_age_ms)
 
     async def _usage(self) -> Usage:
-        extents = await read_extents(self._session)
+        extents = await read_extents(self._session, ask_storage=True)
         self._partitions = sum(len(topic.partitions) for topic in extents.topics)
         self._has_nodes = has_broker_nodes(extents.clusters.nodes.snapshot)
         # In a thread, so that pages are served while thousands of topics are priced.

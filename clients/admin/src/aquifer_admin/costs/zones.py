@@ -1,0 +1,28 @@
+"""How much of the traffic between brokers and storage crosses zones."""
+
+from collections.abc import Sequence
+
+
+def crossing_share(storage_zones: Sequence[str], *, rack: str, preferred: str, zones: int) -> float:
+    """Returns the share of a broker's storage traffic that leaves its zone.
+
+    Args:
+        storage_zones: of each working replica. A replica or broker without a zone is equally likely to be in any of `zones`.
+        rack: where the broker is.
+        preferred: the zone whose replicas it uses if there are any. Otherwise it uses all equally.
+    """
+    used = [preferred] if preferred and preferred in storage_zones else storage_zones or [""]
+    return sum(zone != rack if zone and rack else 1 - 1 / zones for zone in used) / len(used)
+
+
+def assumed_of_storage(storage_zones: Sequence[str]) -> str:
+    """Says why storage traffic is priced as crossing zones, and how to avoid that."""
+    spread = "taken to be spread evenly over the zones, and the traffic with brokers that crosses them is priced"
+    if not storage_zones:
+        return f"No storage replica is known to work (--storage), so the replicas are {spread}."
+    if unknown := storage_zones.count(""):
+        return f"{unknown} storage replica(s) do not set AQUIFER_STORAGE_ZONE. They are {spread}."
+    return (
+        f"Storage works in {', '.join(sorted(set(storage_zones)))}. Its traffic crosses zones for brokers"
+        " elsewhere, without broker.rack, or with a plugin of release 0.6.0 or earlier."
+    )
