@@ -91,6 +91,17 @@ async def caller(stack, near, far):
     return await Caller().start(stack, near, far)
 
 
+async def test_a_channel_lists_the_zones_of_its_working_replicas(stack, near, far):
+    zoneless = await Replica().start(stack, "")
+    far.has_store = False
+    async with connect([replica.path.address for replica in (near, far, zoneless)]) as channel:
+
+        async def lists_two():
+            return await channel.zones() == ["zone-ä", ""]
+
+        await eventually(lists_two)
+
+
 async def test_calls_of_every_shape_leave_a_silent_replica_until_it_answers(caller, near, far):
     async def pieces():
         yield pb.CopyLogSegmentDataRequest()

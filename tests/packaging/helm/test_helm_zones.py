@@ -10,6 +10,10 @@ from fixtures.deployment.kubernetes_api import installed
 ZONE = "topology.kubernetes.io/zone"
 BROKERS = {"enabled": True}
 ZONES = {"names": ["eu-1a", "EU-1B"]}
+OWN_SECRETS = {
+    "database": {"dsn": "postgresql://db/aquifer"},
+    "s3": {"endpoint": "http://minio:9000", "accessKey": "a", "secretKey": "b"},
+}
 ALL_STORAGE = ",".join(f"aquifer-storage{zone}.{DOMAIN}:7100" for zone in ("", "-eu-1a", "-eu-1b"))
 
 
@@ -26,6 +30,7 @@ def zoned(kubernetes):
         statelessBroker={"enabled": True},
         storage={"nodeSelector": {"pool": "a"}},
         zones=ZONES | {"storageReplicas": 2},
+        **OWN_SECRETS,
     )
 
 
@@ -53,7 +58,7 @@ def test_a_service_has_the_zone_of_its_pod_and_can_fall_back(zoned, service):
 
 
 def test_apache_kafka_gets_storage_that_knows_its_zone_without_a_label_or_a_role():
-    manifests = render(kubernetes="1.34.0", zones=ZONES)
+    manifests = render(kubernetes="1.34.0", zones=ZONES, **OWN_SECRETS)
     for zone in ZONES["names"]:
         selector = manifests["Service", f"aquifer-storage-{zone.lower()}"]["spec"]["selector"]
         [pod] = (each for each in pods(manifests) if each.matches(selector))
@@ -63,13 +68,15 @@ def test_apache_kafka_gets_storage_that_knows_its_zone_without_a_label_or_a_role
 
 
 def test_images_held_by_an_upgrade_get_no_zone_variable_and_keep_wal_files_in_the_zone(tmp_path):
-    older = render(broker=BROKERS, zones=ZONES, image={"repository": "x", "tag": "v0.6.0"})
+    values = {"broker": BROKERS, "zones": ZONES | {"source": "pod"}}
+    older = render(**values, image={"repository": "x", "tag": "v0.6.0"})
     with installed(older, tmp_path) as options:
-        mixed = render(
-            "aquifer", *options, broker=BROKERS, zones=ZONES, metadata={"imageTag": "next"}
-        )
+        mixed = render("aquifer", *options, **values, metadata={"imageTag": "next"})
     names = {variable["name"] for pod in pods(mixed) for variable in pod.container["env"]}
-    assert {name for name in names if name.endswith("_ZONE")} == {"POD_ZONE", "AQUIFER_METADATA_ZONE"}
+    assert {name for name in names if name.endswith("_ZONE")} == {
+        "POD_ZONE",
+        "AQUIFER_METADATA_ZONE",
+    }
     pod = pods_of(mixed, "broker")[0]
     pod.zone = "eu-1a"
     [endpoint] = config_of(mixed, pod, tmp_path).values["diskless.storage.endpoints"]
@@ -78,7 +85,9 @@ def test_images_held_by_an_upgrade_get_no_zone_variable_and_keep_wal_files_in_th
 
 def test_the_replicas_of_a_zone_are_configured_like_the_others_and_have_their_own_budget(zoned):
     shared, local = (pods_of(zoned, each)[0] for each in ("storage", "storage-eu-1a"))
-    assert json.dumps(local.container) == json.dumps(shared.container).replace("$(POD_ZONE)", "eu-1a")
+    assert json.dumps(local.container) == json.dumps(shared.container).replace(
+        "$(POD_ZONE)", "eu-1a"
+    )
     assert local.spec["nodeSelector"] == {"pool": "a", ZONE: "eu-1a"}
     assert local.workload["replicas"] == 2
     for key in ("volumes", "serviceAccountName"):

@@ -16,10 +16,12 @@ from aquifer_core.journal._shards import SHARDS_USER_AGENT
 from aquifer_rpc.auth.tokens import TokenFile, shared_token_file
 from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.calls import Method
+from aquifer_rpc.client.endpoints import Health
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.membership import Membership
 from aquifer_rpc.client.monitor import Monitor
 from aquifer_rpc.client.peers import Peers
+from aquifer_rpc.client.probe import probe
 from aquifer_rpc.client.resolver import Resolver, authority_of, replicas_of
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.client.witness import DatabaseWitness
@@ -179,6 +181,13 @@ class Channel(grpc.aio.Channel):
         with suppress(TimeoutError):
             async with asyncio.timeout(_CONNECTED_S):
                 await self.channel_ready()
+
+    async def zones(self) -> list[str]:
+        """Probes every replica now, and returns the zone of each that works. It is empty for one without a zone."""
+        await self._resolver.refresh()
+        check = partial(probe, deadline_s=self._settings.connect_timeout_s, may_be_starting=True)
+        found = await asyncio.gather(*(check(own.channel, own.target) for own in self._endpoints))
+        return [probed.zone or "" for probed in found if probed.health is Health.WORKING]
 
     def call_blocking(self, method: str, request: bytes, deadline_s: float) -> bytes:
         """Makes a unary call from another thread, on a connection of its own, while the event loop may be blocked.

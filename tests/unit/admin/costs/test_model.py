@@ -126,7 +126,11 @@ def test_traffic_with_storage_in_another_zone_is_priced(storage_zones, of_leader
     unasked = extents({"t": ({}, log())})
     found = replace(unasked, storage_zones=storage_zones)
     before, after = priced(unasked)["t"], priced(found)["t"]
-    for kind, times in {"untiered": 0, "tiered": of_leader, "diskless": of_leader + 3 * of_all}.items():
+    for kind, times in {
+        "untiered": 0,
+        "tiered": of_leader,
+        "diskless": of_leader + 3 * of_all,
+    }.items():
         added = getattr(after, kind).cross_zone_bytes - getattr(before, kind).cross_zone_bytes
         assert added == pytest.approx(times * MIB * MONTH_S)
     texts = [text for text in estimate_costs(found, now_ms=NOW_MS).assumed if "torage" in text]

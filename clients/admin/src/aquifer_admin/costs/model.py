@@ -343,7 +343,9 @@ class _Cluster:
             " new (--consumers). Clients of diskless topics stay in their zone; others do not."
         ]
         if zones is not None:
-            texts.append(f"Replicas and clients are spread evenly over {zones} zone(s), each with its own storage.")
+            texts.append(
+                f"Replicas and clients are spread evenly over {zones} zone(s), each with its own storage."
+            )
         elif any(not self._brokers(load.topic).zones for load in loads):
             texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
         if any(load.wal_share for load in loads):
@@ -405,7 +407,10 @@ class _Cluster:
             if broker.alive:
                 preferred = self._preferred.get(cluster, {}).get(broker.broker_id, broker.rack)
                 shares[broker.broker_id] = crossing_share(
-                    self._storage_zones, rack=broker.rack or preferred, preferred=preferred, zones=zones
+                    self._storage_zones,
+                    rack=broker.rack or preferred,
+                    preferred=preferred,
+                    zones=zones,
                 )
         return shares or {-1: 1 - 1 / zones}
 
