@@ -200,3 +200,9 @@ def test_values_that_cannot_work_are_rejected_with_a_remedy(values, named):
     )
     assert result.returncode != 0
     assert named in result.stderr
+
+
+def test_a_returning_broker_waits_for_the_caches_of_both_coredns_and_java(tmp_path):
+    manifests = render(broker={"enabled": True})
+    config = config_of(manifests, pods_of(manifests, "broker")[0], tmp_path)
+    assert config.values["aquifer.advertised.dns.cache.ms"] == 60_000

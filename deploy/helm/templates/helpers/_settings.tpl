@@ -276,6 +276,8 @@ This and the following take (list $ COMPONENT), which is `broker`, `stateless` o
 {{- $_ := set $properties "broker.rack" "$(POD_ZONE)" -}}
 {{- else -}}
 {{- $_ := set $properties "aquifer.shutdown.isr.wait.ms" 480000 -}}
+{{- /* CoreDNS and a client's JVM each cache for 30 s. Images that do not know zones lack this key too. */ -}}
+{{- if include "aquifer.knowsZones" . }}{{ $_ := set $properties "aquifer.advertised.dns.cache.ms" 60000 }}{{ end -}}
 {{- end -}}
 {{- /* An older broker, or one beside older storage, keeps WAL files in its zone only if it is given that zone's Service. */ -}}
 {{- $storage := list (first .) "storage" -}}
