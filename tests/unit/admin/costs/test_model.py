@@ -4,13 +4,14 @@ from dataclasses import replace
 
 import pytest
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, RecentTraffic, WalLimits
+from aquifer.metadata.v1.kafka_cluster_service_pb2 import ListKafkaBrokersResponse
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
+from aquifer_admin.apache.model import Apache, ApacheCluster
 from aquifer_admin.costs.extents import Extent, combine
 from aquifer_admin.costs.model import DEFAULT_WAL_LIMITS, Assumptions, estimate_costs
 from aquifer_admin.costs.prices import MONTH_S
 from aquifer_admin.costs.rates import NoEstimate, Rate
 from aquifer_admin.costs.sources import BrokerUsage
-from aquifer_admin.costs.zones import crossing_share
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.views.lookup import Clusters
 from aquifer_admin.web.templating import load_templates
@@ -138,8 +139,22 @@ def test_traffic_with_storage_in_another_zone_is_priced(storage_zones, of_leader
     assert priced(found, zones=3) == priced(unasked, zones=3)
 
 
-def test_a_plugin_that_prefers_no_zone_spreads_its_copies_over_all():
-    assert crossing_share(["a", "a", "b", "c"], rack="a", preferred="", zones=3) == 1 / 2
+@pytest.mark.parametrize(
+    ("rack", "preferred", "share"),
+    [("a", "a", 0), ("", "a", 0), ("a", "", 1 / 2), ("a", "b", 1), ("", "", 2 / 3)],
+)
+def test_apache_kafkas_copies_go_to_the_zone_that_its_plugin_reports(rack, preferred, share):
+    cluster = ApacheCluster(
+        cluster_id="kafka",
+        brokers=[BrokerInfo(broker_id=1, incarnation="", rack=rack)],
+        reports=[ListKafkaBrokersResponse(report={"broker_id": 1, "zone": preferred})],
+    )
+    clusters = Clusters(None, Snapshot(version=0), Apache(clusters=[cluster]))
+    unasked = extents({}, [segments("t", 100)])
+    topic = replace(unasked.topics[0], cluster=clusters.of_kafka[0])
+    found = replace(unasked, topics=[topic], clusters=clusters, storage_zones=["a", "a", "b", "c"])
+    before, after = (priced(each)["t"].current.cross_zone_bytes for each in (unasked, found))
+    assert after - before == pytest.approx(share * MIB * MONTH_S)
 
 
 def test_a_young_topic_is_priced_at_its_measured_rate():

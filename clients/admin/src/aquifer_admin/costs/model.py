@@ -342,14 +342,7 @@ class _Cluster:
             f"Each record is read {'once' if consumers == 1 else f'{consumers} times'} while it is"
             " new (--consumers). Clients of diskless topics stay in their zone; others do not."
         ]
-        if zones is not None:
-            texts.append(
-                f"Replicas and clients are spread evenly over {zones} zone(s), each with its own storage."
-            )
-        elif any(not self._brokers(load.topic).zones for load in loads):
-            texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
-        if any(load.wal_share for load in loads):
-            texts.append(assumed_of_storage(self._storage_zones or ()))
+        texts += self._assumed_of_zones(loads)
         if writers := max(
             (load.brokers for load in loads if load.topic.kind in _DISKLESS), default=0
         ):
@@ -388,6 +381,18 @@ class _Cluster:
             texts.append(
                 "Some write rates rest on less than an hour, because older records are deleted."
             )
+        return texts
+
+    def _assumed_of_zones(self, loads: Sequence[_Load]) -> list[str]:
+        zones, texts = self._assumptions.zones, []
+        if zones is not None:
+            texts.append(
+                f"Replicas and clients are spread evenly over {zones} zone(s), each with its own storage."
+            )
+        elif any(not self._brokers(load.topic).zones for load in loads):
+            texts.append("No broker sets broker.rack, so no traffic crosses zones (--zones).")
+        if any(load.wal_share for load in loads):
+            texts.append(assumed_of_storage(self._storage_zones or ()))
         return texts
 
     def _brokers(self, topic: TopicExtents) -> _Brokers:
