@@ -26,7 +26,7 @@ def findings_page() -> str:
     """Every code of a finding, with its severity and meaning."""
     head = (
         "# Findings\n\n`aquifer status`, its JSON field `findings`, the console and `aquifer.health.findings` use these codes. "
-        "An error makes the command fail.\n\n| code | severity | meaning and remedy |\n|---|---|---|\n"
+        "An error makes the command fail. [Failures](../operate/failures.md#symptoms-and-findings) has the remedies.\n\n| code | severity | meaning |\n|---|---|---|\n"
     )
     return (
         MARK

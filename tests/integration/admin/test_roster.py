@@ -1,7 +1,10 @@
 """The roster in PostgreSQL, and what the command, the console and the gauge make of it."""
 
 import asyncio
+import json
 import socket
+import subprocess
+import sys
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from types import SimpleNamespace
@@ -180,8 +183,14 @@ async def site(shared_dsn, sql, tmp_path, monkeypatch):
 
             await eventually(agrees)
 
-        async def fall_silent(service, address):
-            replica = Replica(service, f"{service} at {address}", "h", (address,), state=SILENT)
+        async def fall_silent(service, address, host=""):
+            replica = Replica(
+                service,
+                f"{service} at {address}",
+                host or socket.gethostname(),
+                (address,),
+                state=SILENT,
+            )
             async with Database(DatabaseOptions(dsn=shared_dsn)) as database:
                 await SqlRosterStore(database).exchange(
                     {1: replica._replace(reported_ago_ms=20_000)}
@@ -190,6 +199,8 @@ async def site(shared_dsn, sql, tmp_path, monkeypatch):
         await stack.enter_async_context(storage(hosts[0]))
         yield SimpleNamespace(
             hosts=hosts,
+            sql=sql,
+            first=f"127.0.0.1:{port}",
             second=f"127.0.0.2:{port}",
             metadata=server.address,
             channel=channel,
@@ -231,6 +242,47 @@ async def test_a_silent_process_that_answers_here_is_cut_off_from_metadata(site,
     await site.fall_silent(service, site.second)
     async with site.storage("127.0.0.2"):
         await site.shows(("peer_unreachable", "metadata"))
+
+
+async def test_a_dead_replica_on_the_loopback_of_another_host_is_not_taken_for_the_one_here(site):
+    site.hosts.append("127.0.0.2")
+    async with (
+        site.storage("127.0.0.2"),
+        presence.present(site.channel, "storage", site.second, Peers()),
+    ):
+        await eventually(lambda: site.sql("SELECT FROM process WHERE service = 'storage'").rowcount)
+        site.sql("UPDATE process SET started_at = now() - interval '1 hour'")
+        await site.fall_silent("storage", site.second, "elsewhere")
+        await site.shows(("service_down", f"storage at {site.second}"))
+
+
+async def test_the_command_lists_a_dead_replica_and_forgets_it(site):
+    async def aquifer(*words):
+        addresses = (
+            "--metadata",
+            site.metadata,
+            "--storage",
+            site.first,
+            "--manager",
+            CLOSED_ADDRESS,
+        )
+        command = (sys.executable, "-m", "aquifer_admin", *words, *addresses)
+        done = await asyncio.to_thread(
+            subprocess.run, command, capture_output=True, text=True, timeout=120
+        )
+        return done.returncode, " ".join((done.stdout + done.stderr).split())
+
+    await site.fall_silent("storage", site.second, "elsewhere")
+    code, text = await aquifer("status")
+    assert code == 1
+    assert f"storage {site.second} elsewhere silent" in text
+    assert await aquifer("services", "forget", site.second) == (
+        0,
+        f"Forgot storage at {site.second}.",
+    )
+    assert "no replica at" in (await aquifer("services", "forget", site.second))[1]
+    code, text = await aquifer("status", "--json")
+    assert (code, [row["state"] for row in json.loads(text)["replicas"]]) == (0, [RUNNING, STOPPED])
 
 
 async def test_a_cut_shows_until_it_heals_or_its_reporter_stops(site):

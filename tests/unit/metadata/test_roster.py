@@ -1,7 +1,15 @@
 """Which replicas count as replaced, and which findings their reports give."""
 
 import pytest
-from aquifer_core.health._roster import NOT_SERVING, RUNNING, SILENT, STOPPED, Callee, Replica
+from aquifer_core.health._roster import (
+    NOT_SERVING,
+    RUNNING,
+    SILENT,
+    STOPPED,
+    Callee,
+    Replica,
+    replica_at,
+)
 from aquifer_metadata.domain.roster.attendance import Process, Roster
 from aquifer_metadata.domain.roster.findings import down_findings, path_findings
 from aquifer_metadata.domain.roster.succession import replicas_of
@@ -75,6 +83,13 @@ def test_replicas_that_started_together_do_not_replace_each_other():
 def test_the_code_depends_on_the_service(service, state, has_nodes, codes):
     found = findings(run("a", state, service=service), has_nodes=has_nodes)
     assert [finding.code for finding in found] == codes
+
+
+def test_a_loopback_address_means_the_replica_on_the_caller_s_host():
+    local = "127.0.0.1:1"
+    replicas = [run(host).replica._replace(addresses=(local,)) for host in "ab"]
+    assert replica_at(replicas, "storage", local, {local}, "b").host == "b"
+    assert replica_at(replicas, "storage", local, {local}, "laptop") is None
 
 
 def test_thirty_callers_give_one_finding_under_any_of_its_names():

@@ -1,11 +1,13 @@
 """Joins what the replicas report to the metadata service with what probes from here have found."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+import socket
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer_core.health._roster import SILENT, STOPPED, Replica, replica_at
 from aquifer_core.health.findings import Finding, FindingCode, Severity
+from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.convert.health import finding_from_pb, replica_from_pb
 from aquifer_rpc.process.addresses import resolved
 
@@ -24,12 +26,12 @@ class Roster:
     """The metadata service's replicas and findings. It is empty with release 0.6.0 or earlier.
 
     Attributes:
-        probed: The result of each replica that was also probed from here.
+        probed: The replicas that were also probed from here, each with the result.
     """
 
     replicas: Sequence[Replica] = ()
     findings: Sequence[Finding] = ()
-    probed: Mapping[Replica, ServiceState] = field(default_factory=dict)
+    probed: Sequence[tuple[Replica, ServiceState]] = ()
 
     @property
     def others(self) -> list[Replica]:
@@ -37,7 +39,7 @@ class Roster:
         return [
             row
             for row in self.replicas
-            if row not in self.probed and row.state != STOPPED and row.service != "broker"
+            if row not in dict(self.probed) and row.state != STOPPED and row.service != "broker"
             if row.service != "coordinator" or row.state == SILENT
         ]
 
@@ -46,7 +48,7 @@ class Roster:
         serving = {row.role for row in rows if row.is_serving}
         stopped = {
             row.address
-            for replica, row in self.probed.items()
+            for replica, row in self.probed
             if replica.state == STOPPED
             and row.role in serving
             and not (row.is_serving or row.outage)
@@ -63,21 +65,27 @@ async def read_roster(metadata: Metadata, rows: Sequence[ServiceState]) -> Roste
     return Roster(
         replicas=[replica for replica in replicas if not replica.is_replaced],
         findings=list(map(finding_from_pb, response.findings)),
-        probed={
-            replica: row
+        probed=[
+            (replica, row)
             for row, own in zip(rows, addresses, strict=True)
-            if (replica := replica_at(replicas, row.role, row.address, own))
-        },
+            if (replica := replica_at(replicas, row.role, row.address, own, socket.gethostname()))
+        ],
     )
 
 
 async def roster_findings(roster: Roster) -> list[Finding]:
     """Returns what the roster adds to the probes, which are newer. A silent replica that answers here is cut off, and not down."""
-    states = {replica.name: row.state for replica, row in roster.probed.items()}
+    # Replicas on the loopbacks of several hosts share a name, and only one of them was probed.
+    unprobed = {replica.name for replica in roster.others}
+    states = {
+        replica.name: row.state for replica, row in roster.probed if replica.name not in unprobed
+    }
 
     async def is_cut_off(replica: Replica) -> bool:
         if replica.name in states:
             return states[replica.name] is not State.UNREACHABLE
+        if replica.host != socket.gethostname() and not is_exposed(replica.address):
+            return False
         host, _, port = replica.address.rpartition(":")
         is_recent = replica.reported_ago_ms < _ADDRESS_KEPT_MS and port.isdecimal()
         return is_recent and not await connect_error(host.strip("[]"), int(port), _CONNECT_S)

@@ -53,4 +53,6 @@ def replica_at(
     if not found and not resolved:
         found = [replica for replica in own if replica.is_gone and not replica.is_replaced]
     found.sort(key=lambda replica: (replica.host != host, replica.is_gone, replica.reported_ago_ms))
+    if found[1:] and found[0].host != host and not found[1].is_gone:
+        return None  # A forwarded port on the loopback may lead to any of them.
     return next(iter(found), None)
