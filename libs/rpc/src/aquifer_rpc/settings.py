@@ -99,9 +99,9 @@ class GrpcServerSettings(Group):
     """Time reserved from the caller's deadline (at most 5 %) to report what the server was waiting for."""
     min_remaining_s: float = Field(default=0.002, ge=0)
     """RPCs with less time remaining are rejected before they start."""
-    keepalive_time_s: PositiveFloat = 20.0
+    keepalive_time_s: PositiveFloat = 3.0
     """Idle time before a keepalive ping."""
-    keepalive_timeout_s: PositiveFloat = 10.0
+    keepalive_timeout_s: PositiveFloat = 6.0
     """The connection is closed if a ping is not acknowledged within this time."""
     min_ping_interval_s: PositiveFloat = 5.0
     """Clients that ping more often are disconnected."""

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol, Self, cast
 
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
 from aquifer_core.errors import ErrorReason, UnavailableError
+from aquifer_rpc.process.silent_peers import end_when_silent
 from kio.schema.errors import ErrorCode
 from opentelemetry import propagate, trace
 
@@ -21,7 +22,7 @@ from aquifer_broker.protocol.framing import FrameDecoder, FrameTooLargeError
 from aquifer_broker.protocol.versions import ApiKey
 
 _TRACER: Final = trace.get_tracer("aquifer_broker")
-_CONNECT_TIMEOUT_S: Final = 10.0
+_CONNECT_TIMEOUT_S: Final = 5.0
 _MAX_IN_FLIGHT: Final = 64
 
 SendRequest = Callable[[ApiKey, int, Mapping[str, Any]], Awaitable[Any]]
@@ -50,6 +51,7 @@ class _Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        end_when_silent(transport.get_extra_info("socket"))
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_closed = True

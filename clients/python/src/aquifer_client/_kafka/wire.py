@@ -19,7 +19,7 @@ from types import SimpleNamespace
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from aiokafka import errors  # type: ignore[import-untyped]
-from aiokafka.conn import AIOKafkaConnection, OAuthAuthenticator  # type: ignore[import-untyped]
+from aiokafka.conn import OAuthAuthenticator  # type: ignore[import-untyped]
 from aiokafka.protocol import api  # type: ignore[import-untyped]
 from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.errors import (
@@ -44,6 +44,7 @@ from aquifer_client._kafka.brokers import (
     UnsupportedError,
     address_text,
 )
+from aquifer_client._kafka.connection import ProbedConnection
 
 # It would be printed for every connection, and only a user who set SASL_PLAINTEXT can get it.
 logging.getLogger("aiokafka.conn").addFilter(lambda record: "in the clear" not in str(record.msg))
@@ -97,6 +98,7 @@ class Connections(Generic[L]):
         self,
         security: L,
         timeout_s: float,
+        connect_timeout_s: float | None = None,
         *,
         address_option: str = "--bootstrap",
         if_silent: str = "check the address, or increase --timeout",
@@ -108,6 +110,7 @@ class Connections(Generic[L]):
         self._if_silent = if_silent
         self.security = security
         self._timeout_s = timeout_s
+        self._connect_timeout_s = connect_timeout_s
         self._tokens = security.aiokafka.get("sasl_oauth_token_provider")
         self._open: dict[Address, Any] = {}
         self._opening: KeyedLocks[Address] = KeyedLocks()
@@ -171,7 +174,11 @@ class Connections(Generic[L]):
                     **self.security.aiokafka,
                 )
                 connection.token = token
-                await connection.connect()
+                try:
+                    async with asyncio.timeout(self._connect_timeout_s):
+                        await connection.connect()
+                except TimeoutError as error:
+                    raise errors.KafkaConnectionError from error
                 self._open[address] = connection
             return self._open[address]
 
@@ -202,7 +209,8 @@ class Connections(Generic[L]):
                 f"{where}: its listener does not use SASL; check security.protocol"
             ) from error
         except (ssl.SSLError, *_CLOSED) as error:
-            raise closed from error
+            silent = UnreachableError(f"{where}: it is silent; check its host and the network")
+            raise (silent if isinstance(error.__cause__, TimeoutError) else closed) from error
         except TimeoutError as error:
             raise UnreachableError(
                 f"{where}: no response in {self._timeout_s:g} s; {self._if_silent}",
@@ -225,7 +233,7 @@ class Connections(Generic[L]):
             ) from error
 
 
-class _Connection(AIOKafkaConnection):  # type: ignore[misc]
+class _Connection(ProbedConnection):
     token: str | None = None
 
     def authenticator_oauth(self) -> "_OAuthExchange":

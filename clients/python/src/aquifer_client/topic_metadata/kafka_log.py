@@ -10,7 +10,6 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from aiokafka.conn import create_conn  # type: ignore[import-untyped]
 from aiokafka.errors import KafkaError, for_code  # type: ignore[import-untyped]
 from aiokafka.protocol.fetch import FetchRequest  # type: ignore[import-untyped]
 from aiokafka.protocol.offset import OffsetRequest  # type: ignore[import-untyped]
@@ -27,12 +26,14 @@ from aquifer_rpc.telemetry import semconv
 from grpc.aio import Channel
 from opentelemetry import trace
 
+from aquifer_client._kafka.connection import ProbedConnection
 from aquifer_client.kafka_security import security_arguments
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.errors import not_ready
 
 _TRACER: Final = trace.get_tracer("aquifer_client")
 _TIMEOUT_MS: Final = 15_000
+_CONNECT_TIMEOUT_S: Final = 5.0
 _FETCH_BYTES: Final = 256 << 10
 _LATEST = _ALL_REPLICAS = _CONSUMER = -1
 
@@ -166,12 +167,15 @@ class KafkaLog:
             if route in self._connections and not self._connections[route].connected():
                 self._connections.pop(route).close()
             if route not in self._connections:
-                self._connections[route] = await create_conn(
+                connection = ProbedConnection(
                     *route[0],
                     client_id="aquifer-remote-log-metadata",
                     request_timeout_ms=_TIMEOUT_MS,
                     **security_arguments(self._config.security),
                 )
+                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                    await connection.connect()
+                self._connections[route] = connection
             return self._connections[route]
 
 

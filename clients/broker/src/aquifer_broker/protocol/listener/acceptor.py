@@ -13,6 +13,7 @@ from typing import Final
 
 import structlog
 from aquifer_rpc.auth.audit import audit
+from aquifer_rpc.process.silent_peers import end_when_silent
 from aquifer_rpc.process.sockets import listening_sockets
 
 from aquifer_broker.protocol.client import ANONYMOUS
@@ -23,6 +24,7 @@ logger = structlog.get_logger(__name__)
 _BACKLOG: Final = 512
 _ACCEPTS_PER_ITERATION: Final = 16
 """The number is small, so that a flood of handshakes leaves the event loop time for requests."""
+_PROBE_INTERVAL_S: Final = 15
 _RETRY_S: Final = 0.1
 
 
@@ -168,6 +170,8 @@ class Acceptor:
         try:
             with suppress(OSError):
                 opening.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            # A consumer may leave a response unread between its polls.
+            end_when_silent(opening.socket, interval_s=_PROBE_INTERVAL_S, may_stall=True)
             await self._loop.connect_accepted_socket(
                 lambda: self._protocol(slot),
                 opening.socket,

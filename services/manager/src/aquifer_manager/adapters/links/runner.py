@@ -317,7 +317,8 @@ class LinkRunner:
             self._connections.push_async_callback(source.close)
             return source
 
-        self._copiers = asyncio.Queue()
+        # Idle connections close, so a quiet link reuses the one that it used last.
+        self._copiers = asyncio.LifoQueue()
         for _ in range(_COPIERS):
             self._copiers.put_nowait(connections(_FETCH_TIMEOUT_S))
         return connections(_CONTROL_TIMEOUT_S)

@@ -38,6 +38,7 @@ _READING: Final = frozenset(
         *("describe_groups", "consumer_group_describe"),
     }
 )
+_CONNECT_TIMEOUT_S: Final = 10.0
 _TOPIC_RESOURCE: Final = 2
 _BROKER_RESOURCE: Final = 4
 _SET_ON_TOPIC: Final = 1
@@ -111,6 +112,7 @@ class Source:
         self._connections = Connections(
             login,
             timeout_s,
+            _CONNECT_TIMEOUT_S if timeout_s > _CONNECT_TIMEOUT_S else None,
             address_option="`aquifer link alter LINK --source HOST:PORT`",
             if_silent="check that the managers can reach it",
             has_login_options=False,

@@ -1,15 +1,27 @@
-"""S3 connections whose send timeout resets while the body makes progress."""
+"""Connections to a store, which outlast a slow link but not a silent host."""
 
-from collections.abc import Mapping
+import socket
+from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import urllib3
+from aquifer_rpc.process.silent_peers import FailedAddresses, end_when_silent
 from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.exceptions import ConnectTimeoutError, NameResolutionError
 
 from aquifer_storage.adapters.s3.trusted_cas import TrustedCas
 
 _PIECE_BYTES: Final = 256 * 1024
+_NEXT_ADDRESS_S: Final = 1.5
+"""Leaves time to repeat one lost SYN."""
+FAILED_ADDRESSES: Final = FailedAddresses(remember_s=60.0)
+
+
+def connection_attempts(records: Iterable[Any], timeout_s: float) -> list[tuple[Any, float]]:
+    """Returns the addresses from `getaddrinfo` in the order to try them, each with its timeout. Only the last has the full one."""
+    *others, last = FAILED_ADDRESSES.ordered(address[:2] for *_, address in records)
+    return [*((address, min(timeout_s, _NEXT_ADDRESS_S)) for address in others), (last, timeout_s)]
 
 
 class _SendsInPieces(HTTPConnection):
@@ -23,6 +35,33 @@ class _SendsInPieces(HTTPConnection):
     def __init__(self, *args: Any, send_timeout_s: float | None, **options: Any) -> None:
         super().__init__(*args, **options)
         self.send_timeout_s = send_timeout_s
+
+    def _new_conn(self) -> socket.socket:
+        try:
+            records = socket.getaddrinfo(self._dns_host, self.port, type=socket.SOCK_STREAM)
+        except socket.gaierror as error:
+            raise NameResolutionError(self.host, self, error) from error
+        for address, timeout_s in connection_attempts(records, cast(float, self.timeout)):
+            try:
+                with FAILED_ADDRESSES.attempt(address):
+                    opened = HTTPConnection(*address, timeout=timeout_s)._new_conn()
+            except ConnectTimeoutError as error:  # Its subclass reports a refusal.
+                failure = error
+            else:
+                opened.settimeout(cast(float, self.timeout))
+                # A store that is too busy to read loses the used connections, but not the retry on a new one.
+                end_when_silent(opened, may_stall=True)
+                self._is_new = True
+                return opened
+        raise failure
+
+    def getresponse(self) -> Any:
+        """Waits for a response. From then on, the connection also ends if sent data is not acknowledged."""
+        response = super().getresponse()
+        if self._is_new:
+            self._is_new = False
+            end_when_silent(self.sock)
+        return response
 
     def send(self, data: Any) -> None:
         """Send bytes in pieces."""

@@ -6,11 +6,16 @@ So do all callers for a while, so that the usual limits protect an overloaded st
 
 import asyncio
 import re
+import socket
 import time
-from typing import Final, NamedTuple
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
 from urllib.parse import SplitResult
 
+from aquifer_rpc.process.silent_peers import end_when_silent
+
 from aquifer_storage.adapters.s3.client import S3Options, trusted_cas
+from aquifer_storage.adapters.s3.connections import FAILED_ADDRESSES, connection_attempts
 from aquifer_storage.adapters.s3.errors import PreconditionFailedByStoreError
 from aquifer_storage.adapters.s3.trusted_cas import TrustedCas
 
@@ -106,11 +111,20 @@ class DirectRequests:
         return None
 
     async def _connect(self, url: SplitResult) -> _Connection:
-        if url.scheme != "https":
-            return await asyncio.open_connection(url.hostname, url.port or 80)
-        self._trust = self._trust or trusted_cas(self._options)
-        tls = self._trust.context()
-        return await asyncio.open_connection(url.hostname, url.port or 443, ssl=tls)
+        tls: dict[str, Any] = {}
+        if url.scheme == "https":
+            self._trust = self._trust or trusted_cas(self._options)
+            tls = {"ssl": self._trust.context(), "server_hostname": url.hostname}
+        records = await asyncio.get_running_loop().getaddrinfo(
+            url.hostname, url.port or (443 if tls else 80), type=socket.SOCK_STREAM
+        )
+        for address, timeout_s in connection_attempts(records, _TIMEOUT_S):
+            with suppress(OSError), FAILED_ADDRESSES.attempt(address):
+                async with asyncio.timeout(timeout_s):
+                    reader, writer = await asyncio.open_connection(*address, **tls)
+                end_when_silent(writer.get_extra_info("socket"))
+                return reader, writer
+        raise ConnectionError(f"cannot connect to {url.netloc}")
 
 
 def _body_bytes(head: bytes) -> int:

@@ -10,7 +10,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
-from typing import Any, Self
+from typing import Self
 
 import psycopg
 import structlog
@@ -21,7 +21,8 @@ from psycopg import sql
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.error_text import describe
-from aquifer_metadata.adapters.postgres.engine.session import detect_pooler
+from aquifer_metadata.adapters.postgres.engine.primary import connect_to_primary
+from aquifer_metadata.adapters.postgres.engine.session import detect_pooler, probe_from_server
 
 logger = structlog.get_logger(__name__)
 
@@ -147,27 +148,21 @@ class ChangeSignal:
             self.is_listening = False
 
     async def _follow_notifications(self) -> None:
-        async with await self._connected() as connection:
+        async with await connect_to_primary(
+            autocommit=True, **self._database.parameters
+        ) as connection:
             if await detect_pooler(connection, self._database.options.pooling):
                 # LISTEN would stay on a server connection that other clients reuse.
                 logger.info("transaction_pooling", changes_of_other_replicas="polled")
                 await connection.close()
                 await asyncio.Event().wait()
+            await probe_from_server(connection)
             await connection.execute(sql.SQL("LISTEN {} -- 0.6.0").format(sql.Identifier(_CHANNEL)))
             self.is_listening = True
             # Notifications sent while disconnected are lost.
             self._wake([_ANY])
             async for notification in connection.notifies():
                 self._wake(notification.payload.split())
-
-    async def _connected(self) -> psycopg.AsyncConnection[Any]:
-        try:
-            return await psycopg.AsyncConnection.connect(
-                autocommit=True, **self._database.parameters
-            )
-        except asyncio.CancelledError as cancelled:
-            # Frames in a traceback would keep the socket open, and the server waiting for a response, until they are collected.
-            raise cancelled.with_traceback(None) from None
 
 
 class Subscription:

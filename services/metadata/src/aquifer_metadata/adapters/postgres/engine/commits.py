@@ -17,6 +17,8 @@ from aquifer_core._concurrency.task_owner import TaskOwner
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.engine.primary import connect_to_primary
+
 logger = structlog.get_logger(__name__)
 
 T = TypeVar("T")
@@ -81,7 +83,7 @@ class Commits:
         with suppress(psycopg.Error, TimeoutError):
             async with (
                 asyncio.timeout(_ASK_S),
-                await psycopg.AsyncConnection.connect(**self._parameters) as own,
+                await connect_to_primary(**self._parameters) as own,
             ):
                 return await (await own.execute(_WAITING_FOR_STANDBY)).fetchone() == (True,)
         return False

@@ -4,7 +4,7 @@ import asyncio
 import copy
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Final, Self, TypeVar
@@ -439,7 +439,9 @@ async def _close(connection: AsyncConnection, lifetime: _Lifetime) -> None:
         driver: Any = connection.sync_connection.connection.driver_connection
         if lifetime.is_over or driver.closed or driver.pgconn.pipeline_status != PipelineStatus.OFF:
             await connection.invalidate()
-    await connection.close()
+    # The error of a rollback would replace the caller's cancellation, and its work would be repeated.
+    with suppress(DBAPIError):
+        await connection.close()
 
 
 async def _make_transactional(connection: AsyncConnection, transaction: Mapping[str, Any]) -> None:

@@ -7,16 +7,17 @@ from typing import Any, Final
 
 import psycopg
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.process.silent_peers import PROBE_INTERVAL_S, PROBES, SILENCE_MS
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from sqlalchemy import URL, make_url
 from sqlalchemy.exc import ArgumentError
 
 _DRIVER: Final = "postgresql+psycopg"
 _KEEPALIVE: Final = {
-    "keepalives_idle": 10,
-    "keepalives_interval": 3,
-    "keepalives_count": 3,
-    "tcp_user_timeout": 15_000,
+    "keepalives_idle": PROBE_INTERVAL_S,
+    "keepalives_interval": PROBE_INTERVAL_S,
+    "keepalives_count": PROBES,
+    "tcp_user_timeout": SILENCE_MS,
 }
 
 

@@ -11,12 +11,14 @@ from typing import Any, Final, Literal
 
 import psycopg
 import structlog
+from aquifer_rpc.process.silent_peers import PROBE_INTERVAL_S, PROBES, SILENCE_MS
 from psycopg import sql
 from sqlalchemy import Connection, event
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
 from sqlalchemy.pool import ConnectionPoolEntry
 
 from aquifer_metadata.adapters.postgres.engine.dsn import engine_url
+from aquifer_metadata.adapters.postgres.engine.primary import connect_to_primary
 
 logger = structlog.get_logger(__name__)
 
@@ -25,6 +27,13 @@ Pooling = Literal["auto", "session", "transaction"]
 SEARCH_PATH_MARK: Final = "Aquifer: created with the options of the DSN in effect"
 """Comment on `alembic_version`. Tables without it come from release 0.1.0, which ignored the DSN's `options`."""
 
+_KEEPALIVE: Final = {
+    "tcp_keepalives_idle": PROBE_INTERVAL_S,
+    "tcp_keepalives_interval": PROBE_INTERVAL_S,
+    "tcp_keepalives_count": PROBES,
+    "tcp_user_timeout": SILENCE_MS,
+}
+"""With these, the server ends the sessions of a vanished replica and releases their locks. Its own default is two hours."""
 _SET_LOCAL: Final = "aquifer_set_local"
 _SESSION: Final = """
 SELECT to_regclass('remote_log_segment') IS NOT NULL, ARRAY(SELECT lower(name) FROM pg_settings WHERE source = 'client')
@@ -54,9 +63,10 @@ def create_engine(
         overrides: server settings that always apply.
         **engine_options: passed to SQLAlchemy.
     """
+    defaults = {**_KEEPALIVE, **defaults}
     engine = create_async_engine(
         engine_url(parameters),
-        connect_args=dict(parameters),
+        connect_args={**parameters, "async_creator_fn": connect_to_primary},
         # A SQL_ASCII database stores any UTF-8, but rejects escapes of it in jsonb.
         json_serializer=partial(json.dumps, ensure_ascii=False),
         **engine_options,
@@ -90,6 +100,15 @@ def create_engine(
     # First, because SQLAlchemy's own listener reads the current schema.
     event.listen(engine.sync_engine, "connect", on_connect, insert=True)
     return engine
+
+
+async def probe_from_server(connection: psycopg.AsyncConnection[Any]) -> None:
+    """Makes the server end a session outside the pool once this host is silent, unless the DSN's `options` set the limits."""
+    await connection.execute(
+        "SELECT set_config(name, value, false) FROM pg_settings"
+        " JOIN json_each_text(%s::json) ON key = name WHERE source <> 'client'",
+        [json.dumps(_KEEPALIVE)],
+    )
 
 
 async def detect_pooler(connection: psycopg.AsyncConnection[Any], pooling: Pooling) -> bool:
@@ -133,7 +152,7 @@ async def _first_release_schema(parameters: Mapping[str, Any]) -> str | None:
     """Returns the schema in which release 0.1.0 created tables for this DSN, if it did."""
     without_options: dict[str, Any] = {**parameters, "options": ""}
     try:
-        connection = await psycopg.AsyncConnection.connect(**without_options)
+        connection = await connect_to_primary(**without_options)
     except psycopg.OperationalError as error:
         if "options" in str(error):  # a proxy that routes by them; release 0.1.0 failed too
             return None
