@@ -16,6 +16,7 @@ from aquifer_core.errors import UnavailableError
 from aquifer_core.journal._shards import MAX_SHARDS, name_in_shard
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_rpc.channel import Channel, connect
+from aquifer_rpc.client.identity import ClusterIdentity
 
 from aquifer_broker.app.parts import Foundation
 from aquifer_broker.app.same_cluster import require_same_cluster
@@ -130,7 +131,8 @@ class RemoteStorage:
             on_draining=diskless.give_up,
         )
         peer_requests.register(RequestKind.PROBE_NEED, withdrawal.probe_for)
-        return diskless, withdrawal, CoordinatorVotes(clients, view)
+        identity = ClusterIdentity.current() or ClusterIdentity()
+        return diskless, withdrawal, CoordinatorVotes(clients, view, identity.peers)
 
 
 def _coordinators(clients: ShardClients) -> dict[str, Dependency]:

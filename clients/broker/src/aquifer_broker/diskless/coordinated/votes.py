@@ -10,6 +10,7 @@ from aquifer_client.journal._shard_clients import ShardClients
 from aquifer_core.cluster_metadata.topology import MISSED_COORDINATOR
 from aquifer_core.errors import AquiferError
 from aquifer_core.journal._shards import MAX_SHARDS
+from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
@@ -33,13 +34,15 @@ class CoordinatorVotes:
         announce: Set by the owner; puts the addresses into this broker's registration.
     """
 
-    def __init__(self, clients: ShardClients, view: ClusterView) -> None:
+    def __init__(self, clients: ShardClients, view: ClusterView, peers: Peers) -> None:
+        """`peers` shows the votes to operators, since no channel to such a coordinator stays open."""
         self.announce: Callable[[Collection[str]], None] = lambda _: None
         self.loop = SupervisedLoop(
             "coordinator votes", self._review, interval_s=_INTERVAL_S, backoff_max_s=1.0
         )
         self._clients = clients
         self._view = view
+        self._peers = peers
         self._held_until_s: dict[str, float] = {}
 
     async def _review(self) -> None:
@@ -63,6 +66,10 @@ class CoordinatorVotes:
         owners = {shard.address for shard in shards.shards if shard.owner}
         for address in reached if reached <= votes.keys() else reached & owners:
             votes.pop(address, None)
+        for address in votes:
+            self._peers.lost((self, address), "coordinator", address, "no answer")
+        for address in reached | (self._held_until_s.keys() - votes.keys()):
+            self._peers.forget((self, address))
         if votes.keys() != self._held_until_s.keys():
             logger.warning("unreachable_coordinators_changed", addresses=sorted(votes))
             self.announce(votes)

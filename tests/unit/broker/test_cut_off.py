@@ -1,0 +1,127 @@
+"""What a broker concludes from the answers, or the silence, of other brokers."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from aquifer_broker.app.exclusion import Exclusion
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.diskless.withdrawal import Dependency, Withdrawal
+from aquifer_core.cluster_metadata.topology import ClusterUpdate, PartitionInfo, TopicInfo
+from aquifer_core.errors import UnavailableError
+from aquifer_core.ids import KafkaUuid
+from fixtures.broker.cluster_steps import new_process
+from fixtures.virtual_loop import run_virtually
+
+FINE, STUCK, SILENT, STOPPED = "is fine", "has the same fault", "is silent", "has stopped"
+
+
+class Witness:
+    """Implements `Peer` for broker 0."""
+
+    def __init__(self, state):
+        self._state = state
+
+    async def request(self, *_):
+        listed = [] if await self.call() else [SimpleNamespace(node_id=0)]
+        return SimpleNamespace(cluster_id="c", brokers=listed)
+
+    async def call(self, *_):
+        if self._state == SILENT:
+            await asyncio.Event().wait()
+        if self._state == STOPPED:
+            raise UnavailableError("refused") from ConnectionRefusedError()
+        return b"works" if self._state == FINE else b""
+
+
+def view_of(racks, isr=()):
+    """Has a broker for each letter. With `isr`, broker 0 leads a classic partition."""
+    view = ClusterView()
+    brokers = tuple(new_process(number, rack=rack) for number, rack in enumerate(racks))
+    partitions = (PartitionInfo(partition=0, replicas=isr, isr=isr, leader=0),) if isr else ()
+    topic = TopicInfo(topic_id=KafkaUuid.random(), name="t", partitions=partitions)
+    view.apply(ClusterUpdate(version=1, cluster_id="c", brokers=brokers, topics=(topic,)))
+    return view
+
+
+@pytest.mark.parametrize(
+    ("racks", "witnesses", "isr", "has_homes", "refusing_s"),
+    [
+        ("a", [], (), True, []),
+        ("ab", [FINE], (0,), True, [10, 60]),
+        ("ab", [FINE], (0, 1), False, [10, 60]),
+        ("ab", [FINE], (0,), False, []),
+        ("ab", [STUCK], (0, 1), True, []),
+        ("ab", [STOPPED], (0, 1), True, []),
+        ("ab", [SILENT], (), True, [10, 60]),
+        ("ab", [SILENT], (0,), True, [10]),
+        ("aa", [SILENT], (0, 1), True, [10, 60]),
+        ("aaab", [STUCK, STUCK, SILENT], (), True, [10, 60]),
+        ("abc", [STUCK, SILENT], (0, 1), True, []),
+        ("aaa", [STUCK, SILENT], (0, 1), True, []),
+        ("a" * 10 + "bc" * 10, [STUCK] * 9 + [SILENT] * 20, (), True, [10, 60]),
+    ],
+)
+def test_a_broker_without_metadata_refuses_clients_that_can_do_better(
+    racks, witnesses, isr, has_homes, refusing_s
+):
+    """The lease of 7 s is not renewed for 70 s."""
+    closed = []
+    connection = SimpleNamespace(abort=lambda: closed.append(True))
+
+    async def observe():
+        now_s = asyncio.get_running_loop().time
+        exclusion = Exclusion(
+            node_id=0,
+            view=view_of(racks, isr),
+            servers=[SimpleNamespace(client_connections=lambda: [connection])],
+            peer=lambda broker_id, _: Witness(witnesses[broker_id - 1]),
+            is_lease_overdue=lambda share: 7 * share < now_s() < 70,
+            has_homes=lambda: has_homes,
+        )
+        async with exclusion.loop:
+            for time_s in (6, 10, 60, 75):
+                await asyncio.sleep(time_s - now_s())
+                assert exclusion.is_active == (time_s in refusing_s), time_s
+
+    run_virtually(observe())
+    assert len(closed) == bool(refusing_s)
+
+
+@pytest.mark.parametrize("probe_s", [0, 60], ids=["refused", "silent"])
+@pytest.mark.parametrize(
+    ("witnesses", "fault_s", "withdraws"),
+    [
+        ([], 60, False),
+        ([FINE], 5, True),
+        ([SILENT, FINE, SILENT], 8, True),
+        ([STUCK], 60, False),
+        ([STOPPED], 60, False),
+        ([SILENT], 7, False),
+        ([SILENT], 14, True),
+    ],
+)
+def test_a_broker_withdraws_unless_the_others_share_its_fault(
+    witnesses, fault_s, withdraws, probe_s
+):
+    announced = []
+
+    async def probe():
+        if asyncio.get_running_loop().time() < fault_s:
+            await asyncio.sleep(probe_s)
+            raise UnavailableError("no route")
+
+    async def observe():
+        withdrawal = Withdrawal(
+            {"storage service": Dependency(lambda: True, probe)},
+            node_id=0,
+            view=view_of("a" * (1 + len(witnesses))),
+            peer=lambda broker_id, _: Witness(witnesses[broker_id - 1]),
+            on_draining=lambda _: None,
+        )
+        withdrawal.announce = announced.append
+        async with withdrawal.loop:
+            await asyncio.sleep(fault_s + 20)
+
+    run_virtually(observe())
+    assert announced == [True, False] * withdraws

@@ -1,0 +1,63 @@
+"""A broker waits for DNS caches only if its name has moved and other brokers can serve meanwhile."""
+
+import asyncio
+import socket
+
+import pytest
+from aquifer_broker.app import new_address
+from aquifer_broker.app.new_address import OWN_ADDRESS, wait_for_dns_caches
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.config.broker_config import BrokerConfig
+from aquifer_core.cluster_metadata.topology import ClusterUpdate
+from fixtures.broker.cluster_steps import new_process
+from fixtures.virtual_loop import run_virtually
+
+# These are reserved for documentation, and nothing is sent to them.
+HERE, FORMER, PROXY = "192.0.2.1", "192.0.2.2", "192.0.2.3"
+
+
+@pytest.mark.parametrize(
+    ("recorded", "resolved", "company_s", "waited_s"),
+    [
+        pytest.param([HERE], HERE, 99, 0, id="same address"),
+        pytest.param([FORMER], HERE, 99, 20, id="only its own resolver knows"),
+        pytest.param([FORMER], FORMER, 99, 20, id="cached address"),
+        pytest.param([FORMER], HERE, 0, 0, id="only broker"),
+        pytest.param([FORMER], HERE, 5, 5, id="the other broker stops"),
+        pytest.param([], HERE, 99, 20, id="upgrade"),
+        pytest.param([], PROXY, 99, 0, id="behind a proxy"),
+        pytest.param(None, HERE, 99, 0, id="new broker"),
+        pytest.param(None, FORMER, 99, 20, id="stateless with a cached address"),
+    ],
+)
+def test_the_wait_in_virtual_time(monkeypatch, recorded, resolved, company_s, waited_s):
+    config = BrokerConfig.parse(
+        {
+            "node.id": "1",
+            "aquifer.metadata.endpoints": "127.0.0.1:9402",
+            "advertised.listeners": "PLAINTEXT://broker.test:9092",
+            "aquifer.advertised.dns.cache.ms": "20000",
+        }
+    )
+    view, brokers = ClusterView(), [new_process(2, alive=company_s > 0)]
+    if recorded is not None:
+        brokers.append(new_process(1, alive=False).with_feature_values(OWN_ADDRESS, recorded))
+    view.apply(ClusterUpdate(version=1, brokers=tuple(brokers)))
+
+    async def dial(*_):
+        raise ConnectionRefusedError if resolved == PROXY else TimeoutError
+
+    async def start():
+        loop = asyncio.get_running_loop()
+        loop.call_later(company_s, view.apply, ClusterUpdate(version=2, removed_broker_ids=(2,)))
+        return await wait_for_dns_caches(config, view), round(loop.time())
+
+    monkeypatch.setattr(new_address, "_is_own", HERE.__eq__)
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: [(0, 0, 0, "", (resolved, 0))])
+    monkeypatch.setattr(asyncio, "open_connection", dial)
+
+    assert run_virtually(start()) == ({HERE} & {resolved}, waited_s)
+
+
+async def test_the_addresses_of_this_machine_are_recognised():
+    assert "127.0.0.1" in await new_address._own_addresses("localhost")
