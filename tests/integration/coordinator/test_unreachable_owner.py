@@ -11,6 +11,7 @@ from aquifer_client.journal import coordinator as coordinator_client
 from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_coordinator import app
 from aquifer_core.cluster_metadata.topology import MISSED_COORDINATOR, WITHDRAWN_FEATURE
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.store import Lease, ShardClaim
 from fixtures.broker.cluster_steps import COORDINATED, HOME_FEATURES
 from fixtures.broker.coordinated_cluster import running_coordinated_cluster
@@ -49,11 +50,12 @@ async def test_the_count_of_votes_decides_who_gets_a_free_shard(metadata_channel
             connection.execute("UPDATE coordinator SET seen_at = now() + interval '1 hour'")
         return await journal.describe()
 
+    incarnations = [str(KafkaUuid.random()) for _ in range(30)]
     for brokers, is_unreachable in VERDICTS.items():
         for number, letter in enumerate(brokers):
             features = [MISSED_COORDINATOR + ("a" if letter in "vV" else "c"), *HOME_FEATURES]
             features += [WITHDRAWN_FEATURE] * letter.isupper()
-            await register(stub, number, f"process-{number}", features=features)
+            await register(stub, number, incarnations[number], features=features)
         shards = await claim("a")
         assert ("a" in shards.unreachable) is is_unreachable, brokers
         assert ("a" in shards.candidates) is not is_unreachable, brokers
