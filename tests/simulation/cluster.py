@@ -40,6 +40,8 @@ _BROKER_TIMERS = {
 }
 # These upload at once, as on a store whose requests are free. The brokers with disks keep the default pace.
 _STATELESS = {"broker.stateless": "true", "diskless.wal.puts.per.second": "1000"}
+# Leadership returns after a cut, so that the next one meets a leader again.
+_REBALANCING = {"leader.imbalance.check.interval.seconds": "3"}
 _ACLS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "allow.everyone.if.no.acl.found": "true",
@@ -243,7 +245,7 @@ class Cluster:
     def _properties(self, name):
         properties = _BROKER_TIMERS | {
             **({"node.id": name[-1]} if name in self.disks else _STATELESS),
-            **({"broker.rack": zone_of(name)} if self.layout.has_zones else {}),
+            **({"broker.rack": zone_of(name), **_REBALANCING} if self.layout.has_zones else {}),
             "listeners": f"PLAINTEXT://{self.address(name)}",
             "log.dirs": str(self.folder(name)),
             "auto.create.topics.enable": "false",

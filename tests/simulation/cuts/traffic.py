@@ -106,8 +106,16 @@ def users_of(life):
 
 async def _write_and_read(producer, consumer, life, number):
     record = life.new_record(number)
-    record.offset = await producer.send(life.log.topic, number, [(record.key, record.token, ())])
-    record.fate = Fate.STORED
+    rows = [(record.key, record.token, ())]
+    writing = asyncio.create_task(producer.send(life.log.topic, number, rows))
+    try:
+        # A consumer polls meanwhile, so its time-outs do not follow those of the producer.
+        while not (await asyncio.wait([writing], timeout=1))[0]:
+            last = max(each.offset for each in life.log.stored if each.partition == number)
+            await consumer.read(life.log.topic, number, last, 1)
+    finally:
+        writing.cancel()
+    record.offset, record.fate = writing.result(), Fate.STORED
     found = await _read(consumer, life, number, record.offset)
     assert token_of(found) == record.token, f"{found} is read in place of {record}"
 

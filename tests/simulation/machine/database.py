@@ -14,6 +14,7 @@ import signal
 import socket
 import subprocess
 from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace
 
 import psycopg
@@ -59,7 +60,6 @@ _CLOCKS = (
 )
 _NO_TIMEOUTS = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0"
 _EXISTS = "EXISTS (SELECT FROM pg_stat_get_activity(%s))"
-_IS_IDLE_IN_TRANSACTION = "(SELECT state LIKE 'idle in%%' FROM pg_stat_get_activity(%s))"
 
 servers = {}
 """By folder."""
@@ -217,12 +217,9 @@ class _Path:
         self.settings, self._kept_socket = {}, None
 
     def fall_silent(self):
-        if timeout_ms := self.settings.get("idle_in_transaction_session_timeout"):
-            world.unless_healed(timeout_ms / 1000, self._end_idle_transaction, world.main)
-
-    def _end_idle_transaction(self):
-        if _ask(_IS_IDLE_IN_TRANSACTION, self._connection):
-            _end_session(self._connection)
+        if timeout_ms := self.settings.get("tcp_user_timeout"):
+            end = partial(_end_session, self._connection)
+            world.unless_healed(timeout_ms / 1000, end, world.main)
 
     async def cross(self, hosts):
         """Waits until a packet passes, or raises the error of a broken connection."""
@@ -243,12 +240,9 @@ class _Path:
         deadline_s = world.now_s + patience_s
         while hosts in world.cuts:
             await asyncio.sleep(0.1)
-            if world.now_s > deadline_s or self._is_shut_down():
+            if world.now_s > deadline_s or self._connection.closed:
                 return False
         return True
-
-    def _is_shut_down(self):
-        return self._connection.closed
 
     def close(self):
         """Closes the client's end. The session keeps its locks until the server learns of that."""
@@ -295,7 +289,6 @@ async def _wait(connection, steps, **_):
     if statement.was_sent and (connection.closed or not connection.pgconn.pipeline_status):
         await asyncio.sleep(world.latency_s())
         if path.outward[::-1] in world.cuts and not connection.closed:
-            path.fall_silent()
             await path.cross(path.outward[::-1])
     if statement.error:
         raise statement.error

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import socket
 from collections import deque
+from functools import partial
 
 from simulation.machine.world import Pipe, Process, world
 
@@ -75,7 +76,7 @@ class _End(asyncio.Transport):
         super().__init__()
         self.process, self.address = process, address
         self.peer = self.pipe = self._protocol = self._instead_of_answer = None
-        self._received = deque()
+        self._received, self._options = deque(), {}
         self._is_paused = self._is_closing = False
         process.resources[self] = self.close
 
@@ -119,13 +120,25 @@ class _End(asyncio.Transport):
             else:
                 protocol.data_received(data)
 
-    def close(self, *_):
+    def setsockopt(self, level, name, value):
+        self._options[level, name] = value
+        if (level, name) == (socket.IPPROTO_TCP, socket.TCP_KEEPCNT):
+            world.connections[self] = self.process.host, self.peer.process.host
+
+    def fall_silent(self):
+        names = socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT
+        idle_s, interval_s, count = (self._options[socket.IPPROTO_TCP, each] for each in names)
+        time_out = partial(self.close, error=TimeoutError(errno.ETIMEDOUT, "Connection timed out"))
+        world.unless_healed(idle_s + count * interval_s, time_out, self.process)
+
+    def close(self, *_, error=None):
+        world.connections.pop(self, None)
         if not self._is_closing:
             self._is_closing = True
             del self.process.resources[self]
             self.pipe.send(self.peer._receive, None)
             if self._protocol:
-                self.process.call_soon(self._protocol.connection_lost, None)
+                self.process.call_soon(self._protocol.connection_lost, error)
 
     abort = shutdown = close
 
@@ -140,7 +153,8 @@ class _End(asyncio.Transport):
         self.process.call_soon(self._deliver)
 
     def get_extra_info(self, name, default=None):
-        return {"peername": self.peer.address, "sockname": self.address}.get(name, default)
+        known = {"peername": self.peer.address, "sockname": self.address, "socket": self}
+        return known.get(name, default)
 
     def get_write_buffer_size(self):
         return 0
@@ -151,7 +165,7 @@ class _End(asyncio.Transport):
     def _ignore(self, *_args, **_options):
         pass
 
-    set_write_buffer_limits = setblocking = setsockopt = _ignore
+    set_write_buffer_limits = setblocking = _ignore
 
 
 async def _create_connection(self, protocol_factory, host, port, *, ssl=None, **_options):

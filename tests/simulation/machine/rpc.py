@@ -30,6 +30,10 @@ class _Server:
     def add_insecure_port(self, listen):
         return network.bind(self, int(listen.rpartition(":")[2]))[1]
 
+    def arrive(self, end):
+        """Takes a plain TCP connection, by which `aquifer status` tests the port."""
+        end.close()
+
     async def start(self):
         self.is_serving = True
 
@@ -48,7 +52,7 @@ class _Context:
 
     def __init__(self, server, call):
         self._server, self._call = server, call
-        self._pipe = Pipe(server.process, call.process)
+        self._pipe = Pipe(server.process, call.process, call.connection)
         self._requests = asyncio.Queue()
         self._trailers, self._code, self._task = (), None, None
         server.process.resources[self] = partial(self.finish, StatusCode.UNAVAILABLE, _GONE)
@@ -170,7 +174,8 @@ class _Call:
 
     def _begin(self, server):
         self._has_dialed.set()
-        self._context, self._pipe = _Context(server, self), Pipe(self.process, server.process)
+        self._context = _Context(server, self)
+        self._pipe = Pipe(self.process, server.process, self.connection)
         self._instead_of_answer = self.process.calling(self.method)
         self._pipe.send(self._context.begin)
         for message in self._request:

@@ -18,6 +18,7 @@ from collections import Counter, deque
 EPOCH_S = 1_600_000_000
 """When a run begins. It is long past, which tells simulated times of files from real ones."""
 CLIENT_HOST, OPERATOR_HOST = "10.9.0.1", "10.9.0.2"
+_RETRANSMISSION_S = 0.4
 _TICK_S = 1e-6
 _SECONDS = struct.Struct("d")
 _NUMBERED = ("aquifer", "asyncio", "simulation")
@@ -42,7 +43,7 @@ class World:
         """The gRPC requests from one host to another, without health checks."""
         self.names = {}
         """The hosts behind each DNS name."""
-        self._silence_timers = []
+        self.unacknowledged_s, self._silence_timers = {}, []
         self.listeners = {}
         self.held = []
         self.timers = []
@@ -101,6 +102,7 @@ class World:
     def heal(self, max_delay_s=0):
         """Ends all cuts. What they have held back arrives within `max_delay_s`, as TCP's next retransmission would."""
         self.cuts.clear()
+        self.unacknowledged_s.clear()
         while self._silence_timers:
             self._silence_timers.pop().cancel()
         held, self.held = self.held, []
@@ -143,21 +145,29 @@ _remains, _slotted = [], {}
 
 
 class Pipe:
-    """Carries calls from one process to another, late but in order."""
+    """Carries calls from one process to another, late but in order. Several pipes may share a TCP `connection`."""
 
-    def __init__(self, source, target):
+    def __init__(self, source, target, connection=None):
+        self._connection = connection or self
         self._hosts, self._target = (source.host, target.host), target
         self._last_s = 0.0
         self._held = []
 
     def send(self, callback, *args):
-        if self._held or self._hosts in world.cuts:
+        if self._held or (world.cuts and self._is_blocked()):
             if not self._held:
                 world.held.append(self)
             self._held.append((callback, args))
             return
         self._last_s = max(self._last_s, world.now_s + world.latency_s())
         self._target.call_at(self._last_s, callback, *args)
+
+    def _is_blocked(self):
+        """Whether it is cut, or has lacked acknowledgements for so long that TCP only repeats its oldest segment."""
+        if self._hosts in world.cuts or self._hosts[::-1] not in world.cuts:
+            return self._hosts in world.cuts
+        since_s = world.unacknowledged_s.setdefault(self._connection, world.now_s)
+        return world.now_s - since_s > _RETRANSMISSION_S
 
     def resume(self, delay_s):
         self._last_s = max(self._last_s, world.now_s + delay_s)
