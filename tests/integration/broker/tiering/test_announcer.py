@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from aquifer_broker.tiering.manager.announcer import Announcer
 from aquifer_broker.tiering.manager.client import ManagerClient
-from aquifer_core.errors import UnavailableError
+from aquifer_core.errors import DeadlineExceededError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.partition_role import PartitionRole, TopicConfig
 from aquifer_core.segment import RemotePartitionDeleteMetadata
@@ -18,6 +18,7 @@ from aquifer_core.state import RemotePartitionDeleteState
 from aquifer_manager.domain.scheduling.tasks import TaskType
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.client.readiness import is_ready
 from aquifer_rpc.settings import GrpcClientSettings
 from fixtures.manager.service import INCARNATION, ManagerBench, manager_bench
 from fixtures.manager.world import SimulatedLog, partition
@@ -181,6 +182,56 @@ async def test_a_manager_that_a_broker_returns_to_has_no_old_roles_or_settings(t
             await eventually(lambda: _known(far) == {kept: (0, -1)})
             path.resume()
             await eventually(lambda: _known(near) == {kept: (0, -1)})
+
+
+@pytest.fixture
+async def registered(tmp_path):
+    """Yields a client that has registered with the nearer of two managers, its channel, and the path there."""
+    async with (
+        manager_bench(tmp_path / "a", zone="a") as near,
+        manager_bench(tmp_path / "b", zone="b") as far,
+        TcpProxy(near.manager.server.port) as path,
+    ):
+        both = partial(
+            connect,
+            [path.address, f"127.0.0.1:{far.manager.server.port}"],
+            settings=GrpcClientSettings(down_s=0.1, connect_timeout_s=60),
+            identity=ClusterIdentity(zone="a"),
+        )
+        async with both() as channel, both() as reads:
+            client = ManagerClient(
+                channel, broker_id=1, incarnation=KafkaUuid.random(), reads=reads
+            )
+            for each in (channel, reads):
+                await is_ready(each, 60)
+                await eventually(lambda each=each: each.address_for(b"broker 1") == path.address)
+            await client.register(near.broker_address)
+            yield client, channel, path
+
+
+async def test_a_read_that_times_out_leaves_the_broker_with_its_manager(registered):
+    """Each move drops the broker's roles and tasks, and has all of its partitions announced again."""
+    client, _, path = registered
+    path.pause()
+    with pytest.raises(DeadlineExceededError):
+        await client.find_offset(
+            partition(), {0: 0}, 0, log_start_offset=0, local_log_start_offset=1, deadline_s=0.5
+        )
+    path.resume()
+    assert not client.has_moved
+
+
+async def test_settings_that_went_to_another_manager_call_for_a_new_registration(registered):
+    """The first manager may be back before the announcer looks, and would keep the former retention."""
+    client, channel, path = registered
+    await path.refuse()
+    await eventually(lambda: client.has_moved)
+    await client.change_configs({partition().topic_id: _CONFIG})
+    path.resume()
+    await eventually(lambda: channel.address_for(b"broker 1") == path.address)
+    assert client.has_moved
+    await client.register("127.0.0.1:1")
+    assert not client.has_moved
 
 
 async def test_a_manager_that_its_broker_has_left_expires_nothing(tmp_path):

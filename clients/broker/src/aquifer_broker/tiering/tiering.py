@@ -155,14 +155,16 @@ class TieringComponents:
             )
         )
         settings = client_settings(config.values)
-        channel = await starting.enter_async_context(
-            connect(config.manager_endpoints, settings=settings)
-        )
+        channel, reads = [
+            await starting.enter_async_context(connect(config.manager_endpoints, settings=settings))
+            for _ in range(2)
+        ]
         manager = self.manager = ManagerClient(
             channel,
             broker_id=config.node_id,
             incarnation=KafkaUuid.random(),
             uses_metadata_topic=metadata.uses_metadata_topic,
+            reads=reads,
         )
         backpressure = await self._start_backpressure(starting)
         reading = self._reading = RemoteReading(

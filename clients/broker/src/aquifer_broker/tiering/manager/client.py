@@ -36,6 +36,7 @@ _CALL_DEADLINE_S: Final = 5.0
 _DISCARD_DEADLINE_S: Final = 60.0
 # A segment of 1 GiB may have to pass a rate limit.
 _COPY_DEADLINE_S: Final = 3600.0
+_NOWHERE: Final = "-"
 _SERVICE: Final = pb.DESCRIPTOR.services_by_name["RemoteLogManagerService"].full_name
 
 
@@ -62,9 +63,13 @@ class ManagerClient:
         broker_id: int,
         incarnation: KafkaUuid,
         uses_metadata_topic: bool = False,
+        reads: Channel | None = None,
     ) -> None:
+        """`reads` is a second channel to the same replicas, so that a read that times out does not move the broker."""
+        reads = reads or channel
         self._stub: RemoteLogManagerServiceAsyncStub = RemoteLogManagerServiceStub(channel)
-        self._fetch = channel.unary_stream(
+        self._reads: RemoteLogManagerServiceAsyncStub = RemoteLogManagerServiceStub(reads)
+        self._fetch = reads.unary_stream(
             f"/{_SERVICE}/Fetch",
             request_serializer=pb.FetchRequest.SerializeToString,
             response_deserializer=large_bytes_or(
@@ -81,7 +86,7 @@ class ManagerClient:
 
     @property
     def has_moved(self) -> bool:
-        """Whether announcements would go to another replica than the last registration did."""
+        """Whether announcements have gone, or would go, to another replica than the last registration did."""
         return self._registered_at not in ("", self._channel.address_for(self._affinity))
 
     async def register(
@@ -226,6 +231,10 @@ class ManagerClient:
         deadline_s: float = _CALL_DEADLINE_S,
     ) -> Res:
         """Calls the manager that this broker registers with, once."""
+        if self.has_moved:
+            self._registered_at = (
+                _NOWHERE  # That manager misses this call, even if it is soon back.
+            )
         return await call_unary(
             method, request, deadline_s=deadline_s, retry=False, affinity=self._affinity
         )
@@ -277,7 +286,7 @@ class ManagerClient:
             OffsetOutOfRangeError, RemoteResourceNotFoundError, QuotaExceededError, UnavailableError.
         """
         answer = await call_unary(
-            self._stub.PlanFetch,
+            self._reads.PlanFetch,
             pb.PlanFetchRequest(
                 topic_id_partition=convert.tip_to_pb(request.topic_id_partition),
                 leader_epoch=request.leader_epoch,
@@ -310,7 +319,7 @@ class ManagerClient:
     ) -> TimestampAndOffset | None:
         """First remote record at or after a time; None: none is remote."""
         answer = await call_unary(
-            self._stub.FindOffsetForTimestamp,
+            self._reads.FindOffsetForTimestamp,
             pb.FindOffsetForTimestampRequest(
                 topic_id_partition=convert.tip_to_pb(topic_id_partition),
                 lineage=convert.lineage_to_pb(lineage),
