@@ -1,6 +1,7 @@
 """A caller in zone `a` has a replica there and one in zone `b`. The near one fails in part."""
 
 import asyncio
+import time
 from contextlib import AsyncExitStack, aclosing
 
 import pytest
@@ -10,7 +11,9 @@ from aquifer_core.errors import DeadlineExceededError, UnavailableError
 from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary, call_upload
 from aquifer_rpc.client.identity import ClusterIdentity
+from aquifer_rpc.dependency_health import STORE_WRITES
 from aquifer_rpc.settings import GrpcClientSettings, GrpcServerSettings
+from aquifer_storage.adapters.open_writes import OpenWrites
 from fixtures.network import TcpProxy
 from fixtures.polling import eventually
 from fixtures.storage.scripted_storage import ScriptedStorage, serving
@@ -145,6 +148,32 @@ async def test_a_replica_without_its_back_end_loses_its_calls_and_gets_no_more(c
     assert await caller.uses_only(near)
     far.has_store = True
     await eventually(lambda: caller.peers.outage("storage") is None)
+
+
+async def test_a_write_to_a_store_that_is_slow_for_all_changes_its_replica_once(stack):
+    """The replica that has the write reports a stall, while the idle one looks healthy."""
+    attempts = []
+
+    async def start():
+        writes = OpenWrites(time.monotonic)
+
+        async def write(request, context):
+            attempts.append(writes)
+            writes.begin("key", 0)
+            try:
+                await asyncio.sleep(4 if attempts[1:] else 3600)
+            finally:
+                writes.end("key", is_answered=False)
+            return pb.DescribeSegmentResponse()
+
+        stalls = {STORE_WRITES: lambda: writes.stall(0.1)}
+        served = serving(ScriptedStorage(describe=write), settings=SERVER, stalls=stalls)
+        return f"127.0.0.1:{(await stack.enter_async_context(served)).port}"
+
+    patient = SETTINGS.model_copy(update={"connect_timeout_s": 60})
+    async with connect([await start(), await start()], settings=patient) as channel:
+        await RemoteStorageServiceStub(channel).DescribeSegment(pb.DescribeSegmentRequest())
+    assert len(attempts) == len(set(attempts)) == 2
 
 
 async def test_a_call_with_a_key_that_times_out_moves_the_key(caller, near, far):

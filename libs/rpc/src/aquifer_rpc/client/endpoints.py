@@ -48,6 +48,7 @@ class Endpoint:
         heard_s: When it last responded to a call.
         probed_s: When its last probe ended.
         slow_s: When it last answered a probe late. It then has `slowness` times as long to answer, for a while.
+        stalled_s: When it last reported nothing but an overdue write.
         examination: The task that is probing it. Its channel must stay open meanwhile.
     """
 
@@ -63,6 +64,7 @@ class Endpoint:
     probed_s: float = -inf
     slow_s: float = -inf
     slowness: int = 1
+    stalled_s: float = -inf
     examination: asyncio.Task[None] | None = None
     _started_s: dict[Any, float] = field(default_factory=dict, repr=False)
 

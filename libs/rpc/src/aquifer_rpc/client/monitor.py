@@ -17,7 +17,7 @@ from aquifer_core._concurrency.task_owner import TaskOwner
 
 from aquifer_rpc.client.endpoints import Endpoint, Health
 from aquifer_rpc.client.peers import Peers
-from aquifer_rpc.client.probe import Probed, probe
+from aquifer_rpc.client.probe import SLOW_WRITES, Probed, probe
 from aquifer_rpc.client.resolver import Resolver, is_name
 
 logger = structlog.get_logger(__name__)
@@ -180,6 +180,8 @@ class Monitor:
     def _record(self, endpoint: Endpoint, probed: Probed) -> None:
         if probed.zone is not None:
             endpoint.zone = probed.zone
+        if probed.cause == SLOW_WRITES:
+            endpoint.stalled_s = time.monotonic()
         if probed.health is Health.WORKING:
             self._endpoints.mark_up(endpoint)
         else:
@@ -196,7 +198,7 @@ class Monitor:
         """Takes calls away from silent and troubled replicas if another serves, and tells `Peers` what is out of reach."""
         if self._endpoints.best_health <= Health.DOUBTFUL:
             for endpoint in self.resolver.in_use():
-                if endpoint.holds_calls:
+                if endpoint.holds_calls and not self._shares_stall(endpoint):
                     endpoint.abandon_calls()
         for retired in self._lost.difference(self._endpoints):
             self._lost.remove(retired)
@@ -205,6 +207,12 @@ class Monitor:
             self._peers.lost_all(self, self._service)
         else:
             self._peers.forget(self)
+
+    def _shares_stall(self, endpoint: Endpoint) -> bool:
+        """Whether writes were overdue on another replica too. The store is then slow, and an idle replica only seems better."""
+        since_s = time.monotonic() - _SLOW_FOR_S
+        stalled = (other for other in self._endpoints if other.stalled_s > since_s)
+        return endpoint.cause == SLOW_WRITES and any(other is not endpoint for other in stalled)
 
 
 def _is_due(endpoint: Endpoint, now_s: float, has_rivals: bool) -> bool:

@@ -8,10 +8,12 @@ from grpc_health.v1.health_pb2 import HealthCheckResponse
 
 from aquifer_rpc.client.call_record import CallRecord
 from aquifer_rpc.client.endpoints import Health
-from aquifer_rpc.dependency_health import TROUBLE_TRAILER, ZONE_TRAILER
+from aquifer_rpc.dependency_health import STORE_WRITES, TROUBLE_TRAILER, ZONE_TRAILER
 from aquifer_rpc.errors import from_rpc_error
 
 _CHECK: Final = "/grpc.health.v1.Health/Check"
+SLOW_WRITES: Final = f"it cannot use: {STORE_WRITES}"
+"""The cause for a replica whose only trouble is an overdue write."""
 
 
 class Probed(NamedTuple):

@@ -8,6 +8,7 @@ import io.grpc.Status.Code;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.BooleanSupplier;
 import java.util.function.LongPredicate;
 
 /** One replica of a service, with its connection and its health. */
@@ -55,8 +56,9 @@ public final class Endpoint {
     }
 
     /** Connects and probes in the background, until it is shut down. */
-    void startProbing(Duration connectTimeout, LongPredicate hasAnyServedSince) {
-        prober = new Worker("aquifer-probe-" + address, new Prober(toString(), channel, health, connectTimeout, hasAnyServedSince));
+    void startProbing(Duration connectTimeout, LongPredicate hasAnyServedSince, BooleanSupplier hasAnotherStalled) {
+        prober = new Worker("aquifer-probe-" + address,
+                new Prober(toString(), channel, health, connectTimeout, hasAnyServedSince, hasAnotherStalled));
         prober.start();
     }
 

@@ -68,7 +68,8 @@ public final class Endpoints implements AutoCloseable {
     public void startProbing(String ownZone) {
         zone = ownZone;
         resolver.forEachEndpoint(endpoint -> endpoint.startProbing(settings.duration(Property.CONNECT_TIMEOUT_MS),
-                nanos -> all().stream().anyMatch(other -> other.health().hasServedSince(nanos))));
+                nanos -> all().stream().anyMatch(other -> other.health().hasServedSince(nanos)),
+                () -> all().stream().anyMatch(other -> other != endpoint && other.health().hasStalled(System.nanoTime()))));
     }
 
     /** The preferred zone; empty if there is none. */

@@ -31,6 +31,7 @@ final class Health {
     private long sinceNanos;
     private long failedNanos;
     private long servedNanos;
+    private Long stalledNanos;
 
     /** {@code down} is how long a first failure is held against the replica. */
     Health(Duration down) {
@@ -69,6 +70,16 @@ final class Health {
     /** Whether its last probe succeeded, and was sent after this time. */
     synchronized boolean hasServedSince(long nanos) {
         return rank.isServing() && servedNanos - nanos > 0;
+    }
+
+    /** Records that its only trouble is an overdue write. */
+    synchronized void stalled(long nowNanos) {
+        stalledNanos = nowNanos;
+    }
+
+    /** Whether it has {@link #stalled} in the last minute. */
+    synchronized boolean hasStalled(long nowNanos) {
+        return stalledNanos != null && nowNanos - stalledNanos < STEADY_NANOS;
     }
 
     /** Why the first probe failed, if none has been answered since this time. */

@@ -3,6 +3,7 @@ package io.aquifer.kafka.rpc;
 import io.aquifer.kafka.rpc.Health.Rank;
 import java.time.Duration;
 import java.util.concurrent.Callable;
+import java.util.function.BooleanSupplier;
 import java.util.function.LongPredicate;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -22,21 +23,25 @@ final class Prober implements Callable<Duration> {
     private static final int ANSWER_TICKS = 20;
     /** A replica that was only busy answers on both connections within this time of each other. */
     private static final int LATE_ANSWER_TICKS = 10;
+    private static final String STORE_WRITES = "object store writes";
 
     private final String name;
     private final RenewedChannel channel;
     private final Health health;
     private final long connectTicks;
     private final LongPredicate hasAnyServedSince;
+    private final BooleanSupplier hasAnotherStalled;
     /** Another replica must have served after this time to be a better place for this one's calls. */
     private long suspectedNanos;
 
-    Prober(String name, RenewedChannel channel, Health health, Duration connectTimeout, LongPredicate hasAnyServedSince) {
+    Prober(String name, RenewedChannel channel, Health health, Duration connectTimeout, LongPredicate hasAnyServedSince,
+            BooleanSupplier hasAnotherStalled) {
         this.name = name;
         this.channel = channel;
         this.health = health;
         this.connectTicks = connectTimeout.toMillis() / TICK_MS;
         this.hasAnyServedSince = hasAnyServedSince;
+        this.hasAnotherStalled = hasAnotherStalled;
     }
 
     /** Probes once, and returns the pause before the next time. */
@@ -99,6 +104,13 @@ final class Prober implements Callable<Duration> {
     private void answered(HealthCheck check) {
         if (!check.trouble().isEmpty()) {
             failed(Rank.NOT_SERVING, "it cannot use its " + check.trouble());
+            if (check.trouble().equals(STORE_WRITES)) {
+                health.stalled(System.nanoTime());
+                if (hasAnotherStalled.getAsBoolean()) {
+                    // The store is slow, and an idle replica only seems better.
+                    return;
+                }
+            }
             if (hasAnyServedSince.test(check.sentNanos() - INTERVAL.toNanos())) {
                 channel.abortCalls(name + " cannot use its " + check.trouble());
             }

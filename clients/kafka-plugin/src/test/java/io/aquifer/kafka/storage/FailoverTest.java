@@ -115,6 +115,21 @@ class FailoverTest {
     }
 
     @Test
+    void callsStayWhenWritesAreOverdueOnOneReplicaAfterTheOther() throws Exception {
+        connectToBoth();
+        far.health.trouble = "object store writes";
+        far.health.awaitProbe();
+        far.health.trouble = "";
+        try (InputStream read = store.fetch(segment.metadata(), 0, null)) {
+            near.health.trouble = "object store writes";
+            far.health.awaitProbe();
+            near.health.awaitProbe();
+            assertArrayEquals(log, read.readAllBytes());
+        }
+        assertEquals(List.of(), far.fetches);
+    }
+
+    @Test
     void aDrainingReplicaFinishesItsReadAndGetsNoNewCall() throws Exception {
         connect(near.address() + "," + far.address());
         try (InputStream read = store.fetch(segment.metadata(), 0, null)) {
