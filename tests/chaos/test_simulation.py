@@ -6,6 +6,8 @@ from simulation.report import needs_linux, simulate
 
 pytestmark = [needs_linux, pytest.mark.timeout(1500)]
 
+UNNOTICED_CUT = "stateless+zones/cuts/client.and.broker"
+
 
 @pytest.fixture(scope="module")
 def sample(tmp_path_factory):
@@ -13,15 +15,30 @@ def sample(tmp_path_factory):
     return simulate(tmp_path_factory.mktemp("simulation"), "sample")
 
 
+@pytest.fixture(scope="module")
+def further_runs(tmp_path_factory):
+    count_start("clusters", "repeated simulation")
+    folder = tmp_path_factory.mktemp("simulation")
+    report = simulate(folder, "sample-1", UNNOTICED_CUT, "--output", folder)
+    return {each["name"]: each for each in report.runs}
+
+
 def test_the_rules_hold_in_500_operations(sample):
     assert not sample.violations(), "\n".join(sample.violations())
     assert sample.reached["operations"] >= 500
 
 
-def test_a_seed_repeats_to_the_byte(sample, tmp_path):
+def test_a_seed_repeats_to_the_byte(sample, further_runs):
     """That run has every event. With a log, and without the other runs, its objects get other addresses."""
-    count_start("clusters", "repeated simulation")
-    [again] = simulate(tmp_path, "sample-1", "--output", tmp_path).runs
+    again = further_runs["sample-1"]
     assert [each["name"] for each in sample.runs if each["digest"] == again["digest"]] == [
         "sample-1"
+    ]
+
+
+def test_a_stall_and_a_missing_finding_are_reported(further_runs):
+    """Another broker could serve the clients, but no process can know that they miss this one."""
+    assert [each[:2] for each in further_runs[UNNOTICED_CUT]["violations"]] == [
+        [6, "work stalls although a path exists"],
+        [6, "status does not name the cut"],
     ]

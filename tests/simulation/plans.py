@@ -212,7 +212,7 @@ def scenario(text):
 
 
 def _sample(chance):
-    """Yields CI's runs. They have every operation and event, and the steps of the enumeration that test the trash and links hardest."""
+    """Yields CI's runs. They have every operation and event, a few cuts, and the steps of the enumeration that test the trash and links hardest."""
     plain = [name for name, each in OPERATIONS.items() if not each.needs_link]
     scripts = [
         ("merged", "delete_records"),
@@ -244,6 +244,8 @@ def _sample(chance):
         layout="stateless", scripts=scripts, events=rounds, interrupted=cases, max_interruptions=8
     )
     yield scenario(f"disks/{'+'.join(['deleted_classic'] * 16)}/stop_broker,cut_power,restore")
+    yield scenario("disks+dns/cuts/storage.from.store,broker.to.all-manager")
+    yield scenario("stateless+zones/cuts/broker.and.broker,zone.with-clients")
 
 
 _ENUMERATION = {

@@ -1,11 +1,16 @@
 """Brokers that withdraw, and the leader epochs of partitions whose zones change."""
 
+from contextlib import aclosing
 from dataclasses import replace
 
-from aquifer_core.cluster_metadata.topology import WITHDRAWN_FEATURE, Endpoint
+import pytest
+from aquifer_core.cluster_metadata.topology import WITHDRAWN_FEATURE, Endpoint, GroupOffset
+from aquifer_core.errors import ConcurrentUpdateError
 from fixtures.broker.cluster_steps import (
     COORDINATED,
     HOME_FEATURES,
+    broker_epochs,
+    coordinated_by,
     create,
     isr_change,
     new_process,
@@ -65,7 +70,7 @@ async def test_the_epoch_rises_when_another_zone_gets_another_broker(metadata):
     assert await state(metadata) == (1, 4)
 
 
-async def test_only_a_leader_based_partition_follows_its_stand_ins_and_leaves_a_withdrawn_leader(
+async def test_only_a_leader_based_partition_follows_its_stand_ins_but_all_leave_a_withdrawn_leader(
     metadata,
 ):
     leader, *_ = [await join(metadata, number, rack) for number, rack in enumerate("abc", 1)]
@@ -77,6 +82,25 @@ async def test_only_a_leader_based_partition_follows_its_stand_ins_and_leaves_a_
     await metadata.change_isrs([isr_change(await stored_topic(metadata), (1, 2, 3))])
     await stop(metadata, 3)
     assert await state(metadata) == (1, 3)
+    assert await state(metadata, "classic") == (1, 0)
     await withdraw(metadata, leader)
     assert await state(metadata) == (2, 4)
-    assert await state(metadata, "classic") == (1, 0)
+    assert await state(metadata, "classic") == (2, 1)
+
+
+async def test_every_move_of_a_withdrawn_brokers_groups_fences_earlier_views(metadata):
+    one, *_ = [await join(metadata, number) for number in (1, 2, 3)]
+    await create(metadata, (2,))
+    offsets = [GroupOffset(topic="t", partition=0, offset=1)]
+    coordination = coordinated_by(2, await broker_epochs(metadata))
+    async with aclosing(metadata.watch(0)) as updates:
+        update = await anext(updates)
+        for move in (withdraw(metadata, one), stop(metadata, 3), metadata.register_broker(one)):
+            coordination = replace(coordination, cluster_version=update.version)
+            await metadata.commit_offsets("g", offsets, coordination)
+            await move
+            with pytest.raises(ConcurrentUpdateError):
+                await metadata.commit_offsets("g", offsets, coordination)
+            while update.version == coordination.cluster_version:
+                update = await anext(updates)
+            assert update.removed_broker_epoch == update.version

@@ -92,6 +92,13 @@ def test_a_loopback_address_means_the_replica_on_the_caller_s_host():
     assert replica_at(replicas, "storage", local, {local}, "laptop") is None
 
 
+def test_a_vanished_stateless_broker_is_a_warning_until_another_starts():
+    gone = broker(state=SILENT, ended_s=60)
+    gone = gone._replace(replica=gone.replica._replace(name="broker 1000000007"))
+    assert [(each.code, each.severity) for each in findings(gone)] == [("broker_down", "warning")]
+    assert not findings(gone, broker(host="new", began_s=5))
+
+
 def test_thirty_callers_give_one_finding_under_any_of_its_names():
     callers = [broker(f"storage {'name' if n % 2 else 'a'}:1", host=f"k{n}") for n in range(30)]
     [finding] = findings(run("a"), run("b"), *callers)

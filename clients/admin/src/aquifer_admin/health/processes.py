@@ -205,8 +205,8 @@ async def _sample_store(session: Session, storage: Storage) -> str | None:
 
 
 async def broker_row(session: Session, broker: BrokerInfo) -> BrokerState:
-    """Connects to a broker's listeners and checks its log service."""
-    address, error = await kafka_address(broker, session.options.timeout_s)
+    """Connects to a broker's listeners and checks its log service. One without a lease is down anyway, and gets a second."""
+    address, error = await kafka_address(broker, session.options.timeout_s if broker.alive else 1.0)
     state, log_error = None, None
     if broker.broker_log_address:
         state, log_error = await probe(session.broker(broker.broker_log_address), _LOG_SERVICE)

@@ -125,8 +125,8 @@ def withdrawal_findings(snapshot: Snapshot) -> Iterator[Finding]:
             name = f"broker {broker.broker_id}"
             yield FindingCode.BROKER_WITHDRAWN.found(
                 name,
-                f"{name} cannot serve diskless topics, and has left them to other brokers",
-                "remove the cause that `broker_withdrawn` in its log names; it returns by itself",
+                f"{name} has withdrawn, and has left its work to other brokers",
+                "remove the cause that another finding or `broker_withdrawn` in its log names; it returns by itself",
             )
 
 

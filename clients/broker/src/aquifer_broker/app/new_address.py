@@ -14,7 +14,7 @@ import structlog
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
-from aquifer_broker.peers.silence import is_silence
+from aquifer_broker.peers.silence import leads_nowhere
 
 logger = structlog.get_logger(__name__)
 
@@ -48,7 +48,7 @@ async def wait_for_dns_caches(config: BrokerConfig, view: ClusterView) -> set[st
         # A broker of release 0.6.0 or earlier has recorded no address.
         has_moved = bool(previous) and not all(ip_address(address).is_loopback for address in own)
     else:
-        has_moved = await _leads_nowhere(host, listener.port)
+        has_moved = await leads_nowhere(host, listener.port, _ANSWER_S)
     if not has_moved:
         return own
     logger.info("waiting_for_dns_caches", host=host, wait_ms=wait_ms)
@@ -70,15 +70,4 @@ def _is_own(address: str) -> bool:
         with socket.socket(family) as bound:
             bound.bind((address, 0))
         return True
-    return False
-
-
-async def _leads_nowhere(host: str, port: int) -> bool:
-    """Whether a name is unknown or its address silent. A proxy in front of this broker accepts or refuses the connection."""
-    try:
-        async with asyncio.timeout(_ANSWER_S):
-            _, writer = await asyncio.open_connection(host, port)
-    except (OSError, UnicodeError) as error:
-        return is_silence(error)
-    writer.close()
     return False

@@ -24,6 +24,7 @@ from aquifer_core.cluster_metadata.topology import (
     REPLICATION_FEATURE,
     STATELESS_FEATURE,
     VERIFIED_CONVERSION_FEATURE,
+    YIELDING_FEATURE,
     BrokerInfo,
 )
 from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
@@ -71,6 +72,7 @@ from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.peers.dispatch import PeerDispatcher
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
+from aquifer_broker.peers.reachability import watch_brokers
 from aquifer_broker.protocol.client import Client, Deferred, Reply
 from aquifer_broker.protocol.dispatch import Dispatcher
 from aquifer_broker.protocol.listener.server import KafkaServer
@@ -222,9 +224,8 @@ class BrokerNode:
         starting.callback(services.groups.close)
         broker = (await self._describe(components)).with_feature_values(OWN_ADDRESS, addresses)
         if channel is not None and (identity := ClusterIdentity.current()):
-            listener, name = broker.endpoints[-1], f"broker {broker.broker_id}"
-            address = broker.broker_log_address or f"{listener.host}:{listener.port}"
-            await enter(present(channel, "broker", address, identity.peers, name=name))
+            name = f"broker {broker.broker_id}"
+            await enter(present(channel, "broker", broker.address, identity.peers, name=name))
         await end_predecessors(broker, self.view, metadata, peer_listener=INTER_BROKER_ENDPOINT)
         starting.push_async_callback(
             send_clients_away,
@@ -294,6 +295,10 @@ class BrokerNode:
         if components.votes is not None:
             components.votes.announce = partial(lease.announce, MISSED_COORDINATOR)
             await starting.enter_async_context(components.votes.loop)
+        if identity := ClusterIdentity.current():
+            client = components.services.peers
+            watch = watch_brokers(self.config.node_id, self.view, client, lease, identity.peers)
+            await starting.enter_async_context(watch)
         self._exclusion = Exclusion(
             node_id=self.config.node_id,
             view=self.view,
@@ -439,6 +444,7 @@ class BrokerNode:
                 LEADER_RECOVERY_FEATURE,
                 CHECKED_MARKERS_FEATURE,
                 TOPIC_IDS_FEATURE,
+                YIELDING_FEATURE,
                 THROTTLE_FEATURE,
                 DEPARTURE_FEATURE,
                 COMPACTION_FEATURE,

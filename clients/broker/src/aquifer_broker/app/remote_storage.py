@@ -1,5 +1,6 @@
 """Starts tiering and diskless topics. A broker without remote storage does not import this module."""
 
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -19,7 +20,7 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 
 from aquifer_broker.app.parts import Foundation
-from aquifer_broker.app.same_cluster import require_same_cluster
+from aquifer_broker.app.same_cluster import ask_manager, ask_storage, require_same_cluster
 from aquifer_broker.cluster.conversion_client import ConversionClient, HandOverClient
 from aquifer_broker.cluster.topic_kind import Sequencer, has_coordinated_topics
 from aquifer_broker.config.plugins import Plugins
@@ -123,6 +124,8 @@ class RemoteStorage:
             {
                 "storage service": storage,
                 **_coordinators(clients),
+                "manager": _service(base, "manager", ask_manager),
+                "storage of segments": _service(base, "storage", ask_storage),
                 "log directories": _log_dirs(base),
             },
             node_id=node_id,
@@ -147,6 +150,13 @@ def _coordinators(clients: ShardClients) -> dict[str, Dependency]:
         )
         for shard in range(MAX_SHARDS)
     }
+
+
+def _service(base: Foundation, service: str, ask: Callable[..., Awaitable[None]]) -> Dependency:
+    """The dependency of tiering and cold reads on a service. Once the channels have given it up, a short probe confirms that."""
+    is_lost = partial((ClusterIdentity.current() or ClusterIdentity()).peers.outage, service)
+    probe = partial(ask, base.config, base.view.cluster_id or "")
+    return Dependency(lambda: bool(is_lost()), lambda: probe(0.75 if is_lost() else 2.0))
 
 
 def _log_dirs(base: Foundation) -> Dependency:

@@ -20,38 +20,39 @@ _DEADLINE_S: Final = 2.0
 _NO_TOPIC: Final = "."
 
 
+async def ask_manager(config: BrokerConfig, _cluster_id: str, deadline_s: float) -> None:
+    """Calls the manager once on a new channel, and raises its error."""
+    async with connect(
+        config.manager_endpoints, settings=client_settings(config.values)
+    ) as channel:
+        method = RemoteLogManagerServiceStub(channel).ListPartitions
+        request = ListPartitionsRequest(topic=_NO_TOPIC)
+        async for _ in call_stream(method, request, deadline_s=deadline_s, retry=False):
+            pass
+
+
+async def ask_storage(config: BrokerConfig, cluster_id: str, deadline_s: float) -> None:
+    """Calls the storage service in the same way, if the broker uses one."""
+    if (properties := wal_store_properties(config, cluster_id)).get("endpoints"):
+        role = RemoteRoleConfig.parse(properties)
+        async with connect(role.endpoints, settings=role.client_settings()) as channel:
+            method = RemoteStorageServiceStub(channel).GetCapabilities
+            await call_unary(method, GetCapabilitiesRequest(), deadline_s=deadline_s, retry=False)
+
+
 async def require_same_cluster(config: BrokerConfig, cluster_id: str) -> None:
     """Asks the manager and the storage service once. One that is unavailable refuses the broker's later calls instead.
 
     Raises:
         InvalidConfigurationError: One serves another database than the broker's metadata service.
     """
-
-    async def ask_manager() -> None:
-        async with connect(
-            config.manager_endpoints, settings=client_settings(config.values)
-        ) as channel:
-            method = RemoteLogManagerServiceStub(channel).ListPartitions
-            request = ListPartitionsRequest(topic=_NO_TOPIC)
-            async for _ in call_stream(method, request, deadline_s=_DEADLINE_S, retry=False):
-                pass
-
-    async def ask_storage() -> None:
-        if (properties := wal_store_properties(config, cluster_id)).get("endpoints"):
-            role = RemoteRoleConfig.parse(properties)
-            async with connect(role.endpoints, settings=role.client_settings()) as channel:
-                method = RemoteStorageServiceStub(channel).GetCapabilities
-                await call_unary(
-                    method, GetCapabilitiesRequest(), deadline_s=_DEADLINE_S, retry=False
-                )
-
     for key, ask in (
         ("aquifer.manager.endpoints", ask_manager),
         ("remote.log.storage.endpoints", ask_storage),
     ):
         try:
             with untraced():
-                await ask()
+                await ask(config, cluster_id, _DEADLINE_S)
         except AquiferError as error:
             if error.reason is ErrorReason.CLUSTER_MISMATCH:
                 raise InvalidConfigurationError(

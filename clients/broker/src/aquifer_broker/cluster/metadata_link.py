@@ -112,6 +112,7 @@ class BrokerLease:
         self._on_superseded = on_superseded
         self._lease: Lease | None = None
         self._is_lost = False
+        self._causes: set[str] = set()
         self._announced: tuple[str, ...] | None = None
         self._loop: SupervisedLoop | None = None
         self._running = AsyncExitStack()
@@ -145,15 +146,17 @@ class BrokerLease:
             return False
         return self._loop.seconds_since_success() > share * self._lease.lease_ms / 1000
 
-    def set_withdrawn(self, is_withdrawn: bool) -> None:
-        """Announces that this broker has withdrawn from diskless topics, or returned."""
-        self.announce(WITHDRAWN_FEATURE, [""] if is_withdrawn else [])
+    def set_withdrawn(self, is_withdrawn: bool, cause: str = "dependency") -> None:
+        """Announces that this broker has withdrawn, or that it returns once no cause is left."""
+        (self._causes.add if is_withdrawn else self._causes.discard)(cause)
+        self.announce(WITHDRAWN_FEATURE, [""] if self._causes else [])
 
     def announce(self, prefix: str, values: Iterable[str]) -> None:
         """Replaces this broker's `feature_values`. The registration keeps its epoch."""
-        self._broker = self._broker.with_feature_values(prefix, values)
-        if self._loop is not None:
-            self._loop.wake()
+        if (wanted := sorted(values)) != self._broker.feature_values(prefix):
+            self._broker = self._broker.with_feature_values(prefix, wanted)
+            if self._loop is not None:
+                self._loop.wake()
 
     async def __aexit__(self, *exc: object) -> None:
         await self._running.aclose()

@@ -169,7 +169,7 @@ class ClusterView:
             update = ClusterUpdate(version=self.version)
         changed, deleted = self._apply_topics(update)
         hidden, unhidden = self._apply_hidden(update)
-        missed_broker = 0 < self.version < update.removed_broker_epoch
+        missed_broker = 0 < self.version < min(update.removed_broker_epoch, update.version - 1)
         brokers_changed = self._apply_brokers(update) or missed_broker
         configs_changed = self._apply_broker_configs(update)
         defaults_changed = has_new_rules or update.defaults not in ((), self.defaults)

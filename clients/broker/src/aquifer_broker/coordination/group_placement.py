@@ -3,7 +3,8 @@
 from collections.abc import Callable, Collection
 from typing import Final
 
-from aquifer_core.cluster_metadata.topology import BrokerInfo, Coordination
+from aquifer_core.cluster_metadata.topology import YIELDING_FEATURE, BrokerInfo, Coordination
+from aquifer_core.cluster_metadata.zones import serving
 from kio.schema.errors import ErrorCode
 
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
@@ -22,11 +23,11 @@ class GroupRefusedError(Exception):
 
 
 class GroupPlacement:
-    """Assigns groups to brokers by rendezvous hash over the live brokers that this one knows.
+    """Assigns groups to brokers by rendezvous hash over the serving brokers that this one knows.
 
     The view may skip short-lived states: another broker coordinating briefly, or this one losing
     its lease. Both leave a newer registration, which invalidates the local state of the affected
-    groups. If that registration is removed already, any group may be affected.
+    groups. If that registration is removed already, or a withdrawal was skipped, any group may be affected.
     """
 
     def __init__(self, *, node_id: int, view: ClusterView) -> None:
@@ -54,7 +55,7 @@ class GroupPlacement:
 
     def coordinator(self, group_id: str) -> BrokerInfo | None:
         """The broker that coordinates a group, or None if no live broker is known."""
-        alive = {broker.broker_id: broker for broker in self._view.live_brokers()}
+        alive = self._candidates()
         broker_id = coordinator_of(group_id, alive)
         return alive[broker_id] if broker_id is not None else None
 
@@ -83,13 +84,19 @@ class GroupPlacement:
             cluster_version=self._view.version,
         )
 
+    def _candidates(self) -> dict[int, BrokerInfo]:
+        live = self._view.live_brokers()
+        if all(YIELDING_FEATURE in broker.features for broker in live):
+            live = serving(live, coordinated=False)
+        return {broker.broker_id: broker for broker in live}
+
     def _brokers_changed(self, change: ClusterChange) -> None:
         if not change.brokers_changed:
             return
-        candidates = {
+        candidates = self._candidates().keys() | {
             broker.broker_id
             for broker in self._view.brokers.values()
-            if broker.alive or broker.broker_epoch > self._newest_epoch
+            if broker.broker_epoch > self._newest_epoch
         }
         self._newest_epoch = max(
             (broker.broker_epoch for broker in self._view.brokers.values()), default=0

@@ -1,4 +1,4 @@
-"""Withdraws a broker from diskless topics while it lacks something that other brokers have."""
+"""Withdraws a broker while it lacks something that other brokers have."""
 
 import asyncio
 import random
@@ -31,7 +31,7 @@ _WORKS: Final = b"works"
 
 @dataclass(frozen=True, slots=True)
 class Dependency:
-    """Something that diskless topics need, such as a service.
+    """Something that a broker needs, such as a service.
 
     Attributes:
         is_troubled: Whether the broker's own traffic suggests a probe. A healthy broker makes none.

@@ -142,6 +142,7 @@ class _Lane:
     async def _exchange(
         self, correlation_id: int, buffers: Sequence[bytes | bytearray | memoryview]
     ) -> memoryview:
+        self._client.asked_s.setdefault(self._broker_id, time.monotonic())
         try:
             async with asyncio.timeout(self._client.timeout_s), self._slots:
                 async with self._connecting:
@@ -150,7 +151,9 @@ class _Lane:
                     if time.monotonic() >= self._connection.login_due_s:
                         await self._log_in(self._connection)
                     response = self._connection.send(correlation_id, buffers)
-                return await response
+                frame = await response
+                self._client.asked_s.pop(self._broker_id, None)
+                return frame
         except TimeoutError as error:
             reason = f"no response within {self._client.timeout_s:g} s"
             self.disconnect(reason)
@@ -200,9 +203,11 @@ class PeerClient:
         `log_in` authenticates a connection and returns the session's lifetime in ms, or 0.
         """
         self.log_in = log_in
-        self._endpoint_of = endpoint_of
+        self.endpoint_of = endpoint_of
         self.client_id = client_id
         self.timeout_s = timeout_s
+        self.asked_s: dict[int, float] = {}
+        """By broker, the time of the first request since its last response. `watch_brokers` takes the old ones."""
         self._view = view
         self._max_response_bytes = max_response_bytes
         self._tls = tls
@@ -230,7 +235,7 @@ class PeerClient:
             ConnectionError: The broker has no inter-broker listener, or it cannot be reached.
         """
         broker = self._view.brokers.get(broker_id)
-        endpoint = self._endpoint_of(broker) if broker is not None else None
+        endpoint = self.endpoint_of(broker) if broker is not None else None
         if endpoint is None:
             raise ConnectionError("it has registered no inter-broker listener; start or upgrade it")
         try:

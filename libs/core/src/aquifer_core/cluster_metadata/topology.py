@@ -35,9 +35,13 @@ DECLARED_FACTOR_FEATURE: Final = "declared-factor"
 STATELESS_FEATURE: Final = "stateless"
 """The broker keeps nothing on disk: it gets no replicas, and its registration ends with its lease."""
 WITHDRAWN_FEATURE: Final = "withdrawn"
-"""The broker lacks a dependency of diskless topics that another broker has. This feature comes and goes within a registration."""
+"""The broker lacks a dependency that another broker has. This feature comes and goes within a registration."""
 MISSED_COORDINATOR: Final = "misses="
 """Followed by an address, this feature is the broker's vote that a running coordinator cannot be reached. It comes and goes too."""
+MISSED_BROKER: Final = "misses-broker="
+"""Followed by an id, this feature says that the broker cannot connect to that one."""
+YIELDING_FEATURE: Final = "yields-groups"
+"""While all live brokers have this feature, a withdrawn one coordinates no group or transaction."""
 HELD_UNTIL: Final = "heldUntil"
 """Error metadata of a refused claim on a broker id; it changes whenever the holder renews."""
 
@@ -82,8 +86,13 @@ class BrokerInfo:
 
     @property
     def is_withdrawn(self) -> bool:
-        """Whether the broker asks that other brokers serve the clients of diskless topics."""
+        """Whether the broker asks that other brokers serve its clients."""
         return WITHDRAWN_FEATURE in self.features
+
+    @property
+    def address(self) -> str:
+        """The address under which `aquifer status` knows the broker."""
+        return self.broker_log_address or f"{self.endpoints[-1].host}:{self.endpoints[-1].port}"
 
     def feature_values(self, prefix: str) -> list[str]:
         """Returns what follows the prefix in the features that have it."""
@@ -214,7 +223,7 @@ class ClusterUpdate:
     """One message of the watch: a snapshot replaces everything, a delta only what it names.
 
     Attributes:
-        removed_broker_epoch: The highest epoch of a registration that was deleted; may be 0 in a delta that removes none.
+        removed_broker_epoch: The highest epoch of a registration that was deleted, or the version of a later withdrawal or return. It may be 0 in a delta that changes no broker.
         changed_partitions: In a delta, by topic id, the new states in topics of which nothing else has changed.
         defaults: All of the cluster's defaults. Empty in a heartbeat, and from a release before 0.4.0.
         hidden_topics: The topics in the trash, or in a delta those that have changed. They may also be in `deleted_topic_ids`.

@@ -1452,7 +1452,7 @@ class ClusterSnapshot(_message.Message):
     cluster_id: _builtins.str
     """Cluster id in Kafka's 22-character form."""
     removed_broker_epoch: _builtins.int
-    """The highest epoch of a removed broker. A watcher whose last version was lower has never seen that registration."""
+    """The highest epoch of a removed broker, or the version of a later withdrawal or return. A watcher that skips it has missed a move of groups."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
         """Every broker that ever registered and was not removed."""
@@ -1566,7 +1566,7 @@ class ClusterDelta(_message.Message):
     REMOVED_BROKER_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_BROKER_EPOCH_FIELD_NUMBER: _builtins.int
     removed_broker_epoch: _builtins.int
-    """With `removed_broker_ids`, as in `ClusterSnapshot`."""
+    """If a broker has changed or was removed, as in `ClusterSnapshot`."""
     @_builtins.property
     def brokers(self) -> _containers.RepeatedCompositeFieldContainer[Global___Broker]:
         """Brokers that changed."""

@@ -43,13 +43,14 @@ class Routing:
                 return home != NO_LEADER
         return False
 
-    def leader_based(self, before: PartitionInfo, after: PartitionInfo) -> PartitionInfo:
-        """Does the same for a leader-based partition. A leader that has withdrawn gives way to an in-sync replica."""
+    def replicated(
+        self, before: PartitionInfo, after: PartitionInfo, *, is_diskless: bool
+    ) -> PartitionInfo:
+        """Does the same for a leader-based partition. Any leader that has withdrawn gives way to an in-sync replica."""
         if after.leader in self._withdrawn and self._serving.intersection(after.isr):
             return leadership.elected(after, self._serving, unclean=False)
-        if _lacks_signal(before, after) and any(
-            zone_leader(before, old) != zone_leader(after, new) for old, new in self._zones
-        ):
+        moves = (zone_leader(before, old) != zone_leader(after, new) for old, new in self._zones)
+        if is_diskless and _lacks_signal(before, after) and any(moves):
             return _in_next_epoch(after)
         return after
 

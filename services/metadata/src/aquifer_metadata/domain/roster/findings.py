@@ -11,24 +11,30 @@ from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
 
 from aquifer_metadata.domain.roster.attendance import SILENT_MS, Roster
+from aquifer_metadata.domain.stateless import FIRST_ID
 
 _MAX_NAMES: Final = 5
 
 
 def down_findings(roster: Roster, replicas: Sequence[Replica]) -> Iterator[Finding]:
-    """Yields a finding for each replica of a service that is silent or does not serve. A broker is judged by its lease."""
+    """Yields a finding for each replica of a service that is silent or does not serve. A broker with a disk is judged by its lease."""
     unneeded = ("broker",) if roster.has_nodes else ("broker", "manager", "coordinator")
-    for replica in (replica for replica in replicas if replica.service not in unneeded):
+    for replica in replicas:
+        number = replica.name.removeprefix("broker ")
+        is_stateless = number.isdecimal() and int(number) >= FIRST_ID
+        if replica.service in unneeded and not is_stateless:
+            continue
         is_coordinator = replica.service == "coordinator"
         code = FindingCode.COORDINATOR_IMPAIRED if is_coordinator else FindingCode.SERVICE_DOWN
         name = f"{replica.name} on {replica.host}"
         if replica.state == SILENT and not replica.is_replaced:
             needed = "PostgreSQL" if replica.service == "metadata" else "the metadata service"
-            yield code.found(
+            finding = (FindingCode.BROKER_DOWN if is_stateless else code).found(
                 replica.name,
                 f"{name} has not reported for {as_duration(replica.reported_ago_ms)}, so it is down or cannot reach {needed}",
                 f"start it or another in its place. If it is gone for good, run `aquifer services forget {shell_arguments(replica.address)}`",
             )
+            yield replace(finding, severity=Severity.WARNING) if is_stateless else finding
         elif replica.state == NOT_SERVING and not is_coordinator:
             yield code.found(replica.name, f"{name} does not serve", "see probe_failed in its log")
 

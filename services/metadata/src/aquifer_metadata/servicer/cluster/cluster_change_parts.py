@@ -153,7 +153,7 @@ def _first_part(value: ClusterUpdate) -> pb.WatchClusterMetadataResponse:
     if value.is_snapshot:
         part.snapshot.cluster_id = value.cluster_id or ""
         part.snapshot.removed_broker_epoch = value.removed_broker_epoch
-    elif value.removed_broker_ids:
+    else:
         part.delta.removed_broker_ids.extend(value.removed_broker_ids)
         part.delta.removed_broker_epoch = value.removed_broker_epoch
     return part

@@ -293,12 +293,14 @@ async def _routing_of(
     partitions: Iterable[StoredPartition],
     brokers_before: Sequence[BrokerInfo] | None = None,
 ) -> Callable[[StoredPartition, PartitionInfo], PartitionInfo]:
-    """Returns a function that applies `Routing` to the next state of a leader-based diskless partition, and leaves others alone."""
-    is_needed = any(partition.leader_based for partition in partitions)
+    """Returns a function that applies `Routing` to the next state of a replicated partition, and leaves others alone."""
+    is_needed = any(not partition.coordinated for partition in partitions)
     brokers = await load_brokers(changes.connection) if is_needed else ()
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
     return lambda stored, after: (
-        routing.leader_based(stored.state, after) if stored.leader_based else after
+        after
+        if stored.coordinated
+        else routing.replicated(stored.state, after, is_diskless=stored.leader_based)
     )
 
 

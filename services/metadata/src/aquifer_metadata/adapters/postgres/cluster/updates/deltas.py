@@ -71,7 +71,7 @@ async def load_delta(
         version=head.version,
         brokers=brokers,
         removed_broker_ids=tuple(removed),
-        removed_broker_epoch=head.removed_broker_epoch if removed else 0,
+        removed_broker_epoch=head.removed_broker_epoch if broker_ids else 0,
         # A topic whose deletion was undone is in both lists.
         topics=await load_topics(connection, has_id_of(topic.c.topic_id, whole)) if whole else (),
         hidden_topics=hidden,

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from aquifer_core.cluster_metadata.topology import MISSED_COORDINATOR, BrokerInfo
+from aquifer_core.cluster_metadata.topology import MISSED_BROKER, MISSED_COORDINATOR, BrokerInfo
 from aquifer_core.errors import UnavailableError
 from aquifer_core.runtime.gathered import RequestBatcher
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -103,9 +103,12 @@ class MembershipChanges:
 
 
 def may_move_partitions(before: Sequence[BrokerInfo], after: Sequence[BrokerInfo]) -> bool:
-    """Whether brokers have changed in more than their votes on coordinators, which must not wait for a pass over all partitions."""
+    """Whether brokers have changed in more than whom they miss, which must not wait for a pass over all partitions."""
     old, new = (
-        [broker.with_feature_values(MISSED_COORDINATOR) for broker in brokers]
+        [
+            broker.with_feature_values(MISSED_COORDINATOR).with_feature_values(MISSED_BROKER)
+            for broker in brokers
+        ]
         for brokers in (before, after)
     )
     return old != new

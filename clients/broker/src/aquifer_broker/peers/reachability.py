@@ -1,0 +1,69 @@
+"""Finds the brokers that this one cannot reach. Of two that keep their leases and miss each other, one withdraws."""
+
+import asyncio
+import time
+from collections.abc import Collection, Iterable
+from itertools import compress
+from typing import Final
+
+from aquifer_core.cluster_metadata.topology import MISSED_BROKER, BrokerInfo
+from aquifer_rpc.client.peers import Peers
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_broker.cluster.metadata_link import BrokerLease
+from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.peers.client import PeerClient
+from aquifer_broker.peers.silence import leads_nowhere
+
+_INTERVAL_S: Final = 0.5
+_OVERDUE_S: Final = 1.0
+_ANSWER_S: Final = 2.0
+_HOLD_S: Final = 10.0
+
+
+def must_yield(own: BrokerInfo, others: Collection[BrokerInfo]) -> bool:
+    """Whether a broker is cut off from a serving one that misses fewer brokers, or as many and has a lower id."""
+
+    def rank(broker: BrokerInfo) -> tuple[int, int]:
+        return len(broker.feature_values(MISSED_BROKER)), broker.broker_id
+
+    rivals = (other for other in others if _misses(own, other) and _misses(other, own))
+    return any(rank(rival) < rank(own) for rival in rivals if not rival.is_withdrawn)
+
+
+def _misses(one: BrokerInfo, other: BrokerInfo) -> bool:
+    return f"{MISSED_BROKER}{other.broker_id}" in one.features
+
+
+def watch_brokers(
+    node_id: int, view: ClusterView, client: PeerClient, lease: BrokerLease, peers: Peers
+) -> SupervisedLoop:
+    """Returns a loop that dials all brokers while one is silent or misses this one, and announces those that are silent."""
+    missed_until_s: dict[int, float] = {}
+
+    async def silent(brokers: Iterable[BrokerInfo], wait_s: float) -> list[BrokerInfo]:
+        known = [(broker, at) for broker in brokers if (at := client.endpoint_of(broker))]
+        found = await asyncio.gather(*(leads_nowhere(at.host, at.port, wait_s) for _, at in known))
+        return [broker for broker, _ in compress(known, found)]
+
+    async def review() -> None:
+        own, others = view.brokers.get(node_id), view.live_brokers(but=node_id)
+        now_s, asked_s = time.monotonic(), client.asked_s
+        client.asked_s = {key: at_s for key, at_s in asked_s.items() if now_s - at_s < _OVERDUE_S}
+        overdue = map(view.brokers.get, asked_s.keys() - client.asked_s.keys())
+        is_missed = own is not None and any(_misses(other, own) for other in others)
+        if missed_until_s or is_missed or await silent(filter(None, overdue), _INTERVAL_S):
+            for broker in await silent(others, _ANSWER_S):
+                missed_until_s[broker.broker_id] = now_s + _HOLD_S
+                peers.lost(broker.broker_id, "broker", broker.address, "no answer")
+            for broker_id in [key for key, end_s in missed_until_s.items() if end_s < now_s]:
+                del missed_until_s[broker_id]
+                peers.forget(broker_id)
+            lease.announce(MISSED_BROKER, map(str, missed_until_s))
+
+    def decide(_: object) -> None:
+        if (own := view.brokers.get(node_id)) is not None:
+            lease.set_withdrawn(must_yield(own, view.live_brokers()), cause="brokers")
+
+    view.on_change(decide)
+    return SupervisedLoop("broker reachability", review, interval_s=_INTERVAL_S)
