@@ -6,7 +6,7 @@ metadata:
 spec:
   kafka:
     # Built from the Dockerfile in this folder.
-    image: example.com/aquifer/strimzi-kafka:0.6.0
+    image: example.com/aquifer/strimzi-kafka:0.7.0
     listeners:
       - {name: plain, port: 9092, type: internal, tls: false}
     # Not `tieredStorage`: that field always selects Kafka's topic-based metadata manager.

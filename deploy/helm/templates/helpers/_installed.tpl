@@ -92,7 +92,7 @@ For a tag that an upgrade holds, the workload's annotation has the answer.
 {{- $tag := include "aquifer.imageTag" . -}}
 {{- $held := include "aquifer.heldImage" . | fromJson -}}
 {{- if eq $tag ($held.tag | default "") }}{{ $held.knowsZones }}
-{{- else if or (eq $tag (first .).Chart.AppVersion) (not (regexMatch `^v?0\.([1-5]\.\d+|6\.0)\b` $tag)) }}true{{ end -}}
+{{- else if not (regexMatch `^v?0\.[1-6]\.\d+\b` $tag) }}true{{ end -}}
 {{- end }}
 
 {{/* A quantity in bytes: the API server returns 1024Mi as 1Gi. */}}

@@ -277,6 +277,8 @@ def _options(settings: GrpcClientSettings, authority: str | None) -> list[tuple[
         *window_options(settings.stream_window_bytes),
         ("grpc.keepalive_time_ms", int(settings.keepalive_time_s * 1000)),
         ("grpc.keepalive_timeout_ms", int(settings.keepalive_timeout_s * 1000)),
+        # The option above bounds only unacknowledged TCP data, and a proxy acknowledges all.
+        ("grpc.http2.ping_timeout_ms", int(settings.keepalive_timeout_s * 1000)),
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
         # gRPC's name for the time a connection attempt may take.
