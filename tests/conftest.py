@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, settings
 
 _RUNNER = Path(__file__).parent / "fixtures/runner"
 
-pytest.register_assert_rewrite("fixtures")
+pytest.register_assert_rewrite("fixtures", "hosts")
 pytest_plugins = [
     *(f"fixtures.runner.{path.stem}" for path in sorted(_RUNNER.glob("*.py"))),
     "fixtures.forking.processes",

@@ -98,6 +98,7 @@ class Cluster:
                     [*self.net.on(host), *words],
                     env=_environment(variables),
                     cwd="/",
+                    start_new_session=True,  # Linux divides CPU time among sessions.
                     stdout=log,
                     stderr=log,
                 )

@@ -185,7 +185,9 @@ class Network(ExitStack):
         self._stop_wire()
         program = sys.executable, "-IS", Path(__file__).with_name("wire.py")
         words = "nice", "-n", -15, *program, self._delay_s, *self._taps
-        self._wire = subprocess.Popen(list(map(str, words)), pass_fds=self._taps)
+        self._wire = subprocess.Popen(
+            list(map(str, words)), pass_fds=self._taps, start_new_session=True
+        )
 
     def _stop_wire(self):
         if self._wire:

@@ -78,9 +78,11 @@ def test_saturated_cores_change_no_owner_and_avoid_no_replica_for_good(trial):
 
     def saturate(cluster, net):
         with ExitStack() as hogs:
-            for _ in range(8 * os.cpu_count()):
+            for _ in range(4 * os.cpu_count()):
                 hog = hogs.enter_context(
-                    subprocess.Popen([sys.executable, "-c", "while True: pass"])
+                    subprocess.Popen(
+                        [sys.executable, "-c", "while True: pass"], start_new_session=True
+                    )
                 )
                 hogs.callback(hog.kill)
             time.sleep(300)
