@@ -19,6 +19,10 @@ FAULTS = {
         lambda cluster, net: net.cut(["storage-b", "metadata-b"], percent=20),
         None,
     ),
+    "brokers-lose-each-other": (
+        lambda cluster, net: net.cut(["broker-b"], ["broker-c"]),
+        "peer_unreachable",
+    ),
     "zone-is-cut-off": (lambda cluster, net: net.cut(net.zone("c")), "broker_down"),
     "broker-vanishes": (lambda cluster, net: cluster.vanish("broker-b"), "broker_down"),
 }

@@ -1,6 +1,5 @@
 """Rule 6, as functions of a cut and of what users and the operator have seen. `trial.py` applies them."""
 
-import itertools
 import re
 from typing import NamedTuple
 
@@ -9,8 +8,6 @@ from simulation.rules import PATHS, Problem
 
 PATH_S, ZONE_S, FINDING_S = 10, 15, 30
 """The longest pause if a path or host is lost, the longest if a zone is, and the time that `status` has to name either."""
-_LAGGING_S = 1.5 * 30
-"""As in Kafka, a leader looks for followers past `replica.lag.time.max.ms` twice in that time."""
 
 
 class Work(NamedTuple):
@@ -18,16 +15,12 @@ class Work(NamedTuple):
 
     needs: tuple[str, ...] = ()
     is_replicated: bool = False
-    is_write: bool = True
 
 
 def max_pause_s(cut, work):
     """Returns how long a cut may stop some work, or None if it leaves no path."""
     if not cut.leaves_path(work.needs, is_replicated=work.is_replicated):
         return None
-    live = itertools.combinations(cut.brokers(on_disks=True), 2)
-    if work.is_replicated and work.is_write and not all(cut.connects(*each) for each in live):
-        return _LAGGING_S + PATH_S
     return ZONE_S if cut.name.startswith("zone.") else PATH_S
 
 

@@ -93,7 +93,7 @@ def users_of(life):
         zone = world.chance.choice([None, zone_of(cluster.brokers[number])])
         client = partial(ImpatientClient, cluster, zone)
         if state.has("segments"):
-            work = Work(("storage", "manager"), on_disks, is_write=False)
+            work = Work(("storage", "manager"), on_disks)
             yield User(f"cold reads of {name}", work, partial(_read, client(), life, number, 0))
         if not state.has("tiered"):  # Its writes are those of a classic topic.
             step = partial(_write_and_read, Producer(client()), client(), life, number)

@@ -10,7 +10,7 @@ PROCESSES = [
     *("broker-1", "broker-2", "broker-3", "stateless-1"),
 ]
 CLASSIC, COORDINATED = Work(is_replicated=True), Work(("storage", "coordinator"))
-COLD = Work(("storage", "manager"), is_replicated=True, is_write=False)
+COLD = Work(("storage", "manager"), is_replicated=True)
 
 
 def cut(name):
@@ -38,7 +38,7 @@ def test_a_cut_drops_the_packets_that_its_name_says(name, dropped):
         ("broker.to.all-metadata", 10, 10, 10),
         ("all-broker.and.coordinator", 10, 10, 10),
         ("zone.with-clients", 15, 15, 15),
-        ("broker.to.broker", 55, 10, 10),
+        ("broker.to.broker", 10, 10, 10),
         ("stateless-1.and.all-broker", 10, 10, 10),
         ("all-storage.from.store", 10, None, None),
         ("all-coordinator.to.all-storage", 10, None, 10),

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 from itertools import compress
 from typing import Final
 
+import structlog
 from aquifer_core.cluster_metadata.topology import MISSED_BROKER, BrokerInfo
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -14,6 +15,8 @@ from aquifer_broker.cluster.metadata_link import BrokerLease
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.peers.client import PeerClient
 from aquifer_broker.peers.silence import leads_nowhere
+
+logger = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 0.5
 _OVERDUE_S: Final = 1.0
@@ -54,6 +57,8 @@ def watch_brokers(
         is_missed = own is not None and any(_misses(other, own) for other in others)
         if missed_until_s or is_missed or await silent(filter(None, overdue), _INTERVAL_S):
             for broker in await silent(others, _ANSWER_S):
+                if broker.broker_id not in missed_until_s:
+                    logger.warning("broker_unreachable", broker_id=broker.broker_id)
                 missed_until_s[broker.broker_id] = now_s + _HOLD_S
                 peers.lost(broker.broker_id, "broker", broker.address, "no answer")
             for broker_id in [key for key, end_s in missed_until_s.items() if end_s < now_s]:

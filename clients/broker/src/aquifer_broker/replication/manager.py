@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Final, Self
 
+from aquifer_core.cluster_metadata.topology import MISSED_BROKER
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop
 
@@ -132,8 +133,20 @@ class ReplicaManager:
         for partition in changed:
             if not partition.is_settled:
                 self._unsettled.mark(partition)
+        cut_off = self._cut_off_followers()
         for partition in changed:
-            partition.check_followers()
+            partition.check_followers(cut_off)
+
+    def _cut_off_followers(self) -> set[int]:
+        """Returns the brokers that cannot reach this one and have withdrawn. Writes need not wait `replica.lag.time.max.ms` for them."""
+        own = self._view.brokers.get(self._settings.node_id)
+        if own is None or own.is_withdrawn:
+            return set()
+        return {
+            broker.broker_id
+            for broker in self._view.live_brokers()
+            if broker.is_withdrawn and str(own.broker_id) in broker.feature_values(MISSED_BROKER)
+        }
 
     def _assign(self, partition: Partition) -> None:
         if not isinstance(partition, Replica):

@@ -1,6 +1,6 @@
 """Replication state of one partition on this broker (Kafka's Partition and Replica)."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -27,6 +27,7 @@ from aquifer_broker.replication.selector import RackConsumer
 
 logger = structlog.get_logger(__name__)
 
+_CUT_OFF_LAG_S: Final = 1.0
 _ISR_RETRY_S: Final = 0.5
 _JOIN_WINDOW_S: Final = 1.0
 
@@ -288,17 +289,19 @@ class Replica(Partition):
             )
         )
 
-    def check_followers(self) -> None:
-        """Proposes an ISR without the followers that have lagged for too long. Called periodically."""
+    def check_followers(self, cut_off: Collection[int] = ()) -> None:
+        """Proposes an ISR without the followers that have lagged for too long, or briefly if they are `cut_off`. Called periodically."""
         if not self._followers:
             return
-        oldest_s = self._context.now_s() - self._context.max_lag_s
+        now_s = self._context.now_s()
+        oldest_s = now_s - self._context.max_lag_s
         isr = self.info.isr
         lagging = [
             broker_id
             for broker_id, follower in self._followers.items()
             if (follower.log_end_offset != self._known_end_offset or not follower.is_synced)
-            and follower.caught_up_s < oldest_s
+            and follower.caught_up_s
+            < (now_s - _CUT_OFF_LAG_S if broker_id in cut_off else oldest_s)
             and broker_id in isr
         ]
         if lagging:
