@@ -1,6 +1,7 @@
 """What a broker concludes from the answers, or the silence, of other brokers."""
 
 import asyncio
+import random
 from types import SimpleNamespace
 
 import pytest
@@ -125,3 +126,27 @@ def test_a_broker_withdraws_unless_the_others_share_its_fault(
 
     run_virtually(observe())
     assert announced == [True, False] * withdraws
+
+
+@pytest.mark.parametrize("quickest_s", [0.2, 1.0])
+def test_a_store_that_is_equally_slow_for_all_withdraws_nobody(quickest_s):
+    announced, chance = [], random.Random(1)
+
+    async def probe():
+        await asyncio.sleep(chance.uniform(quickest_s, 2.25))
+
+    async def observe():
+        witness = SimpleNamespace(call=lambda _, name: withdrawal.probe_for(0, name))
+        withdrawal = Withdrawal(
+            {"storage service": Dependency(lambda: True, probe)},
+            node_id=0,
+            view=view_of("aaaa"),
+            peer=lambda *_: witness,
+            on_draining=lambda _: None,
+        )
+        withdrawal.announce = announced.append
+        async with withdrawal.loop:
+            await asyncio.sleep(3600)
+
+    run_virtually(observe())
+    assert announced == []

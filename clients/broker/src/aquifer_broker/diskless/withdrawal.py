@@ -21,9 +21,11 @@ logger = structlog.get_logger(__name__)
 _INTERVAL_S: Final = 0.5
 _PROBE_S: Final = 2.0
 _COMPARISONS: Final = 2
+_COMPARISONS_WHILE_SLOW: Final = 6
+_SLOW_FOR_S: Final = 60.0
 _COMPARISON_PAUSE_S: Final = 0.25
 _WITNESSES: Final = 3
-# By then a witness that has vanished has lost its lease, and is no longer asked.
+# After this time and one more probe, a witness that has vanished has lost its lease.
 _UNWITNESSED_S: Final = 7.0
 _SUCCESSES_TO_RETURN: Final = 4
 _WORKS: Final = b"works"
@@ -47,7 +49,8 @@ class Withdrawal:
 
     A broker withdraws only if its probes fail before and after those of another broker succeed. So an
     outage of a service, and its end, move nothing. A witness that keeps its lease but stays silent counts as
-    a success, because the cut then lies between the two.
+    a success, because the cut then lies between the two. While a dependency is slow for the witnesses too, probes
+    fail by chance, so more of them must agree.
 
     Attributes:
         announce: Set by the owner; tells the cluster whether this broker has withdrawn.
@@ -72,6 +75,7 @@ class Withdrawal:
         self._failing: str | None = None
         self._cause = ""
         self._successes = 0
+        self._slow_until_s: dict[str, float] = {}
 
         def on_change(_: object) -> None:
             if self._failing is not None and view.is_draining:
@@ -109,7 +113,10 @@ class Withdrawal:
         began_s, comparisons = now_s(), 0
         while self._others() and (failure := await _failure(dependency)):
             # Probes that fail at once need a second comparison to outlast a reconnection.
-            if comparisons >= (1 if now_s() - began_s >= 2 * _PROBE_S else _COMPARISONS):
+            needed = 1 if now_s() - began_s >= 2 * _PROBE_S else _COMPARISONS
+            if now_s() < self._slow_until_s.get(name, 0.0):
+                needed = _COMPARISONS_WHILE_SLOW
+            if comparisons >= needed:
                 return failure if self._others() else None
             if (works := await self._works_elsewhere(name)) is False:
                 break
@@ -130,12 +137,17 @@ class Withdrawal:
         return any(answers) or (None if None in answers else False)
 
     async def _ask(self, broker_id: int, name: str) -> bool | None:
+        now_s = asyncio.get_running_loop().time
+        asked_s = now_s()
         try:
             async with asyncio.timeout(_PROBE_S + 1):
                 peer = self._peer(broker_id, "withdrawal")
-                return bytes(await peer.call(RequestKind.PROBE_NEED, name.encode())) == _WORKS
+                works = bytes(await peer.call(RequestKind.PROBE_NEED, name.encode())) == _WORKS
         except (AquiferError, TimeoutError) as error:
             return None if is_silence(error) else False
+        if works and now_s() - asked_s > _PROBE_S / 2:
+            self._slow_until_s[name] = now_s() + _SLOW_FOR_S
+        return works
 
 
 async def _failure(dependency: Dependency) -> str | None:
