@@ -5,10 +5,11 @@ import socket
 
 import pytest
 from aquifer_broker.app import new_address
-from aquifer_broker.app.new_address import OWN_ADDRESS, wait_for_dns_caches
+from aquifer_broker.app.new_address import wait_for_dns_caches
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
+from aquifer_core.health._roster import Replica
 from fixtures.broker.cluster_steps import new_process
 from fixtures.virtual_loop import run_virtually
 
@@ -30,7 +31,10 @@ HERE, FORMER, PROXY = "192.0.2.1", "192.0.2.2", "192.0.2.3"
         pytest.param(None, FORMER, 99, 20, id="stateless with a cached address"),
     ],
 )
-def test_the_wait_in_virtual_time(monkeypatch, recorded, resolved, company_s, waited_s):
+@pytest.mark.parametrize("is_stateless", [False, True])
+def test_the_wait_in_virtual_time(
+    monkeypatch, *, recorded, resolved, company_s, waited_s, is_stateless
+):
     config = BrokerConfig.parse(
         {
             "node.id": "1",
@@ -40,9 +44,19 @@ def test_the_wait_in_virtual_time(monkeypatch, recorded, resolved, company_s, wa
         }
     )
     view, brokers = ClusterView(), [new_process(2, alive=company_s > 0)]
-    if recorded is not None:
-        brokers.append(new_process(1, alive=False).with_feature_values(OWN_ADDRESS, recorded))
+    if recorded == [] or (recorded and not is_stateless):
+        brokers.append(new_process(1, alive=False))
     view.apply(ClusterUpdate(version=1, brokers=tuple(brokers)))
+
+    def with_name(hosts):
+        return [f"{host}:9092" for host in ("broker.test", *hosts)]
+
+    async def roster():
+        runs = [([PROXY], 30_000), (recorded, 3000)] if recorded else []
+        return [
+            Replica("broker", "broker 7", addresses=with_name(hosts), reported_ago_ms=ago_ms)
+            for hosts, ago_ms in runs
+        ]
 
     async def dial(*_):
         raise ConnectionRefusedError if resolved == PROXY else TimeoutError
@@ -50,13 +64,13 @@ def test_the_wait_in_virtual_time(monkeypatch, recorded, resolved, company_s, wa
     async def start():
         loop = asyncio.get_running_loop()
         loop.call_later(company_s, view.apply, ClusterUpdate(version=2, removed_broker_ids=(2,)))
-        return await wait_for_dns_caches(config, view), round(loop.time())
+        return await wait_for_dns_caches(config, view, roster), round(loop.time())
 
     monkeypatch.setattr(new_address, "_is_own", HERE.__eq__)
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_: [(0, 0, 0, "", (resolved, 0))])
     monkeypatch.setattr(asyncio, "open_connection", dial)
 
-    assert run_virtually(start()) == ({HERE} & {resolved}, waited_s)
+    assert run_virtually(start()) == (with_name({HERE} & {resolved}), waited_s)
 
 
 async def test_the_addresses_of_this_machine_are_recognised():

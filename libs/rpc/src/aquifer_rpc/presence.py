@@ -3,11 +3,11 @@
 import asyncio
 import secrets
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Final
 
-from aquifer.metadata.v1.roster_service_pb2 import ReportProcessRequest
+from aquifer.metadata.v1.roster_service_pb2 import DescribeRosterRequest, ReportProcessRequest
 from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
 from aquifer_core.errors import AquiferError
 from aquifer_core.health._roster import RUNNING, STOPPED, Callee, Replica
@@ -15,7 +15,7 @@ from aquifer_core.health._roster import RUNNING, STOPPED, Callee, Replica
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.peers import Peers
-from aquifer_rpc.convert.health import replica_to_pb
+from aquifer_rpc.convert.health import replica_from_pb, replica_to_pb
 from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.addresses import own_addresses
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -38,11 +38,12 @@ async def present(
     state: Callable[[], str] = lambda: RUNNING,
     *,
     name: str = "",
+    aliases: Sequence[str] = (),
 ) -> AsyncIterator[None]:
     """Reports a process while the context is open. Leaving it without an exception reports an orderly stop, which waits up to 2 s."""
     process_id, addresses = secrets.randbits(63), await own_addresses(address)
     name = name or f"{service} at {addresses[0]}"
-    own = Replica(service, name, socket.gethostname(), addresses, peers.zone)
+    own = Replica(service, name, socket.gethostname(), (*addresses, *aliases), peers.zone)
     send = metadata if callable(metadata) else _through(metadata)
 
     async def report() -> None:
@@ -69,6 +70,16 @@ async def serving(
         else nullcontext(),
     ):
         yield server
+
+
+async def known_replicas(metadata: Channel | None) -> list[Replica]:
+    """Returns the processes that have reported, or none if the metadata service does not tell."""
+    if metadata is not None:
+        with suppress(AquiferError):
+            method = RosterServiceStub(metadata).DescribeRoster
+            roster = await call_unary(method, DescribeRosterRequest(), deadline_s=_DEADLINE_S)
+            return list(map(replica_from_pb, roster.replicas))
+    return []
 
 
 def _through(metadata: Channel) -> Report:

@@ -6,11 +6,13 @@ response, and has no homes, groups, transactions or leadership.
 
 import asyncio
 import socket
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
 import structlog
+from aquifer_core.health._roster import Replica
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
@@ -18,14 +20,15 @@ from aquifer_broker.peers.silence import leads_nowhere
 
 logger = structlog.get_logger(__name__)
 
-OWN_ADDRESS: Final = "address="
-"""The prefix of the features that record the addresses of a broker's name on its own machine."""
 _ANSWER_S: Final = 2.0
 
 
-async def wait_for_dns_caches(config: BrokerConfig, view: ClusterView) -> set[str]:
-    """Waits if this broker's name has moved, but only while other brokers run. Returns the values of `OWN_ADDRESS`.
+async def wait_for_dns_caches(
+    config: BrokerConfig, view: ClusterView, roster: Callable[[], Awaitable[Sequence[Replica]]]
+) -> list[str]:
+    """Waits if this broker's name has moved, but only while other brokers run.
 
+    It returns the name and its addresses on this machine, each with the port. The roster must keep them for the next start.
     It judges by the inter-broker listener, because other listeners' names may resolve only where their clients are.
     """
     listeners = {listener.name: listener for listener in config.advertised_listeners}
@@ -33,27 +36,33 @@ async def wait_for_dns_caches(config: BrokerConfig, view: ClusterView) -> set[st
     host = listener.host or await asyncio.to_thread(socket.getfqdn)
     with suppress(ValueError):
         ip_address(host)
-        return set()
+        return []
 
     def is_alone() -> bool:
         return all(broker.is_withdrawn for broker in view.live_brokers(but=config.node_id))
 
-    own, wait_ms = await _own_addresses(host), config.values["aquifer.advertised.dns.cache.ms"]
-    if not wait_ms or is_alone():
-        return own
-    previous = view.brokers.get(config.node_id)
-    if previous and (former := previous.feature_values(OWN_ADDRESS)):
-        has_moved = not any(map(_is_own, former))
-    elif own:
-        # A broker of release 0.6.0 or earlier has recorded no address.
-        has_moved = bool(previous) and not all(ip_address(address).is_loopback for address in own)
-    else:
-        has_moved = await leads_nowhere(host, listener.port, _ANSWER_S)
-    if not has_moved:
-        return own
-    logger.info("waiting_for_dns_caches", host=host, wait_ms=wait_ms)
-    await view.wait_until(is_alone, wait_ms / 1000)
-    return await _own_addresses(host)
+    name, wait_ms = f"{host}:{listener.port}", config.values["aquifer.advertised.dns.cache.ms"]
+
+    async def has_moved() -> bool:
+        own, is_known = await _own_addresses(host), config.node_id in view.brokers
+        if own and all(ip_address(address).is_loopback for address in own):
+            return False
+        # A stateless broker has a new id, so only the name identifies its predecessor.
+        former = [replica for replica in await roster() if name in replica.addresses]
+        last = min(former, key=lambda replica: replica.reported_ago_ms, default=None)
+        if last and (addresses := last.addresses[last.addresses.index(name) + 1 :]):
+            hosts = (address.rpartition(":")[0].strip("[]") for address in addresses)
+            is_forgotten = bool(own) and last.reported_ago_ms > 2 * wait_ms
+            return not (is_forgotten or any(map(_is_own, hosts)))
+        if own:
+            return is_known  # A broker of release 0.6.0 or earlier has recorded no address.
+        return await leads_nowhere(host, listener.port, _ANSWER_S)
+
+    if wait_ms and not is_alone() and await has_moved():
+        logger.info("waiting_for_dns_caches", host=host, wait_ms=wait_ms)
+        await view.wait_until(is_alone, wait_ms / 1000)
+    hosts = (f"[{ip}]" if ":" in ip else ip for ip in sorted(await _own_addresses(host)))
+    return [name, *(f"{ip}:{listener.port}" for ip in hosts)]
 
 
 async def _own_addresses(host: str) -> set[str]:

@@ -41,7 +41,7 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
-from aquifer_rpc.presence import present
+from aquifer_rpc.presence import known_replicas, present
 
 from aquifer_broker.app import parts
 from aquifer_broker.app.components import Components, start_components
@@ -50,7 +50,7 @@ from aquifer_broker.app.drain_clients import send_clients_away
 from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.exclusion import Exclusion
 from aquifer_broker.app.listening import advertised_endpoints, inter_broker_listener, listen
-from aquifer_broker.app.new_address import OWN_ADDRESS, wait_for_dns_caches
+from aquifer_broker.app.new_address import wait_for_dns_caches
 from aquifer_broker.cluster.id_claim import BrokerIdClaim, acquire_id
 from aquifer_broker.cluster.metadata_client import GrpcClusterMetadata
 from aquifer_broker.cluster.metadata_link import BrokerLease, ClusterWatch
@@ -217,15 +217,21 @@ class BrokerNode:
             incarnation=self._incarnation,
         )
         services = self._made_services = components.services
-        addresses = await wait_for_dns_caches(self.config, self.view)
+        aliases = await wait_for_dns_caches(
+            self.config, self.view, partial(known_replicas, channel)
+        )
         await self._listen(starting, services, components.peer_requests, dynamic)
         starting.callback(self._start_ended.set)
         # Before draining connections, so that none is blocked on a rebalance.
         starting.callback(services.groups.close)
-        broker = (await self._describe(components)).with_feature_values(OWN_ADDRESS, addresses)
+        broker = await self._describe(components)
         if channel is not None and (identity := ClusterIdentity.current()):
             name = f"broker {broker.broker_id}"
-            await enter(present(channel, "broker", broker.address, identity.peers, name=name))
+            await enter(
+                present(
+                    channel, "broker", broker.address, identity.peers, name=name, aliases=aliases
+                )
+            )
         await end_predecessors(broker, self.view, metadata, peer_listener=INTER_BROKER_ENDPOINT)
         starting.push_async_callback(
             send_clients_away,

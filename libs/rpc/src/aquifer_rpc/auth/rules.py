@@ -264,7 +264,7 @@ _SERVICES: Final = {
     },
     "aquifer.metadata.v1.RosterService": {
         "ReportProcess": Rule(_BROKER | _COORDINATOR | _MANAGER),
-        "DescribeRoster": Rule(_OPERATOR | _VIEWER),
+        "DescribeRoster": Rule(_BROKER | _OPERATOR | _VIEWER),
         "ForgetReplica": Rule(_OPERATOR, audited=True),
     },
     "aquifer.metadata.v1.DatabaseService": {

@@ -232,9 +232,8 @@ class ManagerClient:
     ) -> Res:
         """Calls the manager that this broker registers with, once."""
         if self.has_moved:
-            self._registered_at = (
-                _NOWHERE  # That manager misses this call, even if it is soon back.
-            )
+            # That manager misses this call, even if it is soon back.
+            self._registered_at = _NOWHERE
         return await call_unary(
             method, request, deadline_s=deadline_s, retry=False, affinity=self._affinity
         )

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class RosterServiceStub:
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. It only informs operators; no lease or
-    choice of a replica depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
+    depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -56,8 +56,8 @@ class RosterServiceStub:
 
 
 class RosterServiceServicer:
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. It only informs operators; no lease or
-    choice of a replica depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
+    depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -118,8 +118,8 @@ def add_RosterServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RosterService:
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. It only informs operators; no lease or
-    choice of a replica depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
+    depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """

@@ -27,8 +27,8 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class RosterServiceStub:
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. It only informs operators; no lease or
-    choice of a replica depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
+    depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -57,8 +57,8 @@ class RosterServiceStub:
 
 @_typing.type_check_only
 class RosterServiceAsyncStub(RosterServiceStub):
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. It only informs operators; no lease or
-    choice of a replica depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
+    depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
@@ -83,8 +83,8 @@ class RosterServiceAsyncStub(RosterServiceStub):
     """
 
 class RosterServiceServicer(metaclass=_abc_1.ABCMeta):
-    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. It only informs operators; no lease or
-    choice of a replica depends on it.
+    """Remembers the replicas of the services and the broker nodes, and whom each cannot reach. No lease or choice of a replica
+    depends on it.
 
     Every RPC may return `UNAVAILABLE` (DATABASE_UNAVAILABLE, NOT_READY), and works on a database that is out of date.
     """
