@@ -1,5 +1,6 @@
 """Assembles and runs the coordinator."""
 
+import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -62,6 +63,8 @@ async def running_server(
             connect(settings.storage.endpoints, settings=settings.storage.client, identity=identity)
         )
         probe = StorageProbe(storage)
+        # When all services start together, the first claim should neither fail nor report a problem that is about to end.
+        await asyncio.gather(probe.await_start(), metadata.until_connected())
         await enter(probe.loop)
         store = GrpcJournalStore(metadata)
         name = f"coordinator {settings.advertised or socket.gethostname()}"

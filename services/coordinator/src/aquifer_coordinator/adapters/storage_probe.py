@@ -1,5 +1,6 @@
 """Finds out, before a takeover, whether this process could write the journal's mirror."""
 
+import asyncio
 from contextlib import suppress
 from typing import Any, Final
 
@@ -15,6 +16,8 @@ from aquifer_rpc.request_context import untraced
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 _INTERVAL_S: Final = 2.0
+_START_S: Final = 4.0
+_START_INTERVAL_S: Final = 0.2
 
 
 class StorageProbe:
@@ -24,6 +27,15 @@ class StorageProbe:
         self.problem = ""
         self.loop = SupervisedLoop("coordinator storage probe", self._check, interval_s=_INTERVAL_S)
         self._storage = storage
+
+    async def await_start(self) -> None:
+        """Waits a few seconds at most for a storage service that is starting too."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_START_S):
+                await self._check()
+                while self.problem:
+                    await asyncio.sleep(_START_INTERVAL_S)
+                    await self._check()
 
     async def _check(self) -> None:
         try:
