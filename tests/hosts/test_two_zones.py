@@ -108,6 +108,17 @@ def test_clients_are_served_during_a_fault(trial, event):
     trial.withstand(event, *FAULTS[event])
 
 
+def test_one_zone_returns_as_the_other_is_cut_off(trial):
+    def swap(cluster, net):
+        cut_off_zone(cluster, net)
+        trial.until_served(15)
+        zone = net.zone(zone_of(cluster.owner()))
+        net.heal()
+        net.cut(zone, [host for host in net.addresses if host not in (*zone, "client")])
+
+    trial.withstand("zones-swap", swap, "service_down")
+
+
 def test_a_promoted_standby_takes_over_from_a_database_that_vanished(trial):
     def promote(cluster, net):
         cluster.vanish("db")

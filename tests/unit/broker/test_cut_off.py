@@ -8,7 +8,7 @@ import pytest
 from aquifer_broker.app.exclusion import Exclusion
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless.withdrawal import Dependency, Withdrawal
-from aquifer_core.cluster_metadata.topology import ClusterUpdate, PartitionInfo, TopicInfo
+from aquifer_core.cluster_metadata.topology import ClusterUpdate, Endpoint, PartitionInfo, TopicInfo
 from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import KafkaUuid
 from fixtures.broker.cluster_steps import new_process
@@ -38,7 +38,10 @@ class Witness:
 def view_of(racks, isr=()):
     """Has a broker for each letter. With `isr`, broker 0 leads a classic partition."""
     view = ClusterView()
-    brokers = tuple(new_process(number, rack=rack) for number, rack in enumerate(racks))
+    endpoints = (Endpoint(listener="PLAINTEXT", host="127.0.0.1", port=1),)
+    brokers = tuple(
+        new_process(number, rack=rack, endpoints=endpoints) for number, rack in enumerate(racks)
+    )
     partitions = (PartitionInfo(partition=0, replicas=isr, isr=isr, leader=0),) if isr else ()
     topic = TopicInfo(topic_id=KafkaUuid.random(), name="t", partitions=partitions)
     view.apply(ClusterUpdate(version=1, cluster_id="c", brokers=brokers, topics=(topic,)))
@@ -87,6 +90,36 @@ def test_a_broker_without_metadata_refuses_clients_that_can_do_better(
 
     run_virtually(observe())
     assert len(closed) == bool(refusing_s)
+
+
+@pytest.mark.parametrize("racks", ["aa", "ab", "aab"])
+@pytest.mark.parametrize(("state", "refuses"), [(SILENT, True), (FINE, True), (STOPPED, False)])
+def test_a_broker_that_had_lost_its_lease_may_have_taken_over(monkeypatch, racks, state, refuses):
+    """One zone returns as the other is cut off, so that the latter never hears of it."""
+
+    async def dial(*_):
+        if state == STOPPED:
+            raise ConnectionRefusedError
+        await Witness(state).call()
+        return None, SimpleNamespace(close=lambda: None)
+
+    async def observe():
+        view = view_of(racks)
+        exclusion = Exclusion(
+            node_id=0,
+            view=view,
+            servers=[],
+            peer=lambda *_: Witness(STUCK),
+            is_lease_overdue=lambda share: 7 * share < asyncio.get_running_loop().time(),
+            has_homes=lambda: True,
+        )
+        view.apply(ClusterUpdate(version=2, removed_broker_ids=(len(racks) - 1,)))
+        async with exclusion.loop:
+            await asyncio.sleep(10)
+            return exclusion.is_active
+
+    monkeypatch.setattr(asyncio, "open_connection", dial)
+    assert run_virtually(observe()) == refuses
 
 
 @pytest.mark.parametrize("probe_s", [0, 60], ids=["refused", "silent"])

@@ -7,11 +7,12 @@ from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.ring import rack_alternated
+from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.errors import UnavailableError
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.topic_kind import kind_of
-from aquifer_broker.cluster.view import ClusterView
+from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.peers.client import Peer
 from aquifer_broker.peers.silence import is_silence
 from aquifer_broker.protocol.listener.server import KafkaServer
@@ -35,7 +36,8 @@ class Exclusion:
     all, no lease expires, and the other brokers still list this one.
 
     If those are silent too, this broker is probably cut off with its zone, but it may be the last one left. So if it can still serve
-    a partition, it refuses clients only for long enough that those with another broker have gone.
+    a partition, it refuses clients only for long enough that those with another broker have gone. The same holds if
+    the other brokers had lost their leases before, since they may be back without this one's knowledge.
 
     Attributes:
         is_active: Whether requests must be refused.
@@ -63,6 +65,13 @@ class Exclusion:
         self._silent: set[int] = set()
         self._silent_rounds = 0
         self._refuses_until_s = inf
+        self._last_of_rack = {broker.rack: broker for broker in view.live_brokers(but=node_id)}
+        view.on_change(self._remember_racks)
+
+    def _remember_racks(self, change: ClusterChange) -> None:
+        if change.brokers_changed:
+            others = self._view.live_brokers(but=self._node_id)
+            self._last_of_rack |= {broker.rack: broker for broker in others}
 
     async def _review(self) -> None:
         if not self._is_lease_overdue(0.5):
@@ -109,6 +118,10 @@ class Exclusion:
         own = self._view.brokers.get(self._node_id)
         distant = {broker.broker_id for broker in witnesses if own and broker.rack != own.rack}
         is_silent = distant <= self._silent if distant else 2 * len(self._silent) > len(witnesses)
+        if not (distant or is_silent):
+            racks = {broker.rack for broker in witnesses}
+            former = (broker for rack, broker in self._last_of_rack.items() if rack not in racks)
+            is_silent = any(await asyncio.gather(*map(_may_be_running, former)))
         self._silent_rounds = self._silent_rounds + 1 if is_silent else 0
 
     async def _ask(self, broker_id: int) -> None:
@@ -124,3 +137,15 @@ class Exclusion:
         listed = [broker.node_id for broker in response.brokers]
         if response.cluster_id == self._view.cluster_id and self._node_id not in listed:
             self._is_unlisted = True
+
+
+async def _may_be_running(broker: BrokerInfo) -> bool:
+    """Whether a broker's last address accepts a connection or is silent, instead of refusing it."""
+    try:
+        async with asyncio.timeout(_ANSWER_S):
+            endpoint = broker.endpoints[-1]
+            _, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
+    except (OSError, UnicodeError) as error:
+        return is_silence(error)
+    writer.close()
+    return True
