@@ -60,6 +60,13 @@ async def test_a_healthy_cluster_is_shown(operator, kafka_topics):
         ] == "not needed"
         assert status["audit"]["partitions"] == 1
 
+        # The follower reports at its own time.
+        await operator.until(
+            lambda found: (
+                found["topics"][0]["measured"]["disk_bytes"] >= 2 * topic.local_bytes() > 0
+            ),
+            *("cost", topic.name, *options),
+        )
         listed = {
             each["topic"]: each
             for each in (await operator.json("topics", "list", "--sizes", *options))["topics"]
@@ -69,8 +76,6 @@ async def test_a_healthy_cluster_is_shown(operator, kafka_topics):
             listed[topic.name]["remote_segments"],
         ) == (2, 2)
         assert (plain.name in listed) == bool(options)
-        [cost] = (await operator.json("cost", topic.name, *options))["topics"]
-        assert cost["measured"]["disk_bytes"] >= 2 * topic.local_bytes() > 0
         explained = reasons(await operator.json("why", topic.name, *options))
         assert explained == [
             "ACTIVE_SEGMENT",
