@@ -9,10 +9,11 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2 import RestoreClusterReque
 from aquifer_admin.recovery import deleted_topic
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_broker.log import trash_keeper
+from aquifer_client import GrpcRemoteStorageManager
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.config.topic import is_coordinated
-from aquifer_core.errors import InvalidRequestError, PreconditionError
+from aquifer_core.errors import InvalidRequestError, PreconditionError, UnavailableError
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
 from aquifer_metadata.domain.conversion import phases
 from confluent_kafka import Producer
@@ -283,3 +284,32 @@ async def test_an_older_command_cannot_rebuild_without_the_logs_in_the_trash(clu
     async with cluster.session() as session:
         with pytest.raises(PreconditionError, match="the trash has coordinated topics"):
             await older.run(session.metadata, dry_run=False)
+
+
+@pytest.mark.xfail(
+    strict=True, raises=pytest.fail.Exception, reason="the manifest lacks pending erasures"
+)
+async def test_an_erasure_that_waits_for_storage_goes_on_after_a_rebuild(cluster, tmp_path):
+    async def refuse(*_, **__):
+        raise UnavailableError("storage is down")
+
+    def segments():
+        return [path for path in tmp_path.rglob("0*-*.log") if "tiered-" in str(path)]
+
+    await cluster.create("coordinated")
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await trash(cluster, "tiered")
+    with pytest.MonkeyPatch.context() as patch:
+        for name in dir(GrpcRemoteStorageManager):
+            if name.startswith("delete"):
+                patch.setattr(GrpcRemoteStorageManager, name, refuse)
+        await cluster.json("aquifer trash empty tiered --yes")
+        await cluster.wait_for_manifest(lambda found: not found["deleted_topics"])
+        async with then_rebuilt(cluster):
+            assert segments()
+    await eventually(lambda: cluster.json("aquifer metadata confirm --apply"))
+    try:
+        await eventually(lambda: not segments())
+    except AssertionError:
+        pytest.fail("erased segments stay in the bucket")
