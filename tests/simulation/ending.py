@@ -5,13 +5,14 @@ import asyncio
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.health.findings import FindingCode
 
-from simulation import checks, rules
+from simulation import checks
 from simulation.checks import check_results
-from simulation.ledger import HOUR_S
 from simulation.life import for_each
 from simulation.machine import disks
+from simulation.model import excuses, rules
+from simulation.model.policy import HOUR_S
+from simulation.model.rules import Problem
 from simulation.operations import records, trash
-from simulation.rules import Problem
 from simulation.users.client import failure_of
 
 _ERASURE_BOUND_S = 3 * HOUR_S + 12 * 60
@@ -69,11 +70,17 @@ def _erased_values(site):
     for life in (each for each in site.lives if not each.is_over):
         log, copies = life.log, [each.found for each in life.logs if each.origin and each.topic]
         erased = (
-            record for each in life.logs if each.is_erased and not copies for record in each.records
+            record
+            for each in life.logs
+            if each.excused.is_erased and not copies
+            for record in each.records
         )
         values = list(erased)
-        if log.is_live and is_coordinated(log.configs) and "max.compaction.lag.ms" in log.configs:
-            values += (value for value, _ in rules.erased(log))
+        is_bound = (
+            "max.compaction.lag.ms" in log.configs and not log.excused.policies[0].compaction_s
+        )
+        if log.is_live and is_coordinated(log.configs) and is_bound:
+            values += rules.erased(log)
         yield from ((life, e) for e in values if not any(e.token in each for each in copies))
 
 
@@ -86,7 +93,7 @@ async def _await_erasure(site):
         if turn > 2 and not values:
             break
     # The trash owes a record that was deleted before its topic was compacted.
-    for life, value in (each for each in values if not each[1].is_kept):
+    for life, value in (each for each in values if not excuses.is_kept(each[1])):
         keys = str(site.places.objects(value.token))
         life.report(Problem(rules.ERASURE, "an erased value stays in the bucket", (value,), keys))
 
@@ -96,12 +103,22 @@ async def _restore_all(life):
         return
     life.history.append("the end")
     life.claims = []
-    deleted = [each for each in life.logs if each.is_in_trash]
+    deleted = [each for each in life.logs if excuses.is_in_trash(each)]
     for log in [*(each for each in life.logs if each.is_live), *deleted]:
         if log in deleted:
             await _restore_topic(life, log)
-        if log.is_live and not log.origin and log.restorable():
+        if log.is_live and not log.origin and excuses.restorable(log):
             await _restore_segments(life, log)
+        elif log.is_live and not log.origin and _could_return(life, log):
+            await trash.restore_segments(life, log)
+            await checks.verify(life)
+            life.claims = []
+
+
+def _could_return(life, log):
+    """Whether the bucket has a record that a restore must not bring back."""
+    final = filter(excuses.is_final, log.records)
+    return any(life.site.places.objects(each.token) for each in final)
 
 
 async def _restore_topic(life, log):
@@ -115,9 +132,11 @@ async def _restore_topic(life, log):
 
 
 async def _restore_segments(life, log):
-    await _restore(life, log, trash.restore_segments, lambda: not log.restorable())
+    await _restore(life, log, trash.restore_segments, lambda: not excuses.restorable(log))
     problem = Problem(rules.RECORDS, rules.NOT_RESTORED, detail=str(life.outcome))
-    await checks.report(life, [problem._replace(records=(each,)) for each in log.restorable()])
+    await checks.report(
+        life, [problem._replace(records=(each,)) for each in excuses.restorable(log)]
+    )
 
 
 async def _restore(life, log, operation, is_done):

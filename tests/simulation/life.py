@@ -4,31 +4,20 @@ import asyncio
 import itertools
 import json
 import re
-import time
 import traceback
-from collections.abc import Callable
-from typing import NamedTuple
 
 from aquifer_core.config.topic import is_coordinated
 
-from simulation import checks, rules
-from simulation.ledger import GRACE_S, Fate, Group, Log, Record
+from simulation import checks
 from simulation.machine.world import world
-from simulation.rules import Problem
-from simulation.users.client import failure_of
+from simulation.model import excuses, rules, statements
+from simulation.model.ledger import Fate, Group, Log, Record
+from simulation.model.policy import policy_of
+from simulation.model.rules import Problem
+from simulation.users.client import RefusedError, failure_of
 from simulation.users.producer import Producer
 
 _KEYS = 10
-
-
-class Claim(NamedTuple):
-    """What the end of a command or request says about the topic."""
-
-    is_done: Callable[[], bool]
-    is_wanted: bool
-    symptom: str
-    detail: str
-    operation: str
 
 
 class Life:
@@ -41,6 +30,8 @@ class Life:
         is_stranded: That source has records that a promoted topic lacks.
         transaction: The producer and the records of a transaction that may be open.
         interruption: The kind and the number of the call at which the next command is interrupted.
+        wishes: Every config, with its value, that its user has asked for.
+        circumstances: Further facts for its violations; see `facts`.
     """
 
     def __init__(self, site, name, state):
@@ -50,7 +41,8 @@ class Life:
         self.is_linked = self.has_link = self.is_stranded = self.is_over = False
         self.is_verified = True
         self.claims, self.first_calls, self.numbers = [], [], itertools.count()
-        self._producer, self._failed = None, set()
+        self.wishes, self.circumstances = {("retention.ms", "-1")}, set()
+        self._producer, self._choices = None, {}
 
     @property
     def log(self):
@@ -76,7 +68,9 @@ class Life:
         record = Record(
             token=token, partition=partition, key=erasing or key, is_tombstone=bool(erasing)
         )
-        record.facts |= {"written at the source"} if self.is_linked else set()
+        record.is_coordinated = is_coordinated(
+            self.site.cluster.configs(self.name) or self.log.configs
+        )
         self.log.records.append(record)
         return record
 
@@ -101,9 +95,10 @@ class Life:
         """Writes three records to each partition, and adds them to `records`."""
         for number in range(len(self.log.topic.partitions) if self.log.topic else 1):
             batch = [self.new_record(number) for _ in range(3)]
-            for record in batch if producer else ():
-                record.fate, record.is_transactional = Fate.OPEN, True
-                records.append(record)
+            if producer:
+                for record in batch:
+                    record.fate, record.is_transactional = Fate.OPEN, True
+                records += batch
             await self.send(batch, producer)
 
     def move_clients(self):
@@ -121,16 +116,24 @@ class Life:
         while failure := await attempt(3 if self.site.is_impaired else 10):
             if self.site.is_impaired or await self._is_fenced_for_good(failure):
                 return
-            # Without a finding, nobody would know of anything to wait for.
-            is_noticed = await self.site.operator.fails_for(self, attempts=1)
-            patience_s = checks.RECOVERY_S if is_noticed else 6 if hasattr(failure, "code") else 40
-            # A fence becomes a finding once the request of a killed promotion has lapsed.
-            if world.now_s - began_s > patience_s + 10 * self.is_linked:
+            if await self._has_waited_enough(failure, began_s):
                 detail = f"{failure!r}; {self.home.last_errors.get(self.name)}; {self.outcome}"
                 self.report(Problem(rules.TRUTH, symptom, detail=detail))
                 self.is_over = True
                 return
             await asyncio.sleep(3)
+
+    async def _has_waited_enough(self, failure, began_s):
+        """Without a finding, nobody would know of anything to wait for."""
+        if await self.site.operator.explains_outage(self):
+            patience_s = checks.RECOVERY_S
+        elif isinstance(failure, RefusedError):
+            patience_s = 6
+        else:
+            patience_s = 40
+        if self.is_linked:  # A fence becomes a finding once a killed promotion has lapsed.
+            patience_s += 10
+        return world.now_s - began_s > patience_s
 
     async def _is_fenced_for_good(self, failure):
         """Whether the source refuses because a promotion became final after its command was killed."""
@@ -140,128 +143,89 @@ class Life:
         [link] = json.loads(outcome.out)["links"]
         return [row["state"] for row in link["topics"]] == ["promoted"]
 
-    def allow_deletion(self, log, records, since_s=None):
-        """Notes that a user's wish may delete records, and returns those that were safe until now.
+    def policy(self, configs):
+        """Returns the effect of a topic's configs. A link's copy has no trash for what its source deletes."""
+        policy = policy_of(configs, self.site.defaults, self.wishes)
+        return policy._replace(is_copied=False) if self.is_linked else policy
 
-        The manual says that the trash keeps nothing of an untiered topic, and that segments of a compacted one can leave it early.
-        """
-        is_kept = log.configs.get("remote.storage.enable") == "true" and not log.was_compacted
-        keep_s, places = GRACE_S * (is_kept and not self.is_linked), self.site.places
-        allowed = [each for each in records if each.kept_until_s is None]
-        for record in allowed:
-            record.kept_until_s = (since_s or time.time()) + keep_s
-            place = "merged" if places.is_merged(record.token) else "tiered"
-            record.facts |= {place if places.is_tiered(record.token) else "untiered"}
-        return allowed
+    def choice(self, name, value):
+        """Returns an argument for a command. In a run that repeats commands, that is the one of the first time."""
+        return self._choices.setdefault(name, value) if self.site.repeats else value
 
-    def claim(self, is_done, detail, *, is_wanted=True):
-        symptom = "it reports success" if is_wanted else "it reports a failure"
-        self.claims.append(
-            Claim(is_done, is_wanted, f"{symptom} wrongly", detail, self.history[-1])
-        )
+    def claim(self, is_done, detail, *, is_success=True):
+        self.claims.append(statements.Claim(is_done, is_success, detail, self.history[-1]))
 
-    async def command(self, *words, done=None, is_final=False, deletes=(), then=None):
+    def is_refusal(self, outcome):
+        """Whether a command has failed although nothing disturbed it, and so must have left everything as it was."""
+        return bool(outcome.code) and not outcome.interrupted and not self.site.is_impaired
+
+    async def command(self, *words, done=None, is_final=False, first=None, then=None):
         """Runs a command, and holds it to what it says. One that is interrupted is checked, and then repeated.
 
         Args:
             done: Tells from the last check whether all that was asked has happened.
             is_final: That cannot be undone, so a failure must not hide it.
-            deletes: The records that it is meant to delete.
-            then: Updates the ledger with the outcome of each run.
+            first: Tells the model, before each run, what the user asks for.
+            then: Tells the model the outcome of each run.
         """
-        interruption, self.interruption, log = self.interruption, None, self.log
-        allowed, was_done = self.allow_deletion(log, deletes), bool(done and done())
+        interruption, self.interruption = self.interruption, None
         for how in (interruption, None) if interruption else (None,):
+            was_done = bool(done and done())
             self.claims = [each for each in self.claims if each.operation != self.history[-1]]
+            if first:
+                first()
             outcome = self.outcome = await self.site.aquifer(*words, life=self, interruption=how)
-            self._failed |= {f"{' '.join(words[:2])} failed"} if outcome.code != 0 else set()
             self.first_calls = self.first_calls or outcome.calls
-            self._hold_to_promise(allowed, outcome.text)
             if then:
                 then(outcome)
+            is_denied = statements.denies_change(outcome.code, outcome.text)
             if done and (outcome.code == 0 or (interruption and not how)):
                 self.claim(done, str(outcome))
-            elif is_final and not was_done and not rules.admits_change(outcome):
-                self.claim(done, str(outcome), is_wanted=False)
+            elif is_final and not was_done and is_denied:
+                self.claim(done, str(outcome), is_success=False)
             if not how or outcome.code == 0:
                 break
-            await self._check_interrupted(outcome)
-            was_done = bool(done and done())
-        if outcome.code and not interruption and not self.site.is_impaired:
-            for record in allowed:
-                record.kept_until_s = None
+            await asyncio.sleep(world.chance.uniform(0.3, 4))
+            await checks.verify(self, is_midway=True)
+            if outcome.code is None or is_denied:
+                await self.work()
         return outcome
 
-    async def _check_interrupted(self, outcome):
-        await asyncio.sleep(world.chance.uniform(0.3, 4))
-        await checks.verify(self, is_midway=True)
-        if outcome.code is None or not rules.admits_change(outcome):
-            await self.work()
+    def hold_to_promise(self, outcome, deleted):
+        if statements.hold_to_promise(outcome.text, deleted):
+            self.site.reached["a promise was read"] += 1
 
-    def _hold_to_promise(self, records, text):
-        if (keep_s := rules.promised_s(text)) is not None:
-            for record in records:
-                is_lost = "lost for good" in text and "untiered" in record.facts
-                record.kept_until_s = time.time() + keep_s * (not is_lost)
-                record.facts |= {"promised"}
+    def facts(self, records):
+        """Returns what tells the violations of `known_faults.py` from others: its state and steps, and what is true of some records."""
+        facts = {*self.history, *self.circumstances}
+        policy = self.log.excused.policies[0]
+        if policy.grace_s and policy.is_copied:
+            facts.add("has a trash")
+        for deletion in filter(None, (each.excused.deletion for each in records)):
+            facts.add("deleted with a trash" if deletion.longest_s else "deleted without a trash")
+        return frozenset(facts)
 
     def report(self, problem):
-        log, records = self.log, problem.records
-        facts = {*self.history, *self._failed, *(fact for each in records for fact in each.facts)}
-        facts |= {"merged" for each in log.records if self.site.places.is_merged(each.token)}
-        facts |= {"compacted"} if log.was_compacted else set()
-        facts |= {"lost records"} if any(each.has_lost_records for each in self.logs) else set()
-        ages_ms = [1000 * (time.time() - each.written_s) for each in records]
-        is_old = 0 <= int(log.configs.get("retention.ms", -1)) < min(ages_ms, default=0)
-        facts |= {"older than the retention"} if is_old else set()
-        where = ", ".join(
-            f"{each.token.decode()} at {each.partition}/{each.offset}" for each in records[:4]
-        )
-        self.site.report(problem, f"{self.name} ({', '.join(self.history)}): {where}", facts)
+        records = problem.records
+        where = ", ".join(f"{e.token.decode()} at {e.partition}/{e.offset}" for e in records[:4])
+        subject = f"{self.name} ({', '.join(self.history)}): {where}"
+        self.site.report(problem, subject, self.facts(records))
 
     def forgive(self, problem):
         """Makes sure that a problem is reported once."""
-        for group in self.groups if problem.rule == rules.GROUPS else ():
-            group.take(each.token for each in problem.records)
-        for log in self.logs if problem.rule != rules.GROUPS else ():
-            for record in (each for each in problem.records if each in log.records):
-                # After a lost region, nothing remembers the records that had reached no segment.
-                is_forgotten = record.disaster and record.may_move
-                log.has_lost_records |= record.kept_until_s is None and not is_forgotten
-                record.give_up()
+        if problem.rule == rules.GROUPS:
+            for group in self.groups:
+                group.take(each.token for each in problem.records)
+        else:
+            for log in self.logs:
+                for record in (each for each in problem.records if each in log.records):
+                    excuses.write_off(log, record)
         self.claims = [each for each in self.claims if each.detail != problem.detail]
         self.is_stranded &= problem.rule != rules.STATUS
-        self.is_over |= not problem.records and problem.rule == rules.RECORDS
+        self.is_over |= not problem.records and problem.rule in (rules.RECORDS, rules.ERASURE)
         self.is_over |= problem.symptom.startswith(
             ("a record is there", "a record is read", "an erased", "it reports a failure")
         )
-
-    def lose_disks(self, harmed):
-        """Excuses the untiered records of each partition whose in-sync replicas are all among the harmed brokers."""
-        for log in (each for each in self.logs if each.topic and not is_coordinated(each.configs)):
-            hit = {e.partition_index for e in log.topic.partitions if harmed >= set(e.isr_nodes)}
-            # Replicas may have moved since the last reading.
-            isrs = enumerate(self.site.cluster.isrs(log.topic.topic_id))
-            hit |= {number for number, isr in isrs if isr and harmed >= set(isr)}
-            for record in (each for each in log.records if each.partition in hit):
-                if not self.site.places.segments(record.token):
-                    record.disaster = record.disaster or "disks"
-            if hit and self.application:
-                self.application.allow_repeats()
-
-    def lose_database(self, unmirrored_s):
-        """Excuses what the manual says of a rebuild: settings, offsets and deletions go back, and the last records can move."""
-        self.claims = []
-        for group in self.groups:
-            group.take(group.ever_passed)
-        if self.application:
-            self.application.allow_repeats()
-        for log in self.logs:
-            log.may_be_deleted |= bool(log.origin)
-            log.is_erased &= log.erased_s < unmirrored_s
-            for record in log.records:
-                record.may_move |= record.written_s > unmirrored_s
-                record.is_audited = False
 
 
 async def for_each(lives, work):

@@ -3,17 +3,15 @@
 import functools
 import itertools
 import random
-from dataclasses import dataclass
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
 from simulation.machine.terminal import INTERRUPTIONS
-from simulation.operations import events, links, records, settings, trash  # noqa: F401
-from simulation.operations.registry import EVENTS, OPERATIONS
+from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
+from simulation.plan import ANY, Plan
 from simulation.states import STATES
 
-ANY = "?"
-"""A step that is chosen when it is due."""
+OPERATIONS, EVENTS = registry.paired(registry.OPERATIONS), registry.paired(registry.EVENTS)
 _LIVES_PER_RUN = 60
 _ROUNDS_PER_RUN = 8
 _DRASTIC = ("delete_topic", "delete_link", "shorten_retention")
@@ -21,31 +19,6 @@ _DRASTIC = ("delete_topic", "delete_link", "shorten_retention")
 _UNLINKED = [name for name, each in STATES.items() if not each.has("link")]
 _IN_ZONES = [name for name, each in LAYOUTS.items() if each.has_zones]
 _WITH_COMMANDS = ("replace_broker", "rebalance", "lose_database")
-
-
-@dataclass(frozen=True, kw_only=True)
-class Plan:
-    """A run.
-
-    Attributes:
-        scripts: For each life, its state and then its operation in each round, or None.
-        events: Those of each round. They come before its operations, or among them if `overlaps`.
-        features: The operations from which `ANY` chooses; by default all.
-        interrupted: States and operations whose command is interrupted at each call, up to `max_interruptions` in all.
-        interruption: How the commands of events are interrupted.
-        cuts: The cuts of the network that follow the rounds, one at a time.
-    """
-
-    layout: str
-    scripts: tuple = ()
-    events: tuple = ()
-    overlaps: bool = False
-    features: tuple = ()
-    store_faults: float = 0
-    interrupted: tuple = ()
-    max_interruptions: int = 1000
-    interruption: str | None = None
-    cuts: tuple = ()
 
 
 def can_try(name, state):
@@ -201,10 +174,10 @@ def scenario(text):
         return _with_cuts(layout, steps.split(","))
     rounds, operations = [[]], []
     for name in filter(None, steps.split(",")):
-        if name in EVENTS:
+        if name in registry.EVENTS:
             rounds[-1].append(name)
         else:
-            assert name in OPERATIONS or name == "-", f"there is no step {name}"
+            assert name in registry.OPERATIONS or name == "-", f"there is no step {name}"
             operations.append(name.strip("-"))
             rounds.append([])
     scripts = [(state, *operations) for state in states.split("+")]
@@ -283,7 +256,9 @@ def combinations():
     interrupted = [name for name, each in OPERATIONS.items() if each.is_interrupted]
     interrupted += ["brokers drain", "brokers remove", "rebalance --apply", "metadata rebuild"]
     return [
-        *(f"accepted {name}" for name in OPERATIONS),
+        "a promise was read",
+        *(f"accepted {name}" for name in registry.OPERATIONS),
+        *(f"event {name}" for name in registry.EVENTS),
         *(f"{name} after {state}" for state in STATES for name in steps if can_try(name, state)),
         *(f"{second} after {first}" for first in steps for second in steps),
         *(f"interrupted {name} by {kind}" for name in interrupted for kind in INTERRUPTIONS),

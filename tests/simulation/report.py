@@ -10,6 +10,8 @@ from typing import NamedTuple
 
 import pytest
 
+from simulation.known_faults import KNOWN_FAULTS
+
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="the simulation needs Linux")
 
 
@@ -42,12 +44,18 @@ class Report:
         return [each for each in self.possible if each not in self.reached]
 
     def violations(self):
-        """Describes the violations."""
+        """Describes the violations that no known fault explains."""
         return [
             f"{Violation(*each)}\n  Seed {run['seed']}. To replay it: make simulate ARGS='{run['name']} --seed {run['seed']}'"
             for run in self.runs
             for each in run["violations"]
+            if not any(fault.explains(Violation(*each)) for fault in KNOWN_FAULTS)
         ]
+
+    def count_of(self, fault):
+        """Returns how many violations a known fault explains."""
+        found = (Violation(*each) for run in self.runs for each in run["violations"])
+        return sum(map(fault.explains, found))
 
 
 def simulate(folder, *arguments):

@@ -10,8 +10,8 @@ from simulation.ending import finish
 from simulation.life import for_each
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.machine.world import world
-from simulation.operations.registry import EVENTS, OPERATIONS
-from simulation.plans import ANY
+from simulation.operations.registry import EVENTS, OPERATIONS, paired
+from simulation.plan import ANY
 
 
 async def play(site, plan):
@@ -32,7 +32,7 @@ async def _round(site, plan, events, steps):
     async def step(life):
         await asyncio.sleep(world.chance.uniform(0, 2))
         if (name := steps[life]) == ANY:
-            name = _choose(life, plan.features or list(OPERATIONS))
+            name = _choose(life, plan.features or list(paired(OPERATIONS)))
         if name and not site.is_rebuilding:
             await _operate(life, name)
             await life.work()
@@ -61,7 +61,7 @@ async def _happen(site, events):
         world.note(f"event {name}")
         for life in site.lives:
             _note(life, name)
-        site.reached["operations"] += 1
+        site.reached.update(["operations", f"event {name}"])
         await EVENTS[name](site)
 
 

@@ -20,6 +20,7 @@ import structlog
 from aquifer_admin import cli
 
 from simulation import plans, rounds
+from simulation.known_faults import KNOWN_FAULTS
 from simulation.machine import database, disks, network, rpc, terminal
 from simulation.machine.world import world
 from simulation.report import Report, Violation
@@ -172,6 +173,11 @@ def main():
             *never,
             sep="\n  ",
         )
+    is_missed = False
+    for fault in KNOWN_FAULTS:
+        if (count := report.count_of(fault)) or "enumeration" in arguments.runs:
+            print(f"Expected, and found {count} times: {fault.description}")
+            is_missed |= not count
     took = f"{report.reached['operations']} operations took {time.monotonic() - began_s:.0f} s"
     print(f"{took}; {len(report.violations())} violations were found")
-    return bool(report.violations())
+    return bool(report.violations()) or is_missed

@@ -4,14 +4,17 @@ import asyncio
 import math
 import time
 from collections import Counter
+from contextlib import contextmanager
 
 from aquifer_broker.protocol.versions import ApiKey
 
-from simulation import rules, states
+from simulation import states
 from simulation.cluster import LAYOUTS, SOURCE, Cluster
 from simulation.life import Life
 from simulation.machine.terminal import CRASHED, run_command
 from simulation.machine.world import world
+from simulation.model import excuses, rules
+from simulation.model.ledger import calm
 from simulation.operations.settings import COORDINATED
 from simulation.places import Places, tokens_in
 from simulation.report import Violation
@@ -27,6 +30,7 @@ class Site:
     Attributes:
         impaired_s: When the round's first event came; infinite while the cluster is whole.
         damaged: The names of topics that may have lost an object. A cache can hide that until a scrub.
+        defaults: What the operator has set for the whole cluster, under the names of topic configs.
         interruption: How the commands of events are interrupted, if at all.
         reached: Counts what has been tried. `report.py` compares that with what can be.
     """
@@ -41,11 +45,16 @@ class Site:
         self.backup, self.interruption = world.root / "backup", plan.interruption
         self.lives, self.violations, self.reached = [], [], Counter()
         self.impaired_s, self.is_rebuilding, self.operations = math.inf, False, None
-        self._harmed, self.damaged, self.is_random = set(), {}, plan.overlaps
+        self.damaged, self.defaults = {}, {}
+        self.is_random, self.repeats = plan.overlaps, plan.repeats
 
     @property
     def is_impaired(self):
         return self.impaired_s < math.inf
+
+    @property
+    def logs(self):
+        return [log for life in self.lives for log in life.logs]
 
     async def begin(self):
         await self.cluster.begin()
@@ -78,8 +87,8 @@ class Site:
         library = library_of(self.source if life and life.is_linked else self.cluster)
         is_chosen = is_chosen or (lambda calls: len(calls) == number)
         if words[:2] == ("metadata", "confirm") and "--apply" in words:
-            for log in (log for each in ([life] if life else self.lives) for log in each.logs):
-                log.is_paused = False
+            for log in life.logs if life else self.logs:
+                excuses.ask_to_expire(log)
         outcome = await run_command(words, options, library, kind, is_chosen)
         if words[0] != "status":
             world.note(str(outcome))
@@ -122,6 +131,7 @@ class Site:
 
     def impair(self):
         self.impaired_s = min(self.impaired_s, time.time())
+        calm.stop()
 
     async def operations_done(self):
         if self.operations:
@@ -137,37 +147,39 @@ class Site:
             await cluster.start(name, patience_s=10)
         await cluster.start(*cluster.names)
         self.impaired_s = math.inf
+        calm.resume()
 
     async def until_healthy(self):
         await self.operator.until_healthy()
-        self._harmed.clear()
 
-    def harm_disk(self, name):
-        """Notes that a broker has lost some or all of its disk, before the cluster has recovered from the others."""
-        if name in self.cluster.disks:
-            self._harmed.add(int(name[-1]))
-            for life in self.lives:
-                life.lose_disks(self._harmed)
+    @contextmanager
+    def harming_disks(self):
+        """Tells the model what the block, which must not wait, destroys on the brokers' disks."""
+        with excuses.disaster(self.logs, self.places.survey) as harmed:
+            yield
+        for life in self.lives:
+            for log in (each for each in life.logs if each in harmed):
+                excuses.log_start_lost(log)
+                for group in life.groups:
+                    excuses.log_truncated(group)
 
     def lose_object(self, key):
         world.note(f"{key} is lost")
         self.damaged[RESULTS] = None
-        tokens = tokens_in(self.cluster.bucket.objects.pop(key)[0])
-        for log in (log for life in self.lives for log in life.logs):
-            for record in (each for each in log.records if each.token in tokens):
-                record.disaster = "object"
-                self.damaged[log.name] = None
+        tokens = tokens_in(self.cluster.bucket.objects[key][0])
+        logs = [log for log in self.logs if any(each.token in tokens for each in log.records)]
+        self.damaged |= dict.fromkeys(log.name for log in logs)
+        with excuses.disaster(logs, self.places.survey):
+            del self.cluster.bucket.objects[key]
 
-    def lose_region(self):
-        """Excuses the records that are in no whole segment, and the topics that have only such records."""
-        self.damaged[RESULTS] = None
-        for log in (log for life in self.lives for log in life.logs):
-            unsafe = [each for each in log.records if not self.places.segments(each.token)]
-            for record in unsafe:
-                record.disaster, record.may_move = "object", True
-            if len(unsafe) == len(log.records):
-                log.may_be_deleted, log.keep_s = True, 0
-            self.damaged[log.name] = None
+    @contextmanager
+    def losing_region(self):
+        """Tells the model what the block, which must not wait, destroys in the bucket and on the disks."""
+        self.damaged |= dict.fromkeys([RESULTS, *(log.name for log in self.logs)])
+        with excuses.disaster(self.logs, self.places.survey, is_rebuilt=True):
+            yield
+        for log in self.logs:
+            excuses.region_lost(log, self.places.survey)
 
     def report(self, problem, subject="the cluster", facts=()):
         detail = f"{subject} {problem.detail}"

@@ -9,8 +9,9 @@ from aquifer_core.config.conversion import CONVERSION
 from aquifer_core.remote_log.replacement import FAN_IN
 
 from simulation import checks
-from simulation.ledger import Fate, token_of
 from simulation.machine.world import world
+from simulation.model import excuses
+from simulation.model.ledger import Fate, token_of
 from simulation.operations import links, records, settings
 from simulation.operations.settings import COMPACTED, COORDINATED, TIERED
 from simulation.users.application import Application
@@ -64,6 +65,7 @@ async def prepare(life):
         rotations = [[1, 2, 3], [2, 3, 1], [3, 1, 2]]
         replicas = rotations if state.has("disks") else [None] * len(life.site.cluster.brokers)
     life.is_linked = state.has("link")
+    life.wishes.update(configs.items())
     await create(life.home, life.name, configs, replicas)
     if life.is_linked:
         await _link(life)
@@ -86,7 +88,7 @@ async def _until(life, is_true):
 async def _read_one(life):
     """The group of readers commits after a record."""
     client, group = life.home, life.readers
-    offset = (await client.offsets(group.name, life.name)).get(0, 0) if group.passed else 0
+    offset = (await client.offsets(group.name, life.name)).get(0, 0) if group.got else 0
     record = (await client.read(await client.topic(life.name), 0, offset)).records[0]
     group.take([token_of(record)])
     topics = offsets_of(life.name, {0: record.offset + 1})
@@ -140,7 +142,7 @@ async def _hold_conversion(life):
 async def _delete_topic(life):
     await checks.verify(life)
     await life.site.operator.attend()
-    life.log.may_be_deleted = True
+    excuses.ask_to_delete_topic(life.log)
     topics = [{"name": life.name, "topic_id": None}]
     await life.site.client.to_any(ApiKey.DELETE_TOPICS, 6, topics=topics, timeout=TIMEOUT)
     await _until(life, lambda: not life.log.is_live)
@@ -149,8 +151,9 @@ async def _delete_topic(life):
 
 async def _delete_segments(life):
     """Deletes all records, which are tiered."""
-    life.allow_deletion(life.log, life.log.records)
-    end = max(each.offset for each in life.log.records if not each.partition) + 1
+    doomed = [each for each in life.log.records if not each.partition]
+    excuses.ask_to_delete(life.log, doomed, life.site.places.survey)
+    end = max(each.offset for each in doomed) + 1
     topics = [{"name": life.name, "partitions": [{"partition_index": 0, "offset": end}]}]
     await life.home.to_leader(
         life.name, 0, ApiKey.DELETE_RECORDS, 2, topics=topics, timeout=TIMEOUT

@@ -4,6 +4,7 @@ import os
 
 import pytest
 from simulation import scope
+from simulation.known_faults import KNOWN_FAULTS
 from simulation.report import needs_linux, simulate
 
 SEED = f"--seed={os.environ.get('AQUIFER_SOAK_SEED', '1')}"
@@ -25,6 +26,7 @@ def test_the_rules_hold_in_the_whole_enumeration(tmp_path, capfd):
         e for e in scope.names_in(scope.SIMULATED) if not any(u.startswith(f"{e} ") for u in used)
     ]
     assert not report.never_reached
+    assert not [each.description for each in KNOWN_FAULTS if not report.count_of(each)]
 
 
 def test_the_rules_hold_in_random_histories(tmp_path, capfd):

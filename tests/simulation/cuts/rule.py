@@ -4,7 +4,7 @@ import re
 from typing import NamedTuple
 
 from simulation.cuts.topology import role_of
-from simulation.rules import PATHS, Problem
+from simulation.model.rules import PATHS, Problem
 
 PATH_S, ZONE_S, FINDING_S = 10, 15, 30
 """The longest pause if a path or host is lost, the longest if a zone is, and the time that `status` has to name either."""

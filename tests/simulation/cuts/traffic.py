@@ -8,8 +8,8 @@ from fixtures.kafka_wire import KafkaWire
 
 from simulation.cuts.rule import Work
 from simulation.cuts.topology import zone_of
-from simulation.ledger import Fate, token_of
 from simulation.machine.world import world
+from simulation.model.ledger import Fate, token_of
 from simulation.states import STATES
 from simulation.users.application import Application
 from simulation.users.client import Client

@@ -15,7 +15,7 @@ from simulation.life import for_each
 from simulation.machine.bucket import STORE_HOST
 from simulation.machine.database import DATABASE_HOST
 from simulation.machine.world import CLIENT_HOST, OPERATOR_HOST, world
-from simulation.rules import PATHS, Problem
+from simulation.model.rules import PATHS, Problem
 
 _PACE_S = 3.0
 _STATUS_S = 5.0

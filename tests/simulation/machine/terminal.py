@@ -30,7 +30,7 @@ _MAX_COMMAND_S = 300
 
 @dataclass(frozen=True, kw_only=True)
 class Outcome:
-    """`code` is None after a kill, and `interrupted` is the call at which anything happened."""
+    """`code` is None after a kill, and `interrupted` is the call at which anything happened. It `has_asked` if it has read an answer."""
 
     words: tuple[str, ...]
     code: int | None
@@ -38,6 +38,7 @@ class Outcome:
     err: str
     calls: list[tuple[str | int, int]]
     interrupted: tuple[str | int, int] | None
+    has_asked: bool
 
     @property
     def text(self):
@@ -53,6 +54,7 @@ class _Keyboard(io.TextIOBase):
         return True
 
     def readline(self, _size=-1):
+        world.running.has_asked = True
         return "y\n"
 
 
@@ -60,7 +62,7 @@ class _Command(Process):
     def __init__(self, kind, is_chosen):
         super().__init__("aquifer", OPERATOR_HOST)
         self.stdout, self.stderr = tempfile.TemporaryFile("w+"), io.StringIO()  # noqa: SIM115
-        self.calls, self.interrupted = [], None
+        self.calls, self.interrupted, self.has_asked = [], None, False
         self.ended = asyncio.get_running_loop().create_future()
         self._kind, self._is_chosen, self._counts = kind, is_chosen, Counter()
 
@@ -111,7 +113,15 @@ async def run_command(words, options, library, kind=None, is_chosen=lambda _: Fa
         file.seek(0)
         out = file.read()
     err, calls, interrupted = process.stderr.getvalue(), process.calls, process.interrupted
-    return Outcome(words=words, code=code, out=out, err=err, calls=calls, interrupted=interrupted)
+    return Outcome(
+        words=words,
+        code=code,
+        out=out,
+        err=err,
+        calls=calls,
+        interrupted=interrupted,
+        has_asked=process.has_asked,
+    )
 
 
 def _run(coroutine):

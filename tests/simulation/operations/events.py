@@ -3,13 +3,12 @@
 import asyncio
 import time
 
-from simulation.ledger import GRACE_S, HOUR_S
 from simulation.machine import disks
 from simulation.machine.world import world
-from simulation.operations.registry import event
+from simulation.model import excuses
+from simulation.model.policy import GRACE_S, HOUR_S
+from simulation.operations.registry import event, side_event
 from simulation.places import tokens_in
-
-_MIRROR_LAG_S = 3
 
 
 def _victim(site):
@@ -32,14 +31,14 @@ async def stop_broker(site):
 
 @event
 async def cut_power(site):
-    site.cluster.cut_power(name := _victim(site))
-    site.harm_disk(name)
+    with site.harming_disks():
+        site.cluster.cut_power(_victim(site))
 
 
 @event
 async def replace_disk(site):
-    site.cluster.replace_disk(name := _victim(site))
-    site.harm_disk(name)
+    with site.harming_disks():
+        site.cluster.replace_disk(name := _victim(site))
     await site.cluster.start(name, patience_s=0)
 
 
@@ -109,6 +108,12 @@ async def lose_wal_file(site):
         site.lose_object(world.chance.choice(keys))
 
 
+@side_event
+async def minutes_pass(_site):
+    disks.skip(120)
+    await asyncio.sleep(6)
+
+
 @event
 async def hours_pass(_site):
     disks.skip(4 * HOUR_S)
@@ -137,18 +142,20 @@ async def roll_back_database(site):
 
 @event
 async def lose_region(site):
-    """Only a replica of the bucket is left, which has missed some of the last writes and deletions. Whole segments count."""
+    """Only a replica of the bucket is left, which has missed some of the last writes and deletions."""
     cluster, objects = site.cluster, site.cluster.bucket.objects
     before = dict(objects)
     await asyncio.sleep(3)
     cluster.kill(*cluster.names)
-    for key in sorted(objects.keys() ^ before.keys()):
-        if world.chance.random() < 0.35 and not objects.pop(key, None):
-            objects[key] = before[key]
-    for name in ("manager", *cluster.brokers):
-        cluster.replace_disk(name)
     await site.operations_done()
-    site.lose_region()
+    with site.losing_region():
+        for key in sorted(objects.keys() ^ before.keys()):
+            if world.chance.random() < 0.35:
+                world.note(f"the replica has missed the last change of {key}")
+                if not objects.pop(key, None):
+                    objects[key] = before[key]
+        for name in ("manager", *cluster.brokers):
+            cluster.replace_disk(name)
     await _rebuild(site, cluster.empty_database)
 
 
@@ -166,7 +173,8 @@ async def _rebuild(site, replace_database):
     await cluster.start("storage")
     await site.insist("metadata", "rebuild", "--apply", patience_s=120)
     for life in site.lives:
-        life.lose_database(lost_s - _MIRROR_LAG_S)
+        life.claims = []
+        excuses.database_lost(life.logs, life.groups, lost_s)
     await cluster.start(*cluster.names)
     await site.aquifer("access", "confirm", "--apply")
     site.is_rebuilding = False

@@ -1,8 +1,11 @@
 """Operations on a link, and on the old cluster."""
 
+import json
+
 from aquifer_core.config._linked import LINKED
 
-from simulation import checks, rules
+from simulation import checks
+from simulation.model import excuses, statements
 from simulation.operations.records import PATIENCE_S, reset
 from simulation.operations.registry import operation
 from simulation.users.client import failure_of
@@ -14,15 +17,14 @@ async def _promote(life, *options):
         return (life.log.is_live or not was_linked) and LINKED not in life.log.configs
 
     def move_clients(outcome):
-        if (outcome.code == 0 or "promotion is final" in outcome.text) and life.is_linked:
-            has_left = "only the source has" in outcome.text and "--force" not in options
-            for record in life.log.records if has_left or "--force" in options else ():
-                if record.token not in life.log.found:  # The command has named the rest.
-                    record.give_up()
-            life.is_stranded |= has_left
+        document = json.loads(outcome.out or "{}")
+        if document.get("outcome") in ("promoted", "final") and life.is_linked:
+            life.is_stranded |= bool(document["left_behind"]) and outcome.code != 0
+            if life.is_stranded or "--force" in options:
+                excuses.leave_at_source(life.log)
             life.move_clients()
 
-    words = "link", "promote", life.name, "--wait=20s", *options
+    words = "link", "promote", life.name, "--wait=20s", "--json", *options
     return (
         await life.command(*words, done=is_promoted, is_final=True, then=move_clients)
     ).code == 0
@@ -65,7 +67,7 @@ async def alter_link(life):
 @operation("link", needs_link=True)
 async def delete_link(life):
     def forget(outcome):
-        life.has_link &= not (outcome.code == 0 or rules.admits_change(outcome))
+        life.has_link &= statements.denies_change(outcome.code, outcome.text)
 
     done = (lambda: not life.log.is_live) if life.is_linked else None
     return (await life.command("link", "delete", life.name, done=done, then=forget)).code == 0
@@ -89,7 +91,7 @@ async def write_to_source(life):
 async def skip_group_at_source(life):
     """Someone quiets the group's lag alert on the old cluster. After the move, that tells the group nothing."""
     if life.is_linked:
-        life.readers.take(each.token for each in life.log.records)
+        excuses.ask_to_skip(life.readers, life.log.records)
     source = life.site.source.address("broker-1")
     outcome = await life.command(*reset(life, "--to-latest"), "--bootstrap", source)
     await checks.verify(life)

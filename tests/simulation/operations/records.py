@@ -2,10 +2,11 @@
 
 from aquifer_broker.protocol.versions import ApiKey
 
-from simulation.ledger import TOKEN, Fate
 from simulation.machine.world import world
+from simulation.model import excuses
+from simulation.model.ledger import TOKEN, Fate
 from simulation.operations.registry import operation
-from simulation.users.client import TIMEOUT, failure_of
+from simulation.users.client import TIMEOUT, RefusedError, failure_of
 from simulation.users.producer import Producer
 
 PATIENCE_S = 12
@@ -85,7 +86,7 @@ async def delete_records(life):
     offsets = sorted(each.offset for each in log.stored if not each.partition and each.offset)
     start = offsets[len(offsets) // 2] if offsets else 0
     doomed = [e for e in log.records if not e.partition and (e.offset is None or e.offset < start)]
-    allowed = life.allow_deletion(log, doomed)
+    allowed = excuses.ask_to_delete(log, doomed, life.site.places.survey)
     topics = [{"name": life.name, "partitions": [{"partition_index": 0, "offset": start}]}]
     request = life.home.to_leader(
         life.name, 0, ApiKey.DELETE_RECORDS, 2, topics=topics, timeout=TIMEOUT
@@ -93,8 +94,9 @@ async def delete_records(life):
     failure = await failure_of(request, PATIENCE_S)
     if not failure and not life.is_linked:
         life.claim(lambda: all(e.offset >= start for e in log.reading[0].records), "DeleteRecords")
-    for record in allowed if hasattr(failure, "code") and not life.site.is_impaired else ():
-        record.kept_until_s = None
+        excuses.deletion_confirmed(each for each in doomed if each.offset is not None)
+    if isinstance(failure, RefusedError) and not life.site.is_impaired:
+        excuses.deletion_refused(allowed)
     return not failure
 
 
@@ -102,7 +104,7 @@ async def delete_records(life):
 async def rewind_group(life):
     def forget(outcome):
         if outcome.code == 0:
-            life.readers.rewind(life.log)
+            excuses.group_rewound(life.readers, life.log)
 
     return (
         await life.command(*reset(life, "--to-earliest"), *at_home(life), then=forget)
@@ -112,7 +114,7 @@ async def rewind_group(life):
 @operation()
 async def skip_group(life):
     def skip(_outcome):
-        life.readers.take(each.token for each in life.log.records)
+        excuses.ask_to_skip(life.readers, life.log.records)
 
     def has_nothing_left():
         places = life.log.found
@@ -137,5 +139,5 @@ async def delete_group(life):
         name, api, 0, groups_names=[name], group_id=name, topics=topics
     )
     if not (failure := await failure_of(request, PATIENCE_S)) and life.log.is_live:
-        life.readers.rewind(life.log)
+        excuses.group_rewound(life.readers, life.log)
     return not failure

@@ -22,6 +22,8 @@ class Operation(NamedTuple):
 OPERATIONS = {}
 EVENTS = {}
 """Functions that take the site."""
+SIDE_STEPS = set()
+"""The operations and events that have a family of their own, and are not paired with every other step."""
 
 
 def operation(suits="live", *, needs_link=False, is_interrupted=True):
@@ -35,3 +37,22 @@ def operation(suits="live", *, needs_link=False, is_interrupted=True):
 def event(run):
     EVENTS[run.__name__] = run
     return run
+
+
+def side_operation(run, name=None):
+    name = name or run.__name__
+    OPERATIONS[name] = Operation(run, "live", needs_link=False, is_interrupted=False)
+    SIDE_STEPS.add(name)
+    return run
+
+
+def side_event(run, name=None):
+    name = name or run.__name__
+    EVENTS[name] = run
+    SIDE_STEPS.add(name)
+    return run
+
+
+def paired(steps):
+    """Returns `OPERATIONS` or `EVENTS` without the side steps."""
+    return {name: each for name, each in steps.items() if name not in SIDE_STEPS}

@@ -3,8 +3,8 @@
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.config.declared import declared_configs
 
-from simulation import checks, rules
 from simulation.machine.world import world
+from simulation.model import excuses, rules
 from simulation.operations.registry import operation
 from simulation.users.client import failure_of
 
@@ -13,19 +13,53 @@ TIERED = {"remote.storage.enable": "true", "local.retention.ms": "1000", "segmen
 COMPACTED = {"cleanup.policy": "compact,delete", "max.compaction.lag.ms": "3600000"}
 
 
-async def alter(life, configs, **options):
+def _ask_for(life, configs):
+    """Tells the model of a change, and returns the policy with it."""
+    life.wishes.update(configs.items())
+    policy = life.policy({k: v for k, v in (life.log.configs | configs).items() if v})
+    excuses.ask_for_policy(life.log, policy)
+    return policy
+
+
+async def alter(life, configs, *, is_final=False):
+    """Runs `aquifer topics alter`. A value of None removes a config."""
+    log, survey = life.log, life.site.places.survey
+    before, after, deleted = log.excused.policies[0], None, []
+
     def is_set():
         stored, declared = life.log.configs, declared_configs(life.log.configs)
         return all(value in (stored.get(key), declared.get(key)) for key, value in configs.items())
 
-    words = (
-        f"--set={key}={value}" if value else f"--unset={key}" for key, value in configs.items()
-    )
-    outcome = await life.command("topics", "alter", life.name, *words, done=is_set, **options)
+    def delete_segments():
+        if configs.get("remote.storage.enable") == "false":
+            deleted.extend(excuses.ask_to_delete_segments(log, survey))
+
+    def ask():
+        nonlocal after
+        after = _ask_for(life, configs)
+        delete_segments()
+
+    def note(outcome):
+        if life.is_refusal(outcome):
+            excuses.policy_refused(log)
+            excuses.deletion_refused(deleted)
+            return
+        delete_segments()  # Copying went on while the command ran.
+        life.hold_to_promise(outcome, excuses.apply_policies(log, survey))
+        if excuses.ask_to_keep_less(log, before, after, survey) and after.is_copied:
+            is_certain = outcome.code == 0 and not life.site.is_impaired
+            if is_certain and not outcome.has_asked:
+                symptom = "it ends a grace period without asking"
+                life.report(rules.Problem(rules.TRUTH, symptom, detail=str(outcome)))
+
+    options = (f"--set={k}={value}" if value else f"--unset={k}" for k, value in configs.items())
+    words = "topics", "alter", life.name, *options
+    outcome = await life.command(*words, done=is_set, is_final=is_final, first=ask, then=note)
     return outcome.code == 0
 
 
 async def alter_by_request(life, configs):
+    _ask_for(life, configs)
     entries = [
         {"name": key, "config_operation": 0, "value": value} for key, value in configs.items()
     ]
@@ -38,7 +72,7 @@ async def alter_by_request(life, configs):
 @operation("bucket")
 async def shorten_retention(life):
     """The operator means days, and types a number of milliseconds."""
-    return await alter(life, {"retention.ms": "1000"}, deletes=life.log.records)
+    return await alter(life, {"retention.ms": "1000"})
 
 
 @operation("bucket", is_interrupted=False)
@@ -56,25 +90,8 @@ async def enable_tiering(life):
 @operation("tiered")
 async def disable_tiering(life):
     """Afterwards the topic is an untiered one, whose retention is final."""
-    places, records = life.site.places, life.log.records
     configs = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
-
-    def tiered():
-        return [each for each in records if places.is_tiered(each.token) or each.disaster]
-
-    # Copying goes on while the command runs.
-    is_done = await alter(
-        life, configs, deletes=tiered(), then=lambda _: life.allow_deletion(life.log, tiered())
-    )
-    if is_done:  # Otherwise the next check would apply the trash to what expires from now on.
-        checks.expire(life, life.log)
-        life.log.configs = life.log.configs | configs
-    for record in records if life.log.configs.get("diskless.enable") != "true" else ():
-        # A copy may be unfinished for as long as a disk has its records.
-        is_tiered = places.is_tiered(record.token) and not places.is_on_disk(life.log, record.token)
-        if record.kept_until_s and not is_tiered:
-            record.give_up()
-    return is_done
+    return await alter(life, configs)
 
 
 @operation("replicas", is_interrupted=False)
@@ -94,27 +111,12 @@ async def cancel_conversion(life):
 
 @operation(is_interrupted=False)
 async def enable_compaction(life):
-    """The command says if erasure by compaction shortens the time of deleted records that the topic still holds."""
-    places = life.site.places
-    held = [
-        each
-        for each in life.log.records
-        if each.kept_until_s and (places.segments(each.token) or not places.is_tiered(each.token))
-    ]
-
-    def shorten(outcome):
-        is_said = (
-            "ends the grace period" in outcome.text or rules.promised_s(outcome.text) is not None
-        )
-        for record in held if is_said else ():
-            record.give_up()
-
-    return await alter(life, COMPACTED, then=shorten)
+    return await alter(life, COMPACTED)
 
 
 @operation()
 async def add_partition(life):
-    count = len(life.log.topic.partitions) + 1
+    count = life.choice("partitions", len(life.log.topic.partitions) + 1)
 
     def is_added():
         return len(life.log.topic.partitions) >= count

@@ -1,11 +1,10 @@
 """Operations that delete topics, and on the trash."""
 
-import time
-
 from aquifer_core.ids import KafkaUuid
 
-from simulation import checks, rules
-from simulation.ledger import Log
+from simulation import checks
+from simulation.model import excuses
+from simulation.model.ledger import Log
 from simulation.operations.registry import operation
 from simulation.operations.settings import COORDINATED
 from simulation.users.client import failure_of
@@ -15,21 +14,19 @@ def by_id(log):
     return f"--topic-id={KafkaUuid(log.topic.topic_id.bytes)}"
 
 
-def _deletion_of(log):
-    log.may_be_deleted = True
-
-    def hold_to_promise(outcome):
-        if log.is_live and (keep_s := rules.promised_s(outcome.text)) is not None:
-            log.keep_s = keep_s
-
-    return hold_to_promise
+def _deletion_of(life, log):
+    """Returns the options of a command that deletes a topic."""
+    return {
+        "first": lambda: excuses.ask_to_delete_topic(log),
+        "then": lambda outcome: life.hold_to_promise(outcome, [log] if log.is_live else []),
+    }
 
 
 @operation()
 async def delete_topic(life):
     log, words = life.log, ("topics", "delete", life.name)
     done = None if life.has_link else lambda: not log.is_live  # A link copies it again.
-    return (await life.command(*words, done=done, then=_deletion_of(log))).code == 0
+    return (await life.command(*words, done=done, **_deletion_of(life, log))).code == 0
 
 
 @operation("trash")
@@ -57,47 +54,44 @@ async def restore(life, log=None):
     """Restores the topic that was deleted last, in place of one that has its name now."""
     deleted = [each for each in life.logs if each.topic and not each.is_live]
     log = log or max(deleted, key=lambda each: each.seen_s, default=life.log)
-    options, then = [by_id(log)] if deleted[1:] else [], None
+    options, deletion = [by_id(log)] if deleted[1:] else [], {}
     if life.log.is_live and log is not life.log and log.name == life.name:
-        options, then = [*options, "--replace"], _deletion_of(life.log)
+        options, deletion = [*options, "--replace"], _deletion_of(life, life.log)
     log.has_lost_records = False
 
     def is_back():
         return log.is_live and not log.has_lost_records
 
     words = "trash", "restore", log.name, *options
-    outcome = await life.command(*words, done=is_back, then=then)
+    outcome = await life.command(*words, done=is_back, **deletion)
     if "stop those consumers" in outcome.text and life.application:
         await failure_of(life.application.leave(), 10)
-        outcome = await life.command(*words, done=is_back, then=then)
+        outcome = await life.command(*words, done=is_back, **deletion)
     return outcome.code == 0
 
 
 @operation("deleted segments")
 async def restore_segments(life, log=None):
-    log = log or life.log
-    life.logs.append(copy := Log(name=f"{life.name}-copy{len(life.logs)}", origin=log))
-    words = "trash", "restore", life.name, by_id(log), "--as", copy.name
+    copy = Log(name=f"{life.name}-copy{len(life.logs)}", origin=log or life.log)
+    if not log:
+        copy = life.choice("copy", copy)
+    if copy not in life.logs:
+        life.logs.append(copy)
+    words = "trash", "restore", life.name, by_id(copy.origin), "--as", copy.name
     outcome = await life.command(*words, done=lambda: copy.is_live)
     return outcome.code == 0
 
 
 @operation("trash")
 async def empty_trash(life):
-    cluster = life.site.cluster
+    def note(outcome):
+        if life.is_refusal(outcome) and not outcome.has_asked:
+            return
+        for log in (each for each in life.logs if each.name == life.name and each.topic):
+            if log.is_live:
+                excuses.apply_policies(log, life.site.places.survey)
+            excuses.ask_to_erase(log)
+            if outcome.code == 0 and not life.has_link:
+                excuses.erasure_confirmed(log)
 
-    def give_up(outcome):
-        for log in life.logs if outcome.code == 0 or rules.admits_change(outcome) else ():
-            if log.name == life.name and log.topic:
-                if log.may_be_deleted and cluster.healthy_brokers():
-                    # The last reading may be of a broker that had not heard of the deletion yet.
-                    log.is_live &= bool(cluster.configs(log.name))
-                log.keep_s *= log.is_live
-                if log.is_live:
-                    checks.expire(life, log)
-                log.is_erased = not log.is_live and outcome.code == 0 and not life.has_link
-                log.erased_s = time.time()
-                for record in (each for each in log.records if each.kept_until_s):
-                    record.give_up()
-
-    return (await life.command("trash", "empty", life.name, then=give_up)).code == 0
+    return (await life.command("trash", "empty", life.name, then=note)).code == 0

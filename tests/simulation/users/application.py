@@ -5,7 +5,7 @@ from datetime import timedelta
 
 from aquifer_broker.protocol.versions import ApiKey
 
-from simulation.ledger import Group, token_of
+from simulation.model.ledger import Group, token_of
 from simulation.users.client import RefusedError, failure_of
 from simulation.users.producer import Producer, offsets_of
 
@@ -19,8 +19,7 @@ class Application:
 
     def __init__(self, client, topic_name):
         self.group = Group(f"{topic_name}-application")
-        self.run = 0
-        """Results of different runs may repeat each other."""
+        self._run = 0
         self._client, self._topic_name = client, topic_name
         self._producer = Producer(client, self.group.name)
         self._member = self._positions = None
@@ -44,20 +43,18 @@ class Application:
                 await self._ask(ApiKey.LEAVE_GROUP, 1, **self._member)
         self._member = self._positions = None
 
-    def allow_repeats(self):
-        self.run, self._positions = self.run + 1, None
-
     async def _poll(self, max_records):
         await self.end_transaction()
         await self._stay_member()
         if (topic := await self._client.topic(self._topic_name)) is None:
             self._positions = None
             return
-        if self._positions is None:
+        if self._positions is None or self._run != self.group.excused.run:
+            self._run = self.group.excused.run
             self._positions = await self._client.offsets(
                 self.group.name, topic.name, is_stable=True
             )
-        kept, positions, tokens = self._positions, {}, []  # A disaster can drop them meanwhile.
+        kept, positions, tokens = self._positions, {}, []
         for number in range(len(topic.partitions)):
             fetched = await self._client.read(topic, number, kept.get(number, 0))
             for record in fetched.records[:max_records]:
@@ -69,7 +66,7 @@ class Application:
 
     async def _commit(self, positions, tokens):
         # Without its brackets, a result is not taken for a copy of the record.
-        rows = [(None, b"%b %d" % (token[1:-1], self.run), ()) for token in tokens]
+        rows = [(None, b"%b %d" % (token[1:-1], self._run), ()) for token in tokens]
         self._is_in_transaction = True
         await self._producer.send(await self._client.topic(RESULTS), 0, rows)
         await self._producer.send_offsets(self._member, offsets_of(self._topic_name, positions))

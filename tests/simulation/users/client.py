@@ -13,7 +13,7 @@ from fixtures.kafka_wire import KafkaWire
 from kio.schema.errors import ErrorCode
 
 from simulation.machine.world import world
-from simulation.rules import Fetched
+from simulation.model.ledger import Fetched
 
 TIMEOUT = timedelta(seconds=10)
 used_apis = set()

@@ -7,10 +7,10 @@ import shlex
 
 from aquifer_broker.protocol.versions import ApiKey
 
-from simulation import rules
 from simulation.checks import RECOVERY_S
-from simulation.ledger import Fate
 from simulation.machine.world import world
+from simulation.model import excuses, rules
+from simulation.model.ledger import Fate
 from simulation.users.client import TIMEOUT, failure_of
 
 _COMMAND = re.compile(r"`aquifer ([^`]+)`")
@@ -34,12 +34,12 @@ def _topics_of(finding):
 
 
 class Operator:
-    """`accepted` has the names of the lives whose loss the operator has accepted."""
+    """`noticed_s` says, by topic and partition, when the operator was last told of a loss there."""
 
     def __init__(self, site):
-        self.accepted = set()
+        self.noticed_s = {}
         self._site, self._visit = site, None
-        self._errors, self._named, self._ignored = [], set(), set()
+        self._errors, self._ignored = [], set()
 
     async def attend(self):
         """Looks once, and returns the errors. Callers that come together share a visit."""
@@ -47,15 +47,14 @@ class Operator:
             self._visit = asyncio.create_task(self._attend())
         return await asyncio.shield(self._visit)
 
-    async def fails_for(self, life, *, attempts):
-        """Whether `status` fails for the whole cluster, or has failed for a life's topics in this round."""
-        for attempt in range(attempts):
-            await asyncio.sleep(attempt)
-            errors = await self.attend()
-            named = self._named if attempts > 1 else (t for e in errors for t in _topics_of(e))
-            if any(map(life.is_named_in, named)) or not all(map(_topics_of, errors)):
-                return True
-        return False
+    async def finds(self, code, topic_name):
+        """Whether `status` fails with a certain finding about a topic."""
+        return any(e["code"] == code and topic_name in _topics_of(e) for e in await self.attend())
+
+    async def explains_outage(self, life):
+        """Whether `status` fails for the whole cluster or for a life's topics, so that its users know what they wait for."""
+        named = [_topics_of(each) for each in await self.attend()]
+        return any(not topics or any(map(life.is_named_in, topics)) for topics in named)
 
     async def until_healthy(self):
         """Attends until `status` passes and every replica is back in sync."""
@@ -73,7 +72,6 @@ class Operator:
                 lives[0].report(problem)
             else:
                 self._site.report(problem)
-        self._named = set()
 
     def _is_open(self, finding):
         is_ignored = (finding["code"], *_topics_of(finding)) in self._ignored
@@ -81,11 +79,11 @@ class Operator:
 
     async def _attend(self):
         await asyncio.sleep(0.5)
-        logs = [log for life in self._site.lives for log in life.logs if log.is_live]
-        stored = [each for log in logs if not log.may_be_deleted for each in log.readable()]
+        logs = [log for log in self._site.logs if log.is_live]
+        stored = [each for log in logs if not log.excused.may_be_deleted for each in log.readable()]
         outcome = await self._site.aquifer("status", "--json")
-        for record in stored if not self._site.is_impaired else ():
-            record.is_audited = True
+        if not self._site.is_impaired:
+            excuses.audited(stored)
         findings = json.loads(outcome.out)["findings"]
         world.note(
             f"status finds {[(each['code'], each['cause'], each['remedy']) for each in findings]}"
@@ -93,9 +91,11 @@ class Operator:
         self._is_catching_up = any(e["code"] == "partition_under_replicated" for e in findings)
         before, self._errors = self._errors, [e for e in findings if e["severity"] == "error"]
         assert outcome.code == bool(self._errors), outcome
-        self._named.update(topic for each in self._errors for topic in _topics_of(each))
+        self.noticed_s |= dict.fromkeys(rules.damaged_partitions(findings), world.now_s)
+        if self._site.is_impaired:
+            return self._errors
         lasting = {(each["code"], *_topics_of(each)) for each in before}
-        for finding in self._errors if not self._site.is_impaired else ():
+        for finding in self._errors:
             key = (finding["code"], *_topics_of(finding))
             if key[1:] and key in lasting and self._is_open(finding):
                 await self._follow(finding)
@@ -122,11 +122,19 @@ class Operator:
                 await asyncio.sleep(3)
                 await self._site.aquifer("scrub", name, "--heal")
             elif "--accept-loss" in words:
-                self.accepted.update(_LIFE.findall(" ".join(words)))
+                self._note_acceptance(words)
             elif words[0] == "scrub":
                 commands += (
                     e for e in commands_in(outcome.text) if "scrub" in e and e not in commands
                 )
+
+    def _note_acceptance(self, words):
+        """The operator accepts only a loss that `status` or a scrub has shown, and no finding remains of it."""
+        name, *named = (each for each in words[1:] if not each.startswith("-"))
+        logs = (log for log in self._site.logs if log.name == name)
+        numbers = [int(each) for each in named if each.isdigit()]
+        for number in numbers or {each.partition for log in logs for each in log.records}:
+            self.noticed_s[name, number] = world.now_s
 
     async def reassign(self, name, number, replicas):
         """Reassigns a partition, and asks for its preferred leader. Returns whether the first was accepted."""

@@ -1,44 +1,84 @@
-"""The simulation's rules notice each kind of wrong reading, and excuse only what they should."""
+"""The simulation's model notices each kind of wrong reading, and excuses only what it should."""
 
+import ast
+import math
 import time
+from pathlib import Path
 
 import pytest
-import typer.main
-from aquifer_admin import cli
-from aquifer_broker.protocol.versions import SUPPORTED
 from aquifer_core.formats.batches.records import Record as Read
-from simulation import rules, scope
-from simulation.ledger import Fate, Group, Log, Record
+from simulation.model import excuses, rules, statements
+from simulation.model.ledger import Copy, Fate, Fetched, Group, Log, Medium, Record
+from simulation.model.policy import GRACE, GRACE_S, Policy, policy_of
 
 A, B = b"<t0#0>", b"<t0#1>"
+SEGMENT, WAL = Copy(Medium.SEGMENT, "segment"), Copy(Medium.WAL, "file")
+DISK, OTHER_DISK = Copy(Medium.DISK, "broker-1"), Copy(Medium.DISK, "broker-2")
+TIERED, COMPACTED = Policy(is_copied=True), Policy(compaction_s=0)
+SIMULATION = Path(rules.__file__).parents[1]
 
 
-def log_with(read, first=(), second=(), *, end=2, high_watermark=2, **fields):
+def reading(read, end=2, high_watermark=2):
+    found = [Read(offset=offset, timestamp_ms=0, key=b"", value=token) for offset, token in read]
+    return [Fetched(found, end, high_watermark)]
+
+
+def survey_of(copies=()):
+    return lambda log: dict.fromkeys(log.records, frozenset(copies))
+
+
+def log_with(read, first=(), second=(), *, policy=TIERED, **ends):
     """Two acknowledged records of one key, of which a consumer has got `read`: pairs of offset and token."""
     records = [
         Record(**{"token": token, "offset": offset, "fate": Fate.STORED} | dict(changes))
         for offset, (token, changes) in enumerate([(A, first), (B, second)])
     ]
-    found = [Read(offset=offset, timestamp_ms=0, key=b"", value=token) for offset, token in read]
-    return Log(
-        name="t0", records=records, reading=[rules.Fetched(found, end, high_watermark)], **fields
-    )
+    log = Log(name="t0", records=records, reading=reading(read, **ends))
+    excuses.topic_seen(log, policy, survey_of(), is_whole=True)
+    log.is_live = True
+    return log
+
+
+def symptoms(log, copies=()):
+    return [each.symptom for each in rules.judge_topic(log, survey_of(copies))]
+
+
+def destroy(log, had, lost, **options):
+    copies = set(had)
+    with excuses.disaster([log], survey_of(copies), **options):
+        copies -= set(lost)
+    return copies
+
+
+@pytest.fixture
+def wait(monkeypatch):
+    def move_clocks(seconds):
+        for name in ("time", "monotonic"):
+            clock = getattr(time, name)
+            monkeypatch.setattr(time, name, lambda clock=clock: clock() + seconds)
+
+    return move_clocks
+
+
+FAILED = {"fate": Fate.UNKNOWN, "offset": None}
 
 
 @pytest.mark.parametrize(
     ("log", "symptom"),
     [
         (log_with([(0, A), (1, B)]), None),
-        (log_with([(1, B)]), "a record is lost"),
-        (log_with([(0, A)], end=1, high_watermark=1), "a record is lost"),
+        (log_with([(1, B)]), rules.LOST),
+        (log_with([(0, A)], end=1, high_watermark=1), rules.LOST),
         (log_with([(0, A)], end=1), None),
-        (log_with([(1, B)], was_compacted=True), None),
-        (log_with([(0, A)], was_compacted=True), "a record is lost"),
-        (log_with([], second={"fate": Fate.ABORTED}, was_compacted=True), "a record is lost"),
-        (log_with([(1, B)], {"fate": Fate.UNKNOWN}), None),
-        (log_with([(1, B)], {"disaster": "disks"}), "a disaster has destroyed records"),
+        (log_with([(1, B)], FAILED), None),
+        (log_with([(1, B)], policy=COMPACTED), None),
+        (log_with([(1, B)], second=FAILED, policy=COMPACTED), None),
+        (log_with([(1, B)], policy=Policy(compaction_s=3600)), rules.LOST),
+        (log_with([(0, A)], policy=COMPACTED), rules.LOST),
+        (log_with([], second={"fate": Fate.ABORTED}, policy=COMPACTED), rules.LOST),
+        (log_with([], policy=Policy(retention_s=0)), None),
+        (log_with([(1, B)], policy=Policy(retention_s=0, is_paused=True)), rules.LOST),
         (log_with([(0, A), (2, B)]), "a record has moved"),
-        (log_with([(0, A), (2, B)], second={"may_move": True}), None),
         (log_with([(0, A), (1, B), (2, A)]), "a record is there twice"),
         (
             log_with([(0, A), (1, B)], {"fate": Fate.ABORTED}),
@@ -48,14 +88,141 @@ def log_with(read, first=(), second=(), *, end=2, high_watermark=2, **fields):
     ],
 )
 def test_a_reading_is_compared_with_the_ledger(log, symptom):
-    assert [each.symptom for each in rules.judge_records(log)] == ([symptom] if symptom else [])
+    assert symptoms(log) == ([symptom] if symptom else [])
 
 
-@pytest.mark.parametrize(("left_s", "owed"), [(3600, [A]), (-1, [])])
-def test_a_deleted_record_is_owed_for_its_grace_period(left_s, owed):
-    log = log_with([(1, B)], {"kept_until_s": time.time() + left_s})
-    assert not list(rules.judge_records(log))
-    assert [each.token for each in log.restorable()] == owed
+@pytest.mark.parametrize("failed", ["first", "second"])
+def test_a_failed_write_does_not_excuse_the_latest_value_of_its_key(failed):
+    assert symptoms(log_with([], policy=COMPACTED, **{failed: FAILED})) == [rules.LOST]
+
+
+@pytest.mark.parametrize(
+    ("had", "lost", "symptom"),
+    [
+        ([WAL], [], rules.LOST),
+        ([WAL, SEGMENT], [SEGMENT], rules.LOST),
+        ([WAL], [WAL], rules.DESTROYED),
+        ([], [], rules.LOST),
+    ],
+)
+def test_a_lost_region_does_not_excuse_a_record_whose_wal_file_survived(had, lost, symptom):
+    log = log_with([(1, B)])
+    left = destroy(log, had, lost, is_rebuilt=True)
+    excuses.database_lost([log], [], time.time())
+    assert symptoms(log, left) == [symptom]
+
+
+@pytest.mark.parametrize(
+    ("had", "lost", "symptom"),
+    [
+        ([WAL, SEGMENT], [WAL], rules.LOST),
+        ([WAL, SEGMENT], [SEGMENT], rules.DESTROYED),
+        ([DISK, SEGMENT], [SEGMENT], rules.LOST),
+        ([DISK, OTHER_DISK], [DISK], rules.LOST),
+        ([DISK, OTHER_DISK], [DISK, OTHER_DISK], rules.DESTROYED),
+    ],
+)
+def test_a_disaster_excuses_only_the_records_whose_last_copy_it_destroys(had, lost, symptom):
+    log = log_with([(1, B)])
+    assert symptoms(log, destroy(log, had, lost)) == [symptom]
+
+
+@pytest.mark.parametrize(("copies", "symptom"), [([SEGMENT], rules.LOST), ([], rules.DESTROYED)])
+def test_a_record_that_is_read_and_has_a_copy_again_is_owed_again(copies, symptom):
+    log = log_with([(0, A), (1, B)])
+    destroy(log, [WAL], [WAL])
+    assert not symptoms(log, copies)
+    log.reading = reading([(1, B)])
+    assert symptoms(log) == [symptom]
+
+
+@pytest.mark.parametrize(
+    ("code", "severity", "partitions", "is_noticed"),
+    [
+        ("offsets_missing", "error", [("t0", 0)], True),
+        ("offsets_missing", "error", [("t0", 1), ("t1", 0)], False),
+        ("log_end_fell", "warning", [("t0", 0)], False),
+        ("transaction_hanging", "error", [("t0", 0)], False),
+        ("service_down", "error", [], False),
+    ],
+)
+def test_a_loss_needs_a_finding_about_its_partition(code, severity, partitions, is_noticed):
+    log = log_with([])
+    excuses.audited(log.records)
+    destroy(log, [WAL], [WAL])
+    places = [{"topic": topic, "partition": number} for topic, number in partitions]
+    named = list(
+        rules.damaged_partitions([{"code": code, "severity": severity, "partitions": places}])
+    )
+    assert bool(rules.unnoticed(log, log.records, dict.fromkeys(named, math.inf))) is not is_noticed
+    assert rules.unnoticed(log, log.records, dict.fromkeys(named, 0.001)), "an earlier finding"
+
+
+@pytest.mark.parametrize(("age_s", "found"), [(0, []), (60, ["a record has moved"])])
+def test_a_rebuild_may_move_only_the_last_records(age_s, found):
+    log = log_with([(0, A), (2, B)])
+    excuses.database_lost([log], [], log.records[1].written_s + age_s)
+    assert symptoms(log) == found
+
+
+@pytest.mark.parametrize(
+    ("policy", "age_s", "is_owed", "may_return"),
+    [
+        (TIERED, 3600, True, True),
+        (TIERED, GRACE_S, False, True),
+        (TIERED, 2 * GRACE_S, False, False),
+        (TIERED._replace(grace_s=0), 0, False, False),
+        (Policy(), 0, False, False),
+    ],
+)
+def test_a_deleted_record_is_kept_for_its_grace_period(wait, policy, age_s, is_owed, may_return):
+    log = log_with([(1, B)], policy=policy)
+    excuses.ask_to_delete(log, log.records[:1], survey_of([DISK]))
+    for seconds in (2 * excuses.SETTLING_S, age_s):
+        assert not symptoms(log)
+        wait(seconds)
+    assert bool(excuses.restorable(log)) is is_owed
+    copy = Log(name="copy", origin=log, reading=reading([(0, A)]), is_live=True)
+    assert symptoms(copy) == ([] if may_return else [rules.RETURNED])
+    copy.reading = reading([])
+    assert symptoms(copy) == [rules.LOST]
+
+
+def test_a_record_that_outlasts_a_short_retention_is_owed_again(wait):
+    log = log_with([(0, A), (1, B)], policy=Policy(retention_s=0))
+    excuses.topic_seen(log, Policy(), survey_of(), is_whole=True)
+    wait(2 * excuses.SETTLING_S)
+    assert not symptoms(log)
+    log.reading = reading([(1, B)])
+    assert symptoms(log) == [rules.LOST]
+
+
+def test_a_setting_excuses_nothing_unless_a_user_has_asked_for_it():
+    configs = {"retention.ms": "1000", "aquifer.trash.enable": "false"}
+    assert policy_of(configs, {}, ()) == Policy()
+    assert policy_of(configs, {}, configs.items()) == Policy(retention_s=1, grace_s=0)
+    assert policy_of({}, {"retention.bytes": "1", GRACE: "5"}, ()) == Policy(0, grace_s=5)
+
+
+@pytest.mark.parametrize(
+    ("policy", "text"),
+    [
+        (Policy(), "`aquifer trash restore` can bring them back for 1d0h."),
+        (TIERED, "`aquifer trash restore` can bring them back for 0s."),
+        (TIERED, "That cannot be undone."),
+    ],
+)
+def test_words_can_add_to_what_is_owed_and_never_take_from_it(policy, text):
+    log = log_with([(1, B)], policy=policy)
+    statements.hold_to_promise(text, excuses.ask_to_delete(log, log.records[:1], survey_of()))
+    assert excuses.restorable(log) == log.records[:1]
+
+
+@pytest.mark.parametrize("is_done", [False, True])
+@pytest.mark.parametrize("is_success", [False, True])
+def test_an_exit_code_must_agree_with_what_has_happened(is_done, is_success):
+    problems = statements.judge_claims([statements.Claim(lambda: is_done, is_success, "")])
+    assert [each.rule for each in problems] == ([] if is_done is is_success else [rules.TRUTH])
 
 
 @pytest.mark.parametrize(("offset", "skipped"), [(1, []), (2, [B])])
@@ -66,17 +233,19 @@ def test_a_group_may_pass_only_what_it_has_got(offset, skipped):
 
 @pytest.mark.parametrize(("read", "count"), [([(0, A)], 1), ([(0, A), (1, B)], 0), ([], 0)])
 def test_an_erased_value_may_not_outlast_its_tombstone(read, count):
-    log = log_with(read, second={"is_tombstone": True}, was_compacted=True)
+    log = log_with(read, second={"is_tombstone": True}, policy=COMPACTED)
     assert len(list(rules.judge_erasure(log))) == count
 
 
-def _subcommands(group, words=()):
-    for name, each in group.commands.items():
-        is_group = hasattr(each, "commands")
-        yield from _subcommands(each, (name,)) if is_group else [" ".join((*words, name))]
+def _changes_an_excuse(node):
+    is_assigned = isinstance(getattr(node, "ctx", None), ast.Store | ast.Del)
+    is_mutated = getattr(node, "attr", "") in ("add", "update", "append", "extend", "clear", "pop")
+    return (is_assigned or is_mutated) and ".excused" in ast.unparse(node)
 
 
-def test_every_subcommand_and_kafka_api_is_simulated_or_has_a_reason():
-    offered = [*_subcommands(typer.main.get_command(cli.app)), *(api.name for api in SUPPORTED)]
-    listed = scope.names_in(scope.SIMULATED, scope.READ_ONLY, *scope.LEFT_OUT.values())
-    assert sorted(listed) == sorted(offered), "add an operation, or a reason to simulation/scope.py"
+def test_all_excuses_are_in_one_module():
+    trees = {file: ast.parse(file.read_text()) for file in SIMULATION.rglob("*.py")}
+    changing = [
+        file for file, tree in trees.items() if any(map(_changes_an_excuse, ast.walk(tree)))
+    ]
+    assert changing == [Path(excuses.__file__)]

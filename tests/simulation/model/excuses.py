@@ -1,0 +1,413 @@
+"""Every reason for which a promise does not apply. A record may be missing only if no copy survives, or if a user asked for that.
+
+The simulation tells this module what users have asked for and what has happened. It never sees what a command has printed.
+"""
+
+import math
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+
+from simulation.model.ledger import (
+    Copy,
+    Deletion,
+    Fate,
+    Group,
+    Log,
+    Medium,
+    Record,
+    RecordExcuses,
+    Survey,
+    calm,
+)
+from simulation.model.policy import Policy
+
+SETTLING_S = 10
+"""Within this much calm time, a change has reached every process and the cluster manifest."""
+_MIRROR_LAG_S = 3
+_MARGIN_S = 300
+"""Nothing is demanded this close to the end of a grace period."""
+_LATENESS = 25 / 24
+"""Deletions that are close together share a grace period, which extends it by this factor."""
+
+
+# What the rules ask
+
+
+def is_given_up(record: Record) -> bool:
+    """Whether its topic need not serve a record, whatever copies it has."""
+    return bool(record.excused.deletion) or record.excused.is_written_off
+
+
+def is_destroyed(record: Record, copies: frozenset[Copy]) -> bool:
+    """Whether a disaster has left no copy. While a disk has the record, a lost segment can be made again."""
+    is_on_disk = any(each.medium is Medium.DISK for each in copies)
+    return bool(record.excused.lost_copies) and not is_on_disk
+
+
+def is_overwritten(log: Log, record: Record) -> bool:
+    """Whether compaction may have removed a record."""
+    if record.written_s > log.excused.compacted_s:
+        return False
+    return _is_old_tombstone(log, record) or any(
+        (other.key, other.partition) == (record.key, record.partition)
+        and other.written_s <= log.excused.compacted_s
+        and _may_follow(log, other, record)
+        for other in log.records
+    )
+
+
+def _is_old_tombstone(log: Log, record: Record) -> bool:
+    return record.is_tombstone and record.written_s <= log.excused.tombstones_s
+
+
+def _may_follow(log: Log, other: Record, record: Record) -> bool:
+    """A write whose outcome is unknown would have been read if it had arrived, unless it has an excuse of its own."""
+    may_be_gone = is_given_up(other) or other.excused.lost_copies or _is_old_tombstone(log, other)
+    if not (other.fate is Fate.STORED or (other.fate is Fate.UNKNOWN and may_be_gone)):
+        return False
+    if other.offset is None or record.offset is None:
+        return log.records.index(other) > log.records.index(record)
+    return other.offset > record.offset
+
+
+def is_kept(record: Record) -> bool:
+    """Whether the trash must keep a record once it is deleted."""
+    excused = record.excused
+    if not excused.deletion or excused.lost_copies or excused.is_written_off:
+        return False
+    return _is_ahead(max(excused.deletion.since_s + excused.deletion.keep_s, record.promised_s))
+
+
+def restorable(log: Log) -> list[Record]:
+    """Returns the deleted records that consumers no longer get, and the trash must return."""
+    found = log.found
+    kept = (each for each in log.stored if is_kept(each) and each.token not in found)
+    return [each for each in kept if not is_overwritten(log, each)]
+
+
+def is_final(record: Record) -> bool:
+    """Whether a record's deletion can no longer be undone."""
+    deletion = record.excused.deletion
+    return deletion is not None and deletion.final_s <= time.time()
+
+
+def is_in_trash(log: Log) -> bool:
+    """Whether a topic is deleted, and the trash must return it."""
+    until_s = max(log.seen_s + log.excused.keep_s, log.promised_s)
+    return bool(log.topic) and not log.is_live and _is_ahead(until_s)
+
+
+def may_skip(group: Group, log: Log, record: Record) -> bool:
+    """Whether a group may be past a record that it has not got. It may have read from a replica that had compacted more."""
+    is_compacted = record.excused.was_compacted and is_overwritten(log, record)
+    # `aquifer consume` prints no header, so nobody knows whether it has got a tombstone.
+    return record.token in group.excused.skipped or is_compacted or record.is_tombstone
+
+
+def can_erase(tombstone: Record) -> bool:
+    """Whether a tombstone still counts. One that a disaster has destroyed erases nothing."""
+    return not (tombstone.excused.lost_copies or tombstone.excused.is_written_off)
+
+
+def _is_ahead(time_s: float) -> bool:
+    return time.time() < time_s - _MARGIN_S
+
+
+# What users ask for
+
+
+def ask_to_delete(
+    log: Log, records: Iterable[Record], survey: Survey, since_s: float | None = None
+) -> list[Record]:
+    """Allows the deletion of records, and returns those that were safe until now.
+
+    The trash keeps no untiered record of a topic that does not copy, and compaction can end any record's time there.
+    """
+    policies, copies, allowed = log.excused.policies, None, []
+    graces_s = [each.grace_s for each in policies]
+    for record in records:
+        deletion = record.excused.deletion
+        if deletion and deletion.gone_s is not None:
+            continue
+        keep_s, longest_s = min(graces_s), max(graces_s)
+        if any(each.compaction_s < math.inf for each in policies):
+            keep_s = 0
+        if not all(each.is_copied for each in policies):
+            copies = copies or survey(log)
+            media = {each.medium for each in copies[record]}
+            if Medium.SEGMENT not in media:
+                keep_s = 0
+            if media <= {Medium.DISK} and not any(each.is_copied for each in policies):
+                longest_s = 0
+        if not deletion:
+            allowed.append(record)
+            deletion = record.excused.deletion = Deletion(
+                since_s=since_s or time.time(), keep_s=keep_s, longest_s=longest_s, asked_s=0
+            )
+        deletion.keep_s = min(deletion.keep_s, keep_s)
+        deletion.longest_s = max(deletion.longest_s, longest_s)
+        deletion.asked_s = calm.now_s
+    return allowed
+
+
+def deletion_refused(records: Iterable[Record]) -> None:
+    for record in records:
+        record.excused.deletion = None
+
+
+def deletion_confirmed(records: Iterable[Record]) -> None:
+    for record in records:
+        if record.excused.deletion:
+            record.excused.deletion.is_confirmed = True
+
+
+def ask_for_policy(log: Log, policy: Policy) -> None:
+    """Notes settings that may be in force from now on."""
+    log.excused.policies.append(policy)
+
+
+def policy_refused(log: Log) -> None:
+    del log.excused.policies[1:]
+
+
+def ask_to_expire(log: Log) -> None:
+    """Notes `aquifer metadata confirm`."""
+    log.excused.may_expire = True
+    policies = log.excused.policies
+    policies += [each._replace(is_paused=False) for each in policies if each.is_paused]
+
+
+def apply_policies(log: Log, survey: Survey) -> list[Record]:
+    """Allows what retention and compaction may have done since the topic was last seen. Returns the records that were safe until now."""
+    excused, now_s = log.excused, time.time()
+    active = [each for each in excused.policies if excused.may_expire and not each.is_paused]
+    for policy in active:
+        if policy.compaction_s < math.inf:
+            excused.compacted_s = max(excused.compacted_s, now_s - policy.compaction_s)
+            excused.tombstones_s = max(excused.tombstones_s, now_s - policy.tombstones_s)
+    retention_s = min((each.retention_s for each in active), default=math.inf)
+    due = [each for each in log.records if each.written_s + retention_s <= now_s]
+    first_s = min((e.written_s + retention_s for e in due if not e.excused.deletion), default=0)
+    return ask_to_delete(log, due, survey, max(first_s, log.seen_s))
+
+
+def ask_to_keep_less(log: Log, before: Policy, after: Policy, survey: Survey) -> list[Record]:
+    """Notes a topic's own setting that ends the grace period of records outside the store's trash. Returns those that were owed."""
+    ends_all = after.grace_s < before.grace_s or after.compaction_s < before.compaction_s
+    ends_untiered = before.is_copied and not after.is_copied
+    owed = restorable(log)
+    for record, copies in survey(log).items():
+        # A copy may be unfinished for as long as a disk has its records.
+        is_tiered = {each.medium for each in copies} == {Medium.SEGMENT}
+        is_trashed = any(each.place.startswith("_aquifer/trash/") for each in copies)
+        if not is_trashed and (ends_all or (ends_untiered and not is_tiered)):
+            _end_grace(record)
+    return [each for each in owed if not is_kept(each)]
+
+
+def ask_to_delete_segments(log: Log, survey: Survey) -> list[Record]:
+    """Notes that tiering is switched off, which deletes what is or was in a segment."""
+    tiered = [
+        record
+        for record, copies in survey(log).items()
+        if any(each.medium is not Medium.DISK for each in copies | record.excused.lost_copies)
+    ]
+    return ask_to_delete(log, tiered, survey)
+
+
+def ask_to_delete_topic(log: Log) -> None:
+    if log.is_live:
+        log.excused.may_be_deleted = True
+        log.excused.keep_s = min(each.grace_s for each in log.excused.policies)
+
+
+def ask_to_erase(log: Log) -> None:
+    """Notes `aquifer trash empty`."""
+    if log.excused.may_be_deleted:
+        log.excused.keep_s = log.promised_s = 0
+    for record in log.records:
+        _end_grace(record)
+
+
+def erasure_confirmed(log: Log) -> None:
+    """Makes final whatever had been seen to be deleted before that command."""
+    if not log.is_live:
+        log.excused.final_s, log.excused.is_erased = time.time(), True
+    for record in log.records:
+        if (deletion := record.excused.deletion) and deletion.gone_s is not None:
+            deletion.final_s = min(deletion.final_s, time.time())
+
+
+def _end_grace(record: Record) -> None:
+    if record.excused.deletion:
+        record.excused.deletion.keep_s = record.promised_s = 0
+
+
+def leave_at_source(log: Log) -> None:
+    """Notes a promotion that did not wait for the last records. The link's source still has them."""
+    found = log.found
+    for record in log.records:
+        record.excused.is_written_off |= record.token not in found
+
+
+def ask_to_skip(group: Group, records: Iterable[Record]) -> None:
+    group.excused.skipped.update(each.token for each in records)
+
+
+def group_rewound(group: Group, log: Log) -> None:
+    tokens = {each.token for each in log.records}
+    group.once_passed |= group.got | group.excused.skipped
+    group.got -= tokens
+    group.excused.skipped -= tokens
+
+
+# Disasters
+
+
+@contextmanager
+def disaster(
+    logs: Sequence[Log], survey: Survey, *, is_rebuilt: bool = False
+) -> Iterator[list[Log]]:
+    """Excuses the records whose last copies are destroyed within the block. Afterwards, the list has the logs of those.
+
+    A running cluster lets go of the other copies of what it has in a segment. A rebuild must use whatever is there.
+    """
+    before = [survey(log) for log in logs]
+    harmed: list[Log] = []
+    yield harmed
+    for log, had in zip(logs, before, strict=True):
+        for record, left in survey(log).items():
+            needed = had[record] if is_rebuilt else _in_use(had[record])
+            is_left = bool(left) if is_rebuilt else not needed.isdisjoint(left)
+            if needed and not is_left:
+                record.excused.lost_copies, record.excused.lost_s = needed, time.monotonic()
+                if log not in harmed:
+                    harmed.append(log)
+
+
+def _in_use(copies: frozenset[Copy]) -> frozenset[Copy]:
+    segments = frozenset(each for each in copies if each.medium is Medium.SEGMENT)
+    others = frozenset(each for each in copies if each.medium is not Medium.SPARE_SEGMENT)
+    return segments or others or copies
+
+
+def log_truncated(group: Group) -> None:
+    """A group whose topic has lost its end is moved back."""
+    group.excused.run += 1
+
+
+def log_start_lost(log: Log) -> None:
+    """A log start is on the replicas' disks, and can go back with them."""
+    for record in log.records:
+        if record.excused.deletion:
+            record.excused.deletion.is_confirmed = False
+
+
+def database_lost(logs: Iterable[Log], groups: Iterable[Group], lost_s: float) -> None:
+    """Excuses what only the database had: the last changes of topics and groups, and the order of the last records."""
+    unmirrored_s = lost_s - _MIRROR_LAG_S
+    for group in groups:
+        group.excused.skipped |= group.once_passed
+        group.excused.run += 1
+    for log in logs:
+        log.excused.may_be_deleted |= log.appeared_s > calm.now_s - SETTLING_S
+        if (log.excused.final_s or 0) > unmirrored_s:
+            log.excused.final_s, log.excused.is_erased = None, False
+        for record in log.records:
+            record.excused.may_move |= record.written_s > unmirrored_s
+            record.excused.is_unaudited = True
+            if deletion := record.excused.deletion:
+                deletion.is_confirmed &= deletion.asked_s < calm.now_s - SETTLING_S
+                if deletion.final_s > unmirrored_s:
+                    deletion.final_s = math.inf
+
+
+def region_lost(log: Log, survey: Survey) -> None:
+    """A new topic may have left nothing in the bucket."""
+    if log.appeared_s > calm.now_s - SETTLING_S and not any(survey(log).values()):
+        log.excused.keep_s = log.promised_s = 0
+
+
+# What is seen. Most of it withdraws an excuse.
+
+
+def topic_seen(log: Log, policy: Policy, survey: Survey, *, is_whole: bool) -> None:
+    """Notes a topic's settings. Call it before the log gets its new reading."""
+    excused = log.excused
+    if not log.is_live:
+        log.appeared_s = calm.now_s
+        excused.may_expire = not log.topic
+        excused.policies = []
+        if is_whole:
+            excused.may_be_deleted, excused.keep_s = False, policy.grace_s
+    excused.policies.append(policy)
+    apply_policies(log, survey)
+    others = [] if is_whole else excused.policies[1:-1]
+    excused.policies = [policy, *others]
+
+
+def topic_missed(log: Log, survey: Survey) -> None:
+    apply_policies(log, survey)
+    if not any(each.grace_s for each in log.excused.policies):
+        log.excused.final_s = time.time()
+
+
+def record_seen(log: Log, record: Record, survey: Survey) -> None:
+    excused = record.excused
+    excused.may_move = False
+    if (deletion := excused.deletion) and deletion.gone_s is None:
+        deletion.since_s = time.time()
+        if deletion.asked_s < calm.now_s - SETTLING_S:
+            excused.deletion = None
+    if excused.lost_copies:  # A cache can serve what has no copy.
+        media = {Medium.SEGMENT, *(each.medium for each in excused.lost_copies)}
+        if any(each.medium in media for each in survey(log)[record]):
+            excused.lost_copies = frozenset()
+
+
+def record_missed(log: Log, record: Record) -> None:
+    """Notes that a record below the end of its partition is not served."""
+    if is_overwritten(log, record):
+        record.excused.was_compacted = True
+    elif deletion := record.excused.deletion:
+        if deletion.gone_s is None:
+            deletion.gone_s = calm.now_s
+        if not deletion.longest_s:
+            deletion.final_s = min(deletion.final_s, time.time())
+        elif deletion.gone_s < calm.now_s - SETTLING_S:
+            latest_s = time.time() + deletion.longest_s * _LATENESS + _MARGIN_S
+            deletion.final_s = min(deletion.final_s, latest_s)
+
+
+def take_over(copy: Log, origin: Log) -> list[Record]:
+    """Notes that a topic of restored segments owes what it has served once. Returns the originals that it serves for the first time."""
+    for original in origin.records[len(copy.records) :]:
+        copy.records.append(replace(original, excused=RecordExcuses(is_written_off=True)))
+    found, arrived = copy.found, []
+    for record, original in zip(copy.records, origin.records, strict=False):
+        if not record.excused.is_written_off:
+            continue
+        record.fate, record.offset = original.fate, original.offset
+        if record.token in found:
+            lost, may_move = original.excused.lost_copies, original.excused.may_move
+            record.excused = RecordExcuses(lost_copies=lost, may_move=may_move)
+            arrived.append(original)
+            _end_grace(original)
+    return arrived
+
+
+def audited(records: Iterable[Record]) -> None:
+    """Notes that `aquifer status` has run. "Records that are written and lost between two audits go unnoticed"."""
+    for record in records:
+        record.excused.is_unaudited = False
+
+
+def write_off(log: Log, record: Record) -> None:
+    """Ends all claims to a record whose loss has been reported or noticed."""
+    excused = record.excused
+    # After a lost region, nothing remembers the records that had left no trace in the bucket.
+    is_forgotten = excused.lost_copies and excused.is_unaudited
+    log.has_lost_records |= not (excused.deletion or is_forgotten)
+    excused.is_written_off, excused.deletion = True, None
