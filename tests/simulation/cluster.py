@@ -94,6 +94,8 @@ class Cluster:
         self.database = Server(world.root / f"postgres-{self.is_source:d}")
         self.processes, self.ready, self.stalled, self.failures = {}, set(), [], []
         self.down, self._store_faults = [], store_faults
+        self.options = {"metadata": {}, "manager": {}}
+        """Further settings of those services."""
         for role in roles if layout.has_names else ():
             world.names[f"{role}.test"] = [self.hosts[role + each] for each in suffixes]
 
@@ -221,7 +223,9 @@ class Cluster:
         to_metadata = {"endpoints": self.endpoints("metadata")}
         if role_of(name) == "metadata":
             database = {"dsn": self.database.dsn, "auto_migrate": False}
-            settings = MetadataSettings(**common, database=database, cluster=timers)
+            settings = MetadataSettings(
+                **common, database=database, cluster=timers, **self.options["metadata"]
+            )
             return metadata.running_server(settings)
         if role_of(name) == "storage":
             return storage.running_server(
@@ -239,6 +243,7 @@ class Cluster:
                 metadata=defaults.metadata.model_copy(update=to_metadata),
                 storage=defaults.storage.model_copy(update=to_storage),
                 **_MANAGER_TIMERS,
+                **self.options["manager"],
             )
         )
 

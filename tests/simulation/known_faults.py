@@ -21,6 +21,6 @@ KNOWN_FAULTS = (
     KnownFault(
         "Records whose deletion was final return, because no kept start records their fate.",
         (rules.RETURNED,),
-        ({"deleted without a trash", "has a trash"},),
+        ({"deleted without a trash", "has a trash"}, {"empty_trash", "disable_tiering"}),
     ),
 )

@@ -31,6 +31,7 @@ class Life:
         transaction: The producer and the records of a transaction that may be open.
         interruption: The kind and the number of the call at which the next command is interrupted.
         wishes: Every config, with its value, that its user has asked for.
+        former_configs: Those before the last change that `operations/keeping.py` has made.
         circumstances: Further facts for its violations; see `facts`.
     """
 
@@ -42,7 +43,7 @@ class Life:
         self.is_verified = True
         self.claims, self.first_calls, self.numbers = [], [], itertools.count()
         self.wishes, self.circumstances = {("retention.ms", "-1")}, set()
-        self._producer, self._choices = None, {}
+        self.former_configs, self._producer, self._choices = {}, None, {}
 
     @property
     def log(self):

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 ANY = "?"
 """A step that is chosen when it is due."""
+LIVES_PER_RUN = 60
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,3 +32,8 @@ class Plan:
     interruption: str | None = None
     repeats: bool = False
     cuts: tuple = ()
+
+
+def in_runs(scripts, size=LIVES_PER_RUN):
+    """Splits scripts into as many as one run takes."""
+    return [scripts[at : at + size] for at in range(0, len(scripts), size)]

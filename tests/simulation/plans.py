@@ -6,13 +6,15 @@ import random
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
+from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
-from simulation.plan import ANY, Plan
+from simulation.plan import ANY, LIVES_PER_RUN, Plan, in_runs
 from simulation.states import STATES
 
 OPERATIONS, EVENTS = registry.paired(registry.OPERATIONS), registry.paired(registry.EVENTS)
-_LIVES_PER_RUN = 60
+_CHANGES = ("delete_records", "shorten_retention", "delete_topic", "convert")
+_UNDOING = {"delete_topic": ("restore", "create_again"), "disable_tiering": ("enable_tiering",)}
 _ROUNDS_PER_RUN = 8
 _DRASTIC = ("delete_topic", "delete_link", "shorten_retention")
 """After these, a life has little left to lose, so it takes only one more step."""
@@ -70,10 +72,24 @@ def _operations(chance):
         alike = [
             e for e in scripts if (STATES[e[0]].has("disks"), STATES[e[0]].has("link")) == needs
         ]
-        size = _LIVES_PER_RUN // 2 if needs[1] else _LIVES_PER_RUN
-        for some in (alike[at : at + size] for at in range(0, len(alike), size)):
+        size = LIVES_PER_RUN // 2 if needs[1] else LIVES_PER_RUN
+        for some in in_runs(alike, size):
             rounds = [()] * (len(some[-1]) - 1)
             yield Plan(layout=_layout([e[0] for e in some], chance), scripts=some, events=rounds)
+
+
+def _repeats(chance):
+    """Yields runs in which each command is repeated with the same arguments, after each of some changes and further writes."""
+    for needs_link in (False, True):
+        changes = ("write_to_source", "delete_topic") if needs_link else _CHANGES
+        scripts = [
+            (chance.choice(_best_states(name)), name, change, name)
+            for name, each in OPERATIONS.items()
+            if each.is_interrupted and each.needs_link is needs_link
+            for change in (*changes, *_UNDOING.get(name, ()))
+        ]
+        for some in in_runs(scripts):
+            yield Plan(layout="disks", scripts=some, events=[()] * 3, repeats=True)
 
 
 def _events(chance):
@@ -226,6 +242,8 @@ _ENUMERATION = {
     "operations": _operations,
     "events": _events,
     "event-pairs": _event_pairs,
+    "repeats": _repeats,
+    "settings": changes_of_settings.plans,
     "cuts": _cuts,
 }
 _KINDS = _ENUMERATION | {

@@ -52,10 +52,12 @@ def policy_of(
         seconds_per_unit |= {"remote.log.retention.minutes": 60, "remote.log.retention.bytes": 0}
     ages_s = [int(values[k]) * unit for k, unit in seconds_per_unit.items() if int(values[k]) >= 0]
     cleanup, has_trash = values["cleanup.policy"], values["aquifer.trash.enable"] == "true"
+    # A default never compacts a tiered topic.
+    is_compacted = "compact" in (wanted.get("cleanup.policy", "") if is_tiered else cleanup)
     lag_s = int(values.get("min.compaction.lag.ms", 0)) / 1000
     return Policy(
         retention_s=min(ages_s) if ages_s and "delete" in cleanup else math.inf,
-        compaction_s=lag_s if "compact" in cleanup else math.inf,
+        compaction_s=lag_s if is_compacted else math.inf,
         tombstones_s=int(values["delete.retention.ms"]) / 1000,
         grace_s=float(values.get(GRACE, GRACE_S)) if has_trash else 0,
         is_copied=is_tiered and values.get("remote.log.copy.disable") != "true",

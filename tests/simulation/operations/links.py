@@ -17,7 +17,7 @@ async def _promote(life, *options):
         return (life.log.is_live or not was_linked) and LINKED not in life.log.configs
 
     def move_clients(outcome):
-        document = json.loads(outcome.out or "{}")
+        document = json.loads(outcome.out.strip() or "{}")
         if document.get("outcome") in ("promoted", "final") and life.is_linked:
             life.is_stranded |= bool(document["left_behind"]) and outcome.code != 0
             if life.is_stranded or "--force" in options:

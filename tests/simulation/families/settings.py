@@ -1,0 +1,32 @@
+"""Each setting that decides what is kept is changed and taken back, with deletions before, between and after."""
+
+import itertools
+
+from simulation.operations.keeping import OF_CLUSTERS, OF_TOPICS
+from simulation.plan import Plan, in_runs
+
+_DELETIONS = (
+    ("delete_records", None, None),
+    (None, "delete_records", "delete_records"),
+    ("delete_topic", None, "restore"),
+    (None, "delete_topic", "restore"),
+)
+"""The operations before, between and after the two changes."""
+
+
+def plans(_chance):
+    scripts = [
+        (state, before, f"set_{name}", between, None, f"reset_{name}", after)
+        for name, setting in OF_TOPICS.items()
+        for state, (before, between, after) in itertools.product(setting.states, _DELETIONS)
+        if before != "delete_topic"  # It has no settings to change.
+    ]
+    for some in in_runs(scripts):
+        yield Plan(layout="disks", scripts=some, events=[(), (), (), ("minutes_pass",), (), ()])
+    for name, setting in OF_CLUSTERS.items():
+        scripts = [
+            (state, "use_defaults", before, None, between, None, after)
+            for state, (before, between, after) in itertools.product(setting.states, _DELETIONS)
+        ]
+        rounds = [(), (), (f"set_{name}", "minutes_pass"), (), (f"reset_{name}",), ()]
+        yield Plan(layout="disks", scripts=scripts, events=rounds)
