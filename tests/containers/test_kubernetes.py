@@ -38,6 +38,23 @@ def test_an_upgrade_from_the_last_release_keeps_clients_writing(
         assert "read back" in release.run("helm test aquifer -n aquifer --logs")
 
 
+def test_an_upgrade_with_two_of_each_service_keeps_clients_writing(
+    node_images, tmp_path, report_figure
+):
+    """One `helm upgrade` replaces all pods."""
+    components = (*SERVICES, "broker")
+    with helm_release(node_images, tmp_path, report_figure) as release:
+        release.install(options=" ".join(f"--set {each}.replicas=2" for each in SERVICES))
+        before = {pod["metadata"]["uid"] for each in components for pod in release.pods(each)}
+        assert len(before) == 11
+        changes = " ".join(f"--set {each}.podAnnotations.upgrade=first" for each in components)
+        with release.load.during("upgrade with two of each"):
+            release.run(f"{UPGRADE} {changes}")
+            release.until_settled()
+        assert before.isdisjoint(pod["metadata"]["uid"] for pod in release.pods())
+        assert "read back" in release.run("helm test aquifer -n aquifer --logs")
+
+
 @pytest.fixture(scope="module")
 def installed(node_images, tmp_path_factory, report_figure):
     """Three brokers with disks and a stateless one, whose first records are only in the bucket."""
