@@ -1,6 +1,10 @@
 """The kept start follows the log start a grace period later, and never sooner."""
 
+from dataclasses import replace
+
+from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_metadata.domain.kept_start import KeptStart
+from aquifer_metadata.domain.trash import DeletedSegment, keep_ms
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -50,3 +54,16 @@ def test_every_record_gets_its_grace_period_and_the_state_stays_small(pauses_ms)
         assert all(now_ms - each >= DAY for each in deleted_ms[: kept.offset])
         assert all(now_ms - each <= DAY + HOUR for each in deleted_ms[kept.offset :])
         assert len(kept.steps) <= 26
+
+
+def test_only_the_topic_itself_shortens_the_grace_period_of_earlier_deletions():
+    kept = KeptStart().after_rise(0, 10, now_ms=1000, grace_ms=500)
+    assert [kept.owed_ms(1200, 9), kept.owed_ms(1200, 10), kept.owed_ms(1600)] == [300, 0, 0]
+    segment = DeletedSegment(topic="orders", owed_ms=300)
+    for rules in (
+        TrashRules(),
+        TrashRules(grace_ms=5),
+        TrashRules(grace_ms=500, final_topics=".*"),
+    ):
+        assert keep_ms(segment, rules) == 300
+        assert keep_ms(replace(segment, configs={"aquifer.trash.enable": "false"}), rules) == 0

@@ -51,6 +51,12 @@ class KeptStart:
         is_whole = now_ms < first.until_ms - (first.last_ms - first.first_ms)
         return first.start_offset if is_whole else first.end_offset
 
+    def owed_ms(self, now_ms: int, from_offset: int = 0) -> int:
+        """Returns for how much longer a deleted record at or above an offset is in its grace period."""
+        if not self.steps or from_offset >= self.known_log_start:
+            return 0
+        return max(0, self.steps[-1].until_ms - now_ms)
+
     def at(self, now_ms: int) -> Self:
         """Follows the steps that are due."""
         due = list(takewhile(lambda step: step.until_ms <= now_ms, self.steps))

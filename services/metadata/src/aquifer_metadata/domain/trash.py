@@ -82,6 +82,7 @@ class DeletedSegment:
         is_released: It has had its time, with its deleted topic or because it ends below the kept start.
         is_below_start: It ends below the recorded start of its log.
         uncompacted_for_ms: How long the partition's oldest segment that awaits compaction has been in the store.
+        owed_ms: What is left of the grace period of its records that were deleted earlier.
     """
 
     topic: str
@@ -91,6 +92,7 @@ class DeletedSegment:
     is_released: bool = False
     is_below_start: bool = False
     uncompacted_for_ms: int = 0
+    owed_ms: int = 0
 
     @property
     def first_word(self) -> str | None:
@@ -107,7 +109,7 @@ def keep_ms(segment: DeletedSegment, rules: TrashRules) -> int:
     configs = segment.configs or {}
     if segment.is_failed_copy or segment.is_released or segment.first_word == REPLACED:
         return 0
-    grace_ms = rules.grace_ms_of(segment.topic, configs)
+    grace_ms = rules.grace_ms_of(segment.topic, configs, segment.owed_ms)
     if "compact" not in configs.get("cleanup.policy", ""):
         return grace_ms
     lag_ms = _LONGEST_COMPACTION_LAG_MS

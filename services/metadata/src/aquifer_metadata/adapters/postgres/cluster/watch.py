@@ -16,6 +16,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.change_log import SERVER_RUN
 from aquifer_metadata.adapters.postgres.cluster.rows import load_brokers
+from aquifer_metadata.adapters.postgres.cluster.trash_rules import BrokerTrashRules
 from aquifer_metadata.adapters.postgres.cluster.updates.deltas import load_delta
 from aquifer_metadata.adapters.postgres.cluster.updates.topic_image import TopicImage
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
@@ -84,7 +85,7 @@ class SqlClusterWatch:
         heartbeat_s: float = 5.0,
         trash: TrashPolicy | None = None,
     ) -> None:
-        self._trash = trash or TrashPolicy()
+        self._trash = BrokerTrashRules(database, trash or TrashPolicy(), clock)
         self._trash_rules: TrashRules | None = None
         self._database = database
         self._signal = signal
@@ -142,6 +143,7 @@ class SqlClusterWatch:
         async with self._database.deadline(statements=1):
             rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
         version, server, has_trash = rows[0] if rows else (0, "", False)
+        await self._trash.refresh(by_default=has_trash)
         self._trash_rules = self._trash.rules(by_default=has_trash)
         origin = server, self._database.connections_opened
         is_continued = origin == self._origin and version >= self._version
@@ -205,7 +207,7 @@ class SqlClusterWatch:
         return self._snapshot
 
 
-def _completed(update: ClusterUpdate, head: Row[Any], trash: TrashPolicy) -> ClusterUpdate:
+def _completed(update: ClusterUpdate, head: Row[Any], trash: BrokerTrashRules) -> ClusterUpdate:
     """Adds what every update carries from the row of `cluster`."""
     return replace(
         update,

@@ -135,26 +135,31 @@ class SqlKeptStarts:
             await connection.execute(
                 _SAVE, key | {"offset": kept.offset, "steps": json.dumps(kept.steps)}
             )
-        return kept.offset if grace_ms else None
+        return kept.offset if grace_ms or kept.steps else None
 
-    def _grace_ms(self, row: Row[Any]) -> int:
+    def _grace_ms(self, row: Row[Any], owed_ms: int = 0) -> int:
         rules = self._policy.rules(by_default=bool(row.trash_by_default))
-        return rules.grace_ms_of(row.topic, row.configs or {})
+        return rules.grace_ms_of(row.topic, row.configs or {}, owed_ms)
 
     def _current(
         self, kept: KeptStart, row: Row[Any], before: int | None, grace_ms: int
     ) -> KeptStart:
-        if not grace_ms:
-            return kept.raised_to(row.log_start_offset)
         earlier_ms, later_ms = sorted((self._clock.now_ms(), row.now_ms))
+        if not grace_ms:
+            is_owed = self._grace_ms(row, kept.owed_ms(earlier_ms)) > 0
+            return kept.at(earlier_ms) if is_owed else kept.raised_to(row.log_start_offset)
         return kept.at(earlier_ms).after_rise(before, row.log_start_offset, later_ms, grace_ms)
 
     def _records(self, row: Row[Any]) -> KeptRecords:
         grace_ms = self._grace_ms(row)
         kept = self._current(kept_start_of(row.start_offset, row.steps), row, None, grace_ms)
         steps = kept.steps or [Step(None, 0, row.now_ms, row.now_ms, row.now_ms + grace_ms)]
+        grace_ms = self._grace_ms(row, owed_ms := kept.owed_ms(row.now_ms))
         segment = DeletedSegment(
-            topic=row.topic, configs=row.configs, uncompacted_for_ms=row.uncompacted_for_ms
+            owed_ms=owed_ms,
+            topic=row.topic,
+            configs=row.configs,
+            uncompacted_for_ms=row.uncompacted_for_ms,
         )
         most_ms = keep_ms(segment, self._policy.rules(by_default=bool(row.trash_by_default)))
         return KeptRecords(

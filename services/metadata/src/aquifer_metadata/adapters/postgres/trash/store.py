@@ -78,10 +78,11 @@ SELECT c.cluster_id, c.trash_by_default, t.configs, e.reason,
   EXISTS (SELECT FROM remote_log_segment s JOIN remote_log_partition USING (topic_id, partition)
     WHERE segment_id = q.segment_id AND end_offset < earliest_log_offset) AS is_below_start,
   {uncompacted_for_ms("t.configs", f"{_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)")} AS uncompacted_for_ms,
-  k.start_offset, k.steps, (SELECT end_offset FROM remote_log_segment WHERE segment_id = q.segment_id), {DATABASE_NOW_MS} AS now_ms
+  k.start_offset, k.steps, g.start_offset AS first_offset, g.end_offset, {DATABASE_NOW_MS} AS now_ms
 FROM cluster c CROSS JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:segment_ids AS uuid[]))
   WITH ORDINALITY AS q (topic_id, partition, segment_id, place)
 LEFT JOIN {HOSTED} t ON t.topic_id = q.topic_id
+LEFT JOIN remote_log_segment g ON g.segment_id = q.segment_id
 LEFT JOIN kept_start k ON (k.topic_id, k.partition) = (q.topic_id, q.partition)
 LEFT JOIN LATERAL (
   SELECT reason, from_state FROM remote_log_segment_event
@@ -281,15 +282,19 @@ class SqlTrashStore:
         cluster_id, is_topic_erased = fields.pop("cluster_id"), fields["is_released"]
         rules = self._policy.rules(by_default=fields.pop("trash_by_default"))
         kept = kept_start_of(fields.pop("start_offset"), fields.pop("steps"))
-        kept = kept.at(min(self._clock.now_ms(), fields.pop("now_ms")))
+        database_ms = fields.pop("now_ms")
+        kept = kept.at(min(self._clock.now_ms(), database_ms))
+        owed_ms = kept.owed_ms(
+            max(self._clock.now_ms(), database_ms), fields.pop("first_offset") or 0
+        )
         if (end_offset := fields.pop("end_offset")) is not None and end_offset < kept.offset:
             fields["is_released"] = True
-        segment = DeletedSegment(topic=name, **fields)
+        segment = DeletedSegment(topic=name, owed_ms=owed_ms, **fields)
         return Disposal(
             keep_ms=trash.keep_ms(segment, rules),
             reason=trash.reason_of(segment),
             cluster_id=cluster_id,
-            grace_ms=rules.grace_ms,
+            grace_ms=rules.grace_ms or owed_ms,
             is_topic_erased=is_topic_erased,
         )
 

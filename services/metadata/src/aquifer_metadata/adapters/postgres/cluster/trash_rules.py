@@ -1,0 +1,49 @@
+"""Tells brokers which topics must tier their deleted records before they let go of them."""
+
+import math
+from typing import Final
+
+from aquifer_core.cluster_metadata._trash import TrashRules
+from aquifer_core.ports import Clock
+from sqlalchemy import text
+
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.domain.trash import TrashPolicy
+
+_INTERVAL_S: Final = 30.0
+# A step is stored as an array, in which 1 is its end offset and 4 the end of its grace period.
+_OWING_UNTIERED: Final = text(f"""
+SELECT DISTINCT p.topic FROM kept_start k JOIN remote_log_partition p USING (topic_id, partition)
+WHERE (k.steps -> -1 ->> 4)::bigint > {DATABASE_NOW_MS} AND (k.steps -> -1 ->> 1)::bigint > (
+  SELECT coalesce(max(highest_offset) + 1, 0) FROM remote_log_epoch x WHERE (x.topic_id, x.partition) = (k.topic_id, k.partition))
+""")
+
+
+class BrokerTrashRules:
+    """The policy's rules. Settings that make deletions final reach brokers only once the earlier deletions of those topics are tiered."""
+
+    def __init__(self, database: Database, policy: TrashPolicy, clock: Clock) -> None:
+        self._database = database
+        self._policy = policy
+        self._clock = clock
+        self._is_owing = True
+        self._read_s = -math.inf
+
+    def rules(self, *, by_default: bool) -> TrashRules:
+        """Returns the rules. Brokers only ask whether a grace period is above 0."""
+        rules = self._policy.rules(by_default=by_default)
+        return TrashRules(grace_ms=max(rules.grace_ms, 1)) if self._is_owing else rules
+
+    async def refresh(self, *, by_default: bool) -> None:
+        """Looks whether such deletions are left. The settings change only with a restart, so it stops looking once none is."""
+        if not self._is_owing or self._clock.monotonic_s() < self._read_s + _INTERVAL_S:
+            return
+        rules = self._policy.rules(by_default=by_default)
+        if rules.grace_ms and not rules.final_topics:
+            self._is_owing = False
+            return
+        async with self._database.deadline(statements=1):
+            rows = await self._database.rows(_OWING_UNTIERED, {})
+        self._is_owing = any(not rules.grace_ms_of(row.topic, {}) for row in rows)
+        self._read_s = self._clock.monotonic_s()
