@@ -23,6 +23,8 @@ from simulation import plans, rounds
 from simulation.known_faults import KNOWN_FAULTS
 from simulation.machine import database, disks, network, rpc, terminal
 from simulation.machine.world import world
+from simulation.planted.bugs import BUGS
+from simulation.planted.planting import BugReported
 from simulation.report import Report, Violation
 from simulation.site import Site
 from simulation.users.client import used_apis
@@ -57,22 +59,29 @@ def _log_to(file, unexpected):
     world.log_file = file
 
 
-def _play(name, plan, arguments, root):
+def _play(name, plan, bug, arguments, root):
     """Plays a run in this process, which is of no use afterwards, and returns its result."""
     signal.alarm(_MAX_RUN_S)
-    prefix = arguments.output and arguments.output / re.sub(r"\W+", "-", name)[:100]
+    title = f"{bug.name} {name}" if bug else name
+    prefix = arguments.output and arguments.output / re.sub(r"\W+", "-", title)[:100]
     _log_to(prefix and open(f"{prefix}.log", "w", buffering=1), unexpected := {})  # noqa: SIM115
     world.trace_file = prefix and arguments.trace and open(f"{prefix}.trace", "w", buffering=1)  # noqa: SIM115
     for part in (database, disks, network, rpc, terminal):
         part.install()
+    if bug:
+        bug.plant()
     sites = []
 
     async def main():
         sites.append(Site(plan))
+        if bug:
+            bug.stop_when_reported(sites[0])
         await rounds.play(sites[0], plan)
 
     try:
         world.run(main(), f"{name} {arguments.seed}", root)
+    except BugReported:
+        pass
     except Exception:
         sites[0].violations.append(Violation(0, "the run has failed", traceback.format_exc(), []))
     unexpected.pop("TimeoutError", None)  # A loop logs a missed deadline in this way.
@@ -85,7 +94,7 @@ def _play(name, plan, arguments, root):
     return found | {"simulated_s": round(world.now_s - 1000)}
 
 
-def _fork(name, plan, arguments, root, core):
+def _fork(run, arguments, root, core):
     root.mkdir(mode=0o755)
     sys.stdout.flush()
     if child := os.fork():
@@ -93,7 +102,7 @@ def _fork(name, plan, arguments, root, core):
     try:
         # A run and its PostgreSQL take turns, which is quicker on one core.
         os.sched_setaffinity(0, {core})
-        (root / "result.json").write_text(json.dumps(_play(name, plan, arguments, root)))
+        (root / "result.json").write_text(json.dumps(_play(*run, arguments, root)))
     except BaseException:
         traceback.print_exc()
     finally:
@@ -105,11 +114,11 @@ def _results(chosen, arguments, folder):
     waiting, running, cores = list(enumerate(chosen)), {}, sorted(os.sched_getaffinity(0))
     while waiting or running:
         while waiting and cores:
-            number, (name, plan) = waiting.pop(0)
+            number, run = waiting.pop(0)
             root, core = folder / f"{number:04}", cores.pop()
-            running[_fork(name, plan, arguments, root, core)] = name, root, core, time.monotonic()
+            running[_fork(run, arguments, root, core)] = run, root, core, time.monotonic()
         child, status = os.wait()
-        name, root, core, began_s = running.pop(child)
+        (name, _, bug), root, core, began_s = running.pop(child)
         cores.append(core)
         died = Violation(0, "the run has died", f"its wait status is {status}", [])
         result = {"violations": [died], "reached": {}, "digest": "", "simulated_s": 0}
@@ -118,6 +127,7 @@ def _results(chosen, arguments, folder):
         shutil.rmtree(root)
         yield result | {
             "name": name,
+            "bug": bug and bug.name,
             "seed": arguments.seed,
             "real_s": round(time.monotonic() - began_s),
         }
@@ -127,29 +137,56 @@ def _print(run):
     report = Report([run], [])
     cost = f"{run['simulated_s']} simulated seconds in {run['real_s']}"
     summary = f"{report.reached['operations']} operations, {cost}, digest {run['digest']}"
-    print(
-        f"{run['name']}: {summary}",
-        *report.violations(),
-        sep="\n",
-        flush=True,
-    )
+    title, violations = run["name"], report.violations()
+    if run["bug"]:
+        title += f" --plant {run['bug']}"
+        violations = [Violation(*each) for each in run["violations"]]
+    print(f"{title}: {summary}", *violations, sep="\n", flush=True)
+
+
+def _print_missed(bugs, results):
+    """Prints the planted bugs that were not reported, and returns whether there are any."""
+    missed = [each for each in bugs if not each.is_reported_in(results)]
+    for bug in missed:
+        print(f"Rule {bug.rule} has missed {bug.name}: {bug.description}")
+    print(f"{len(bugs) - len(missed)} of {len(bugs)} planted bugs were reported")
+    return bool(missed)
 
 
 def _arguments():
     parser = argparse.ArgumentParser(prog="make simulate", description=__doc__)
     parser.add_argument(
-        "runs", nargs="+", help="a run, a kind of runs, or LAYOUT/STATE+STATE/STEP,STEP"
+        "runs", nargs="*", help="a run, a kind of runs, or LAYOUT/STATE+STATE/STEP,STEP"
     )
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--output", type=Path, help="a folder for the log of each run")
     parser.add_argument("--trace", action="store_true", help="also write every message there")
     parser.add_argument("--report", type=Path, help="a file for the results as JSON")
-    return parser.parse_args()
+    parser.add_argument(
+        "--plant",
+        action="append",
+        default=[],
+        choices=["all", *(each.name for each in BUGS)],
+        metavar="BUG",
+        help="a bug of planted/bugs.py, or all in turn; without runs, each gets its own scenario",
+    )
+    arguments = parser.parse_args()
+    if not (arguments.runs or arguments.plant):
+        parser.error("name a run, or a bug to plant")
+    return arguments
+
+
+def _chosen(arguments, bugs):
+    """Yields the name, the plan and the planted bug, if any, of each run."""
+    for bug in bugs or [None]:
+        for name, plan in plans.chosen(arguments.runs or [bug.scenario], arguments.seed):
+            yield name, plan, bug
 
 
 def main():
     arguments, began_s = _arguments(), time.monotonic()
-    chosen, results = plans.chosen(arguments.runs, arguments.seed), []
+    bugs = [each for each in BUGS if {"all", each.name} & set(arguments.plant)]
+    chosen, results = list(_chosen(arguments, bugs)), []
     if arguments.output:
         arguments.output.mkdir(parents=True, exist_ok=True)
     # The files of a killed process stay open.
@@ -166,6 +203,8 @@ def main():
     report = Report(results, plans.combinations())
     if arguments.report:
         arguments.report.write_text(json.dumps({"runs": results, "possible": report.possible}))
+    if bugs:
+        return _print_missed(bugs, results)
     if "enumeration" in arguments.runs:
         never = report.never_reached
         print(
