@@ -286,9 +286,6 @@ async def test_an_older_command_cannot_rebuild_without_the_logs_in_the_trash(clu
             await older.run(session.metadata, dry_run=False)
 
 
-@pytest.mark.xfail(
-    strict=True, raises=pytest.fail.Exception, reason="the manifest lacks pending erasures"
-)
 async def test_an_erasure_that_waits_for_storage_goes_on_after_a_rebuild(cluster, tmp_path):
     async def refuse(*_, **__):
         raise UnavailableError("storage is down")
@@ -309,7 +306,4 @@ async def test_an_erasure_that_waits_for_storage_goes_on_after_a_rebuild(cluster
         async with then_rebuilt(cluster):
             assert segments()
     await eventually(lambda: cluster.json("aquifer metadata confirm --apply"))
-    try:
-        await eventually(lambda: not segments())
-    except AssertionError:
-        pytest.fail("erased segments stay in the bucket")
+    await eventually(lambda: not segments())

@@ -407,7 +407,10 @@ def _serve_cluster(
     access = SqlAccessStore(database, signal)
     server.add(add_AccessControlServiceServicer_to_server, AccessControlServicer(access))
     recovery = SqlRecoveryStore(
-        database, signal, max_partitions=settings.cluster.max_partitions_per_topic
+        database,
+        signal,
+        max_partitions=settings.cluster.max_partitions_per_topic,
+        has_grace=bool(_trash_policy(settings).grace_ms),
     )
     server.add(
         add_ClusterRecoveryServiceServicer_to_server,

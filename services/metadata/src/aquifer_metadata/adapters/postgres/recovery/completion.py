@@ -15,6 +15,7 @@ from aquifer_metadata.adapters.postgres.cluster.bounds import forget_other_bound
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_topics, to_uuid
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_logs
+from aquifer_metadata.adapters.postgres.recovery.erasures import erased_topic_ids
 from aquifer_metadata.adapters.postgres.recovery.given_up import give_up
 from aquifer_metadata.adapters.postgres.recovery.journal import keep_only_logs_of
 from aquifer_metadata.adapters.postgres.recovery.restore import replace_topics
@@ -113,7 +114,7 @@ async def complete(changes: ClusterTransaction, state: RecoveryState) -> None:
         for row in await connection.execute(_JOURNAL_LOGS)
     ]
     restored = await load_topics(connection)
-    excluded = set(map(from_uuid, state.excluded_topic_ids))
+    excluded = set(map(from_uuid, (*state.excluded_topic_ids, *await erased_topic_ids(connection))))
     unproven = set(map(from_uuid, state.unproven_topic_ids))
     forgotten_ms = (await connection.execute(select(cluster.c.forgotten_ms))).scalar_one()
     evidence = select_topics(

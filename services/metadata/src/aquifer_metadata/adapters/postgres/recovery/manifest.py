@@ -30,6 +30,7 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
     StoredDecision,
     recovered_decisions,
 )
+from aquifer_metadata.adapters.postgres.recovery.erasures import ERASED, ErasedTopic
 
 FORMAT: Final = 2
 """That of a manifest with a partition outside the first shard. Any other has format 1, which releases before 0.5.0 read."""
@@ -205,6 +206,7 @@ class ClusterManifest(_Header):
     share_states: list[_ShareState] = []
     task_pauses: list[_TaskPause] = []
     deleted_topics: list[_DeletedTopic] = []
+    erased_topics: list[ErasedTopic] = []
     acls: list[_Acl] = []
     client_quotas: list[_ClientQuota] = []
     links: list[_Link] = []
@@ -294,6 +296,7 @@ _IS_NAMED: Final = "topic_id = ANY(CAST(:topic_ids AS uuid[]))"
 SOME_TOPICS: Final = text(_TOPICS.format(condition=_IS_NAMED))
 SOME_BOUNDS: Final = text(_BOUNDS.format(condition=_IS_NAMED))
 SOME_KEPT_STARTS: Final = text(_KEPT_STARTS.format(condition=_IS_NAMED))
+SOME_ERASED: Final = text(ERASED.format(condition=_IS_NAMED))
 SOME_DELETED: Final = text(_DELETED.format(condition=_IS_NAMED))
 
 
@@ -312,6 +315,7 @@ async def read_manifest(connection: AsyncConnection) -> ClusterManifest:
         ("topics", _TOPICS),
         ("bounds", _BOUNDS),
         ("deleted_topics", _DELETED),
+        ("erased_topics", ERASED),
         ("kept_starts", _KEPT_STARTS),
     ):
         fields[name] = await rows(text(query.format(condition="true")))

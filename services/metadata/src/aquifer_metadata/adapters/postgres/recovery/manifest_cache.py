@@ -39,7 +39,14 @@ _ROWS_PER_STEP: Final = 2000
 _SETTINGS: Final = ("broker_configs", "task_pauses", "acls", "client_quotas", "links")
 _MODELS: Final[Mapping[str, type[BaseModel]]] = {
     name: get_args(manifest.ClusterManifest.model_fields[name].annotation)[0]
-    for name in ("topics", "bounds", "gaps", "kept_starts", *manifest.COPIED_TABLES)
+    for name in (
+        "topics",
+        "bounds",
+        "gaps",
+        "kept_starts",
+        "erased_topics",
+        *manifest.COPIED_TABLES,
+    )
 }
 _ESCAPED_MARKER: Final = "\\u0001"
 
@@ -65,6 +72,7 @@ ORDER BY s.partition
 _EVERYTHING: Final = text(f"""
 SELECT '{Subject.TOPIC}' AS subject, '' AS group_id, CAST(topic_id AS text) AS topic FROM (
   SELECT topic_id FROM topic UNION SELECT topic_id FROM deleted_topic
+  UNION SELECT topic_id FROM remote_log_partition WHERE delete_state IS NOT NULL
   UNION SELECT topic_id FROM offset_gap UNION SELECT topic_id FROM partition_bounds) known
 UNION ALL SELECT '{Subject.OFFSETS}', group_id, topic FROM group_offset GROUP BY 2, 3
 UNION ALL SELECT '{Subject.GROUP}', group_id, '' FROM group_state
@@ -210,6 +218,9 @@ class ManifestCache:
             ("kept_starts", manifest.SOME_KEPT_STARTS),
         ):
             await self._replace(name, await _rows(connection, query, values), _topic_key, keys)
+        if not self._topics.keys() >= set(ids) or self._excluded.intersection(ids):
+            erased = await _rows(connection, manifest.SOME_ERASED, values)
+            await self._replace("erased_topics", erased, _topic_key, keys)
         gaps = select(tables.offset_gap).where(has_id_of(tables.offset_gap.c.topic_id, ids))
         rows = await _rows(connection, gaps.order_by(*tables.offset_gap.primary_key))
         await self._replace("gaps", rows, _topic_key, keys)

@@ -31,6 +31,7 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
     has_unmarked_offsets,
     replace_transactions,
 )
+from aquifer_metadata.adapters.postgres.recovery.erasures import resume_erasures
 from aquifer_metadata.adapters.postgres.recovery.given_up import resume_deletions
 from aquifer_metadata.adapters.postgres.recovery.hand_overs import apply_hand_overs
 from aquifer_metadata.adapters.postgres.recovery.journal import hold_journal, known_logs
@@ -130,6 +131,7 @@ async def restore(
     await hold_trash(connection, newest)
     await resume_deletions(connection, newest)
     await _restore_topics(connection, newest, sealed)
+    erased = await resume_erasures(connection, newest.erased_topics)
     await _restore_bounds(connection, newest)
     defaults = [
         asdict(ClusterDefault(key=key, value=value))
@@ -177,7 +179,8 @@ async def restore(
             manifest_sequence=max(state.manifest_sequence, options.stored_sequence) + 1,
             awaited_brokers=[*[AWAITED_JOURNAL] * options.restores_journal, *result.brokers],
             cluster_id_unknown=unknown and not options.restores_journal,
-            excluded_topic_ids=excluded,
+            # These are never forgotten. An erased topic has rows that exclude it until nothing of it is left.
+            excluded_topic_ids=[topic_id for topic_id in excluded if topic_id not in erased],
             unproven_topic_ids=list(map(to_uuid, options.unproven_topic_ids)),
             storage_claims=not options.caller_claims,
         ),

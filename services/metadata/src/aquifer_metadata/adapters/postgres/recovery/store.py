@@ -30,6 +30,7 @@ from aquifer_metadata.adapters.postgres.recovery.decisions import (
     await_markers,
     prepared_transactions,
 )
+from aquifer_metadata.adapters.postgres.recovery.erasures import DUE, start_erasures
 from aquifer_metadata.adapters.postgres.recovery.journal import store_part
 from aquifer_metadata.adapters.postgres.recovery.manifest_cache import ManifestCache
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
@@ -60,14 +61,22 @@ SELECT cluster_id, version, idle_versions, manifest_sequence, outdated, awaited_
 FROM cluster LEFT JOIN cluster_recovery ON true
 """)
 _LAST_EXPORT: Final = text(
-    "SELECT cluster_id, manifest_sequence, outdated, manifest_digest FROM cluster, cluster_recovery"
+    f"SELECT cluster_id, manifest_sequence, outdated, manifest_digest FROM cluster, cluster_recovery WHERE NOT EXISTS ({DUE})"
 )
 
 
 class SqlRecoveryStore:
     """Implements `RecoveryStore`."""
 
-    def __init__(self, database: Database, signal: ChangeSignal, *, max_partitions: int) -> None:
+    def __init__(
+        self,
+        database: Database,
+        signal: ChangeSignal,
+        *,
+        max_partitions: int,
+        has_grace: bool = True,
+    ) -> None:
+        self._has_grace = has_grace
         self._database = database
         self._signal = signal
         self._max_partitions = max_partitions
@@ -100,7 +109,8 @@ class SqlRecoveryStore:
         """Returns an export without data if the stored manifest is the last export, and a new one would have the same content."""
 
         async def work(connection: AsyncConnection) -> Export | None:
-            last = (await connection.execute(_LAST_EXPORT)).one_or_none()
+            values = {"has_grace": self._has_grace}
+            last = (await connection.execute(_LAST_EXPORT, values)).one_or_none()
             if last is None or last[:3] != (cluster_id, stored_sequence, False):
                 return None
             await self._cache.refresh(connection)
@@ -132,6 +142,7 @@ class SqlRecoveryStore:
                 await mark_outdated(changes, state)
             else:
                 state.manifest_sequence += 1
+                await start_erasures(connection, has_grace=self._has_grace)
                 await save_state(connection, state)
             return state
 
