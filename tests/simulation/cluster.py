@@ -13,7 +13,6 @@ from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_coordinator import app as coordinator
 from aquifer_coordinator.adapters import ownership
 from aquifer_coordinator.settings import CoordinatorSettings
-from aquifer_core.ids import KafkaUuid
 from aquifer_manager.adapters.links import runner
 from aquifer_manager.app import Manager
 from aquifer_manager.settings import ManagerSettings
@@ -23,7 +22,7 @@ from aquifer_storage import app as storage
 from aquifer_storage.settings import StorageSettings
 
 from simulation.cuts.topology import role_of, zone_of
-from simulation.machine import disks
+from simulation.machine import disks, limits
 from simulation.machine.bucket import Bucket, Store
 from simulation.machine.database import Server
 from simulation.machine.world import Process, world
@@ -121,11 +120,10 @@ class Cluster:
             (dict(topic.configs) for view in views if (topic := view.topic(topic_name))), {}
         )
 
-    def isrs(self, topic_id):
-        """Returns the in-sync replicas of each partition from a broker's memory, also for a topic in the trash."""
-        views = (self.processes[each].program.view for each in self.healthy_brokers())
-        topics = filter(None, (view.hosted_topic(KafkaUuid(topic_id.bytes)) for view in views))
-        return next(([each.isr for each in topic.partitions] for topic in topics), [])
+    def has_failed_disk(self, name):
+        if name not in self.disks or name not in self.ready:
+            return False
+        return "log_dir_offline" in self.processes[name].logged
 
     async def begin(self):
         self.empty_database()
@@ -206,7 +204,8 @@ class Cluster:
                 self.ready.add(name)
                 await process.stopping.wait()
         except Exception as error:
-            self.failures.append((name, error))
+            if process.host not in limits.free_shares | limits.file_limits:
+                self.failures.append((name, error))
             world.note(f"fails with {error!r}")
         self.ready.discard(name)
         await asyncio.sleep(2 * process.is_wanted)

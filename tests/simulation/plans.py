@@ -6,6 +6,7 @@ import random
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
+from simulation.families import limits
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
@@ -15,6 +16,10 @@ from simulation.states import STATES
 OPERATIONS, EVENTS = registry.paired(registry.OPERATIONS), registry.paired(registry.EVENTS)
 _CHANGES = ("delete_records", "shorten_retention", "delete_topic", "convert")
 _UNDOING = {"delete_topic": ("restore", "create_again"), "disable_tiering": ("enable_tiering",)}
+_RARE_EVENTS = {
+    "fill_disk": ("crash_broker", "cut_power", "replace_disk", "lose_database"),
+    "run_out_of_files": ("crash_broker", "cut_power", "replace_disk", "replace_broker"),
+}
 _ROUNDS_PER_RUN = 8
 _DRASTIC = ("delete_topic", "delete_link", "shorten_retention")
 """After these, a life has little left to lose, so it takes only one more step."""
@@ -92,9 +97,9 @@ def _repeats(chance):
             yield Plan(layout="disks", scripts=some, events=[()] * 3, repeats=True)
 
 
-def _events(chance):
+def _events(chance, names=EVENTS):
     """Yields a run for each event, in which it meets each state, and comes before and after each operation."""
-    for name in EVENTS:
+    for name in names:
         scripts = []
         for operation in sorted(OPERATIONS, key=lambda each: len(_best_states(each))):
             suited, used = _best_states(operation), {state for state, *_ in scripts}
@@ -103,6 +108,17 @@ def _events(chance):
             )
         scripts += ((each,) for each in STATES if all(each != state for state, *_ in scripts))
         yield Plan(layout=_layout(STATES, chance), scripts=scripts, events=[(name,)] * 2)
+
+
+def _rare_events(chance):
+    """Yields such runs for the rare events, and others in which those come before and after the events that they interact with."""
+    yield from _events(chance, _RARE_EVENTS)
+    for name, others in _RARE_EVENTS.items():
+        rounds = [pair for other in others for pair in ((name, other), (other, name))]
+        on_disks = [each for each in _UNLINKED if STATES[each].has("disks")]
+        states = ("rolled", *chance.sample(on_disks, 5))
+        scripts = [(state, *[ANY] * len(rounds)) for state in states]
+        yield Plan(layout="disks", scripts=scripts, events=rounds)
 
 
 def _event_pairs(chance):
@@ -244,6 +260,8 @@ _ENUMERATION = {
     "event-pairs": _event_pairs,
     "repeats": _repeats,
     "settings": changes_of_settings.plans,
+    "limits": limits.plans,
+    "rare-events": _rare_events,
     "cuts": _cuts,
 }
 _KINDS = _ENUMERATION | {

@@ -59,6 +59,7 @@ async def _round(site, plan, events, steps):
 async def _happen(site, events):
     for name in events:
         world.note(f"event {name}")
+        site.events.append(name)
         for life in site.lives:
             _note(life, name)
         site.reached.update(["operations", f"event {name}"])

@@ -21,7 +21,7 @@ from aquifer_admin import cli
 
 from simulation import plans, rounds
 from simulation.known_faults import KNOWN_FAULTS
-from simulation.machine import database, disks, network, rpc, terminal
+from simulation.machine import database, disks, limits, network, rpc, terminal
 from simulation.machine.world import world
 from simulation.planted.bugs import BUGS
 from simulation.planted.planting import BugReported
@@ -41,6 +41,8 @@ def _log_to(file, unexpected):
     def write(_logger, level, fields):
         event, failure = fields.pop("event"), fields.pop("exc_info", None)
         world.note(f"{level} {event} {fields}")
+        if world.running:
+            world.running.logged.add(event)
         if failure:
             text = "".join(
                 traceback.format_exception(sys.exception() if failure is True else failure)
@@ -66,7 +68,7 @@ def _play(name, plan, bug, arguments, root):
     prefix = arguments.output and arguments.output / re.sub(r"\W+", "-", title)[:100]
     _log_to(prefix and open(f"{prefix}.log", "w", buffering=1), unexpected := {})  # noqa: SIM115
     world.trace_file = prefix and arguments.trace and open(f"{prefix}.trace", "w", buffering=1)  # noqa: SIM115
-    for part in (database, disks, network, rpc, terminal):
+    for part in (database, disks, limits, network, rpc, terminal):
         part.install()
     if bug:
         bug.plant()

@@ -31,6 +31,10 @@ class Site:
         impaired_s: When the round's first event came; infinite while the cluster is whole.
         damaged: The names of topics that may have lost an object. A cache can hide that until a scrub.
         defaults: What the operator has set for the whole cluster, under the names of topic configs.
+        events: Those since the cluster was last whole.
+        repairs: Coroutine functions that end what those events have left.
+        watchers: Tasks that events have started, and that end with the run.
+        circumstances: Facts for every later violation; see `Life.facts`.
         interruption: How the commands of events are interrupted, if at all.
         reached: Counts what has been tried. `report.py` compares that with what can be.
     """
@@ -45,7 +49,8 @@ class Site:
         self.backup, self.interruption = world.root / "backup", plan.interruption
         self.lives, self.violations, self.reached = [], [], Counter()
         self.impaired_s, self.is_rebuilding, self.operations = math.inf, False, None
-        self.damaged, self.defaults = {}, {}
+        self.damaged, self.defaults, self.circumstances = {}, {}, set()
+        self.events, self.repairs, self.watchers = [], [], []
         self.is_random, self.repeats = plan.overlaps, plan.repeats
 
     @property
@@ -140,14 +145,20 @@ class Site:
     async def recover(self):
         """Ends what the round's events have left. The broker that went down last returns first."""
         cluster = self.cluster
-        cluster.end_stalls()
+        await self.repair()
         await cluster.start(*cluster.services, patience_s=5)
         for number, name in enumerate(cluster.down[::-1]):
             await asyncio.sleep(3 * bool(number))
             await cluster.start(name, patience_s=10)
         await cluster.start(*cluster.names)
         self.impaired_s = math.inf
+        self.events.clear()
         calm.resume()
+
+    async def repair(self):
+        self.cluster.end_stalls()
+        while self.repairs:
+            await self.repairs.pop()()
 
     async def until_healthy(self):
         await self.operator.until_healthy()
@@ -183,5 +194,7 @@ class Site:
 
     def report(self, problem, subject="the cluster", facts=()):
         detail = f"{subject} {problem.detail}"
-        self.violations.append(Violation(problem.rule, problem.symptom, detail, sorted(facts)))
+        self.violations.append(
+            Violation(problem.rule, problem.symptom, detail, sorted({*facts, *self.circumstances}))
+        )
         world.note(str(self.violations[-1]))

@@ -54,5 +54,4 @@ def _lock_until_killed(file, operation):
 
 def install():
     os.stat, fcntl.flock = _stamping_stat, _lock_until_killed
-    os.statvfs = lambda _: os.statvfs_result((4096, 4096, 1 << 24, *[1 << 23] * 7))
     _syncs.__enter__()

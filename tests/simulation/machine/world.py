@@ -188,6 +188,8 @@ class Process(asyncio.BaseEventLoop):
         self.name, self.host = name, host
         self.resources = {}
         """What the kernel would clean up after a kill, each with the function that does so."""
+        self.logged = set()
+        """The names of the events in its log."""
         self.ports = itertools.count(40_000)
 
     def calling(self, name):

@@ -14,6 +14,8 @@ LOST = "a record is lost"
 DESTROYED = "a disaster has destroyed records"
 NOT_RESTORED = "a deleted record cannot be restored"
 RETURNED = "a record whose deletion was final has returned"
+NOT_DRAINED = "a healthy cluster cannot drain a broker"
+OUT_OF_FILES = "a broker runs out of files although its topics fit"
 _LAG_S = 15
 """How long a new leader's high watermark, or a broker's view, can lag."""
 _LOSSES = ("offsets_missing", "offsets_unreadable", "log_start_rose", "log_end_fell")

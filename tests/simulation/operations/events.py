@@ -3,15 +3,15 @@
 import asyncio
 import time
 
-from simulation.machine import disks
+from simulation.machine import disks, limits
 from simulation.machine.world import world
-from simulation.model import excuses
+from simulation.model import excuses, rules
 from simulation.model.policy import GRACE_S, HOUR_S
 from simulation.operations.registry import event, side_event
 from simulation.places import tokens_in
 
 
-def _victim(site):
+def victim(site):
     """Chooses a running broker. Outside random histories, the first two have the replicas."""
     names = site.cluster.healthy_brokers()
     first = [each for each in site.cluster.brokers[:2] if each in names and not site.is_random]
@@ -20,34 +20,36 @@ def _victim(site):
 
 @event
 async def crash_broker(site):
-    site.cluster.kill(name := _victim(site))
+    site.cluster.kill(name := victim(site))
     await site.cluster.start(name, patience_s=0)
 
 
 @event
 async def stop_broker(site):
-    await site.cluster.stop(_victim(site))
+    await site.cluster.stop(victim(site))
 
 
 @event
 async def cut_power(site):
     with site.harming_disks():
-        site.cluster.cut_power(_victim(site))
+        site.cluster.cut_power(victim(site))
 
 
 @event
 async def replace_disk(site):
     with site.harming_disks():
-        site.cluster.replace_disk(name := _victim(site))
+        site.cluster.replace_disk(name := victim(site))
     await site.cluster.start(name, patience_s=0)
 
 
 @event
 async def replace_broker(site):
     """Follows "Removing a broker". Then a new machine takes its id."""
-    cluster, name = site.cluster, _victim(site)
+    cluster, name = site.cluster, victim(site)
     if name in cluster.disks:
-        if (await site.insist("brokers", "drain", name[-1], "--apply")).code:
+        if (outcome := await site.insist("brokers", "drain", name[-1], "--apply")).code:
+            if site.events == ["replace_broker"] and not (site.is_random or limits.free_shares):
+                site.report(rules.Problem(rules.TRUTH, rules.NOT_DRAINED, detail=str(outcome)))
             await site.aquifer("brokers", "drain", name[-1], "--cancel", "--apply")
             return
         await cluster.stop(name)
@@ -166,7 +168,7 @@ async def _rebuild(site, replace_database):
     replace_database()
     await asyncio.sleep(2)
     await site.operations_done()
-    cluster.end_stalls()
+    await site.repair()
     await cluster.stop("manager", *cluster.brokers)
     cluster.kill("metadata", "storage")
     await cluster.start("metadata")
