@@ -1,5 +1,7 @@
 """Which replicas count as replaced, and which findings their reports give."""
 
+from unittest.mock import patch
+
 import pytest
 from aquifer_core.health._roster import (
     NOT_SERVING,
@@ -10,6 +12,7 @@ from aquifer_core.health._roster import (
     Replica,
     replica_at,
 )
+from aquifer_metadata.domain.roster import succession
 from aquifer_metadata.domain.roster.attendance import Process, Roster
 from aquifer_metadata.domain.roster.findings import down_findings, path_findings
 from aquifer_metadata.domain.roster.succession import replicas_of
@@ -124,3 +127,11 @@ def test_thirty_callers_give_one_finding_under_any_of_its_names():
 )
 def test_a_cut_is_an_error_only_if_it_stops_work(processes, severities):
     assert [found.severity for found in findings(*processes, owners=["owner:1"])] == severities
+
+
+def test_a_full_roster_is_not_compared_pair_by_pair():
+    gone = [run(f"old-{n}", SILENT, began_s=9000 + n, ended_s=1000) for n in range(600)]
+    new = [run(f"new-{n}", began_s=n) for n in range(550)]
+    with patch.object(succession, "_may_replace", wraps=succession._may_replace) as compare:
+        assert sum(replica.is_replaced for replica in replicas_of(gone + new)) == len(new)
+    assert 0 < compare.call_count <= 11 * len(gone)

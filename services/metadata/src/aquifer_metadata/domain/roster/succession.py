@@ -1,12 +1,18 @@
 """Joins processes to replicas, and decides which replica has taken the place of which."""
 
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from functools import partial
+from heapq import heappop, heappush
+from itertools import product
 from typing import Final
 
 from aquifer_core.health._roster import Replica
 
 from aquifer_metadata.domain.roster.attendance import Process
+
+_Likeness = tuple[str | None, ...]
 
 _OVERLAP_MS: Final = 60_000
 _ESTABLISHED_MS: Final = 600_000
@@ -18,15 +24,29 @@ def replicas_of(processes: Iterable[Process]) -> list[Replica]:
     for process in processes:
         places[process.replica.name, process.replica.host, process.replica.address].append(process)
     joined = sorted(map(_joined, places.values()), key=lambda process: -process.started_ago_ms)
+    replaced = _replaced(joined)
+    return sorted(replica._replace(is_replaced=replica in replaced) for replica, _ in joined)
+
+
+def _replaced(joined: Sequence[Process]) -> set[Replica]:
+    """Returns the replicas that have a successor. From the oldest on, each takes the most alike place, and of those the last vacated."""
     vacant = [process for process in joined if process.replica.is_gone]
     vacant.sort(key=lambda process: process.replica.reported_ago_ms)
-    replaced = set()
-    for new in joined:
-        if earlier := [old for old in vacant if _may_replace(new, old)]:
-            old = max(earlier, key=lambda old: _likeness(new.replica, old.replica))
-            vacant.remove(old)
-            replaced.add(old.replica)
-    return sorted(replica._replace(is_replaced=replica in replaced) for replica, _ in joined)
+    opening = defaultdict(list)
+    for rank, old in enumerate(vacant):
+        opening[bisect_left(joined, True, key=partial(_may_replace, old=old))].append(rank)
+    heaps, taken = defaultdict[_Likeness, list[int]](list), set[int]()
+    for turn, new in enumerate(joined):
+        for rank in opening[turn]:
+            for likeness in _likenesses(vacant[rank].replica):
+                heappush(heaps[likeness], rank)
+        for heap in map(heaps.get, _likenesses(new.replica)):
+            while heap and heap[0] in taken:
+                heappop(heap)
+            if heap:
+                taken.add(heappop(heap))
+                break
+    return {vacant[rank].replica for rank in taken}
 
 
 def _joined(processes: Sequence[Process]) -> Process:
@@ -42,9 +62,11 @@ def _may_replace(new: Process, old: Process) -> bool:
     """Whether one replica began after another had ended, or shortly before the end of a much older one, as in a rollout."""
     older_ms = old.started_ago_ms - new.started_ago_ms
     overlap_ms = _OVERLAP_MS if older_ms > _ESTABLISHED_MS else 0
-    is_later = older_ms > 0 and new.started_ago_ms <= old.replica.reported_ago_ms + overlap_ms
-    return is_later and new.replica.service == old.replica.service
+    return older_ms > 0 and new.started_ago_ms <= old.replica.reported_ago_ms + overlap_ms
 
 
-def _likeness(new: Replica, old: Replica) -> tuple[bool, ...]:
-    return new.name == old.name, new.host == old.host, new.zone == old.zone
+def _likenesses(replica: Replica) -> Iterable[_Likeness]:
+    """Returns what another replica of its service may share with this one, the closest match first."""
+    return product(
+        [replica.service], (replica.name, None), (replica.host, None), (replica.zone, None)
+    )
