@@ -3,6 +3,7 @@
 import asyncio
 import socket
 
+import grpc
 import pytest
 from aquifer_broker.app import new_address
 from aquifer_broker.app.new_address import wait_for_dns_caches
@@ -10,8 +11,11 @@ from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_core.cluster_metadata.topology import ClusterUpdate
 from aquifer_core.health._roster import Replica
+from aquifer_rpc.channel import connect
+from aquifer_rpc.presence import known_replicas
 from fixtures.broker.cluster_steps import new_process
 from fixtures.virtual_loop import run_virtually
+from structlog.testing import capture_logs
 
 # These are reserved for documentation, and nothing is sent to them.
 HERE, FORMER, PROXY = "192.0.2.1", "192.0.2.2", "192.0.2.3"
@@ -29,6 +33,7 @@ HERE, FORMER, PROXY = "192.0.2.1", "192.0.2.2", "192.0.2.3"
         pytest.param([], PROXY, 99, 0, id="behind a proxy"),
         pytest.param(None, HERE, 99, 0, id="new broker"),
         pytest.param(None, FORMER, 99, 20, id="stateless with a cached address"),
+        pytest.param("unknown", HERE, 99, 20, id="unreadable roster"),
     ],
 )
 @pytest.mark.parametrize("is_stateless", [False, True])
@@ -52,6 +57,8 @@ def test_the_wait_in_virtual_time(
         return [f"{host}:9092" for host in ("broker.test", *hosts)]
 
     async def roster():
+        if recorded == "unknown":
+            return None
         runs = [([PROXY], 30_000), (recorded, 3000)] if recorded else []
         return [
             Replica("broker", "broker 7", addresses=with_name(hosts), reported_ago_ms=ago_ms)
@@ -75,3 +82,22 @@ def test_the_wait_in_virtual_time(
 
 async def test_the_addresses_of_this_machine_are_recognised():
     assert "127.0.0.1" in await new_address._own_addresses("localhost")
+
+
+@pytest.mark.parametrize(("code", "roster"), [("UNIMPLEMENTED", []), ("INTERNAL", None)])
+async def test_an_unreadable_roster_is_logged_and_not_taken_for_an_empty_one(code, roster):
+    async def refuse(_, context):
+        await context.abort(grpc.StatusCode[code], "no")
+
+    methods = {"DescribeRoster": grpc.unary_unary_rpc_method_handler(refuse)}
+    service = grpc.method_handlers_generic_handler("aquifer.metadata.v1.RosterService", methods)
+    server = grpc.aio.server(handlers=[service])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        async with connect(f"127.0.0.1:{port}") as channel:
+            with capture_logs() as logged:
+                assert await known_replicas(channel) == roster
+    finally:
+        await server.stop(None)
+    assert any(line["event"] == "roster_not_read" for line in logged) == (roster is None)

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from typing import Final
 
+import structlog
 from aquifer.metadata.v1.roster_service_pb2 import DescribeRosterRequest, ReportProcessRequest
 from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
 from aquifer_core.errors import AquiferError
@@ -20,6 +21,8 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.addresses import own_addresses
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
+
+logger = structlog.get_logger(__name__)
 
 Report = Callable[[int, Replica], Awaitable[None]]
 
@@ -72,14 +75,19 @@ async def serving(
         yield server
 
 
-async def known_replicas(metadata: Channel | None) -> list[Replica]:
-    """Returns the processes that have reported, or none if the metadata service does not tell."""
-    if metadata is not None:
-        with suppress(AquiferError):
-            method = RosterServiceStub(metadata).DescribeRoster
-            roster = await call_unary(method, DescribeRosterRequest(), deadline_s=_DEADLINE_S)
-            return list(map(replica_from_pb, roster.replicas))
-    return []
+async def known_replicas(metadata: Channel | None) -> list[Replica] | None:
+    """Returns the processes that have reported, or None if the roster cannot be read. Release 0.6.0 or earlier has an empty one."""
+    if metadata is None:
+        return []
+    method = RosterServiceStub(metadata).DescribeRoster
+    try:
+        roster = await call_unary(method, DescribeRosterRequest(), deadline_s=_DEADLINE_S)
+    except AquiferError as error:
+        if is_unimplemented(error):
+            return []
+        logger.warning("roster_not_read", error=str(error))
+        return None
+    return list(map(replica_from_pb, roster.replicas))
 
 
 def _through(metadata: Channel) -> Report:

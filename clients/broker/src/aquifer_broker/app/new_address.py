@@ -24,9 +24,11 @@ _ANSWER_S: Final = 2.0
 
 
 async def wait_for_dns_caches(
-    config: BrokerConfig, view: ClusterView, roster: Callable[[], Awaitable[Sequence[Replica]]]
+    config: BrokerConfig,
+    view: ClusterView,
+    roster: Callable[[], Awaitable[Sequence[Replica] | None]],
 ) -> list[str]:
-    """Waits if this broker's name has moved, but only while other brokers run.
+    """Waits if this broker's name may have moved, but only while other brokers run.
 
     It returns the name and its addresses on this machine, each with the port. The roster must keep them for the next start.
     It judges by the inter-broker listener, because other listeners' names may resolve only where their clients are.
@@ -47,8 +49,10 @@ async def wait_for_dns_caches(
         own, is_known = await _own_addresses(host), config.node_id in view.brokers
         if own and all(ip_address(address).is_loopback for address in own):
             return False
+        if (replicas := await roster()) is None:
+            return True
         # A stateless broker has a new id, so only the name identifies its predecessor.
-        former = [replica for replica in await roster() if name in replica.addresses]
+        former = [replica for replica in replicas if name in replica.addresses]
         last = min(former, key=lambda replica: replica.reported_ago_ms, default=None)
         if last and (addresses := last.addresses[last.addresses.index(name) + 1 :]):
             hosts = (address.rpartition(":")[0].strip("[]") for address in addresses)
