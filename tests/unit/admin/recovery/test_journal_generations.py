@@ -191,3 +191,25 @@ async def test_a_repeat_keeps_what_the_database_had_of_an_earlier_object(lost, i
         assert (await lost.rebuild()).journal.partitions[0].gaps == []
         assert lost.database.entries() == lost.entries
         lost.lose_database()
+
+
+@pytest.mark.parametrize("after", ["a longer repeat", "its collection", "a rebuild"])
+async def test_a_mirror_write_that_lands_late_changes_nothing(lost, after):
+    bucket, (_, name, following), expected = lost.bucket, lost.objects, lost.entries
+    late = bucket.stored.pop(name)
+    bucket.stored[following] = late + bucket.stored[following]
+    if after == "its collection":
+        bucket.tier(0, 2)
+        bucket.stored.clear()
+        bucket.files.clear()
+        bucket.wal_epoch = 6
+        expected = [placed(bucket.upload(), 3)]
+        bucket.mirror(encode_floor(5), *expected)
+    if after == "a rebuild":
+        await lost.rebuild()
+        lost.lose_database()
+
+    bucket.stored[name] = late
+
+    assert (await lost.rebuild()).is_complete
+    assert lost.database.entries() == expected
