@@ -323,8 +323,6 @@ class SqlBrokerStore:
         )
         if broker_values(broker_from_row(existing)) != broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
-        if broker_from_row(existing).is_withdrawn != announced.is_withdrawn:
-            await _fence_coordinators(changes)
         if may_move_partitions(brokers, await load_brokers(changes.connection)):
             await apply_transition(
                 changes,
@@ -380,19 +378,10 @@ class SqlBrokerStore:
         return Lease(cluster_id=changes.cluster_id, broker_epoch=broker_epoch, lease_ms=lease_ms)
 
 
-async def _fence_coordinators(changes: cluster_log.ClusterTransaction) -> None:
-    """Makes this change count as a registration that is gone, so that no earlier view may write to a group."""
-    await changes.connection.execute(
-        update(cluster).values(removed_broker_epoch=changes.version + 1)
-    )
-
-
 async def _end_leases(
     changes: cluster_log.ClusterTransaction, gone: Collection[int], *, orderly: bool
 ) -> None:
     brokers = await load_brokers(changes.connection)
-    if any(info.alive and info.is_withdrawn for info in brokers):
-        await _fence_coordinators(changes)  # Its groups move when the last broker of 0.6.0 leaves.
     await changes.connection.execute(
         update(broker).where(broker.c.broker_id.in_(gone)).values(alive=False)
     )
