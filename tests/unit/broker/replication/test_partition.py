@@ -35,6 +35,7 @@ class Broker:
 
     def __init__(self, log):
         self.log, self.now_s, self.proposals = log, 0.0, []
+        self.is_withdrawing = False
         context = PartitionContext(
             node_id=1,
             max_lag_s=10,
@@ -43,6 +44,7 @@ class Broker:
             submit_isr=lambda *proposal: self.proposals.append(proposal),
             on_role_changed=lambda _: None,
             on_isr_changed=lambda *_: None,
+            is_withdrawing=lambda: self.is_withdrawing,
         )
         info = PartitionInfo(partition=0, replicas=(1, 2, 3), isr=(1, 2), leader=1, leader_epoch=0)
         self.partition = Replica(log, info, context)
@@ -279,3 +281,34 @@ async def test_a_sealed_log_takes_only_markers_and_those_until_it_is_stable(brok
     with pytest.raises(NotLeaderError, match="becoming coordinated"):
         await append(marker, AppendOrigin.COORDINATOR)
     assert broker.log.last_stable_offset == broker.log.log_end_offset == 2
+
+
+async def test_a_withdrawing_leader_keeps_a_partition_whose_followers_lack_acknowledged_records(
+    broker,
+):
+    partition = broker.partition
+    broker.fetch(2, 0)
+    await broker.append()
+    assert partition.acknowledge_early(0)
+    broker.is_withdrawing, broker.now_s = True, 2
+    broker.fetch(3, 0)
+    assert not broker.proposals
+    partition.check_followers()
+    assert partition.unfit_successors() == [2]
+    broker.respond(accept=True)
+    assert (partition.info.isr, partition.unfit_successors()) == ((1,), [])
+    await broker.append()
+    assert partition.acknowledge_early(1)
+
+    broker.fetch(2, 2)
+    await broker.append()
+    assert (partition.maximal_isr, partition.acknowledge_early(2)) == ((1, 2), False)
+
+
+async def test_unacknowledged_records_do_not_hold_up_a_withdrawal(broker):
+    broker.fetch(2, 0)
+    await broker.append()
+    broker.is_withdrawing, broker.now_s = True, 2
+    assert not broker.partition.acknowledge_early(0)
+    broker.partition.check_followers()
+    assert (broker.proposals, broker.partition.unfit_successors()) == ([], [])

@@ -295,6 +295,7 @@ class BrokerNode:
     async def _start_fitness_checks(
         self, starting: AsyncExitStack, components: Components, lease: BrokerLease
     ) -> None:
+        components.services.replication.guard_withdrawals(lease)
         if components.withdrawal is not None:
             components.withdrawal.announce = lease.set_withdrawn
             await starting.enter_async_context(components.withdrawal.loop)

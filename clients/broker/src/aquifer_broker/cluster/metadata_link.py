@@ -113,6 +113,8 @@ class BrokerLease:
         self._lease: Lease | None = None
         self._is_lost = False
         self._causes: set[str] = set()
+        self._may_be_withdrawn = False
+        self.may_withdraw: Callable[[], bool] = lambda: True
         self._announced: tuple[str, ...] | None = None
         self._loop: SupervisedLoop | None = None
         self._running = AsyncExitStack()
@@ -149,7 +151,17 @@ class BrokerLease:
     def set_withdrawn(self, is_withdrawn: bool, cause: str = "dependency") -> None:
         """Announces that this broker has withdrawn, or that it returns once no cause is left."""
         (self._causes.add if is_withdrawn else self._causes.discard)(cause)
-        self.announce(WITHDRAWN_FEATURE, [""] if self._causes else [])
+        self.review_withdrawal()
+
+    def review_withdrawal(self) -> None:
+        """Announces a return, or a wanted withdrawal if `may_withdraw` allows it now."""
+        is_withdrawn = self._causes and (self._broker.is_withdrawn or self.may_withdraw())
+        self.announce(WITHDRAWN_FEATURE, [""] if is_withdrawn else [])
+
+    @property
+    def is_withdrawing(self) -> bool:
+        """Whether a withdrawal is wanted, or the metadata service has yet to confirm the return."""
+        return bool(self._causes) or self._may_be_withdrawn
 
     def announce(self, prefix: str, values: Iterable[str]) -> None:
         """Replaces this broker's `feature_values`. The registration keeps its epoch."""
@@ -173,7 +185,9 @@ class BrokerLease:
     async def _register(self) -> Lease:
         # A request without a response may have taken effect.
         broker, self._announced = self._broker, None
+        self._may_be_withdrawn |= broker.is_withdrawn
         lease = await self._metadata.register_broker(broker)
+        self._may_be_withdrawn = broker.is_withdrawn
         self._announced = broker.features
         if not self._is_lost and self._lease and lease.broker_epoch == self._lease.broker_epoch:
             return lease

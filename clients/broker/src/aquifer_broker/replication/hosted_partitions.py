@@ -19,6 +19,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 from kio.schema.errors import ErrorCode
 
+from aquifer_broker.cluster.metadata_link import BrokerLease
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.topic_config import effective_log_config
@@ -121,6 +122,7 @@ class HostedPartitions:
         self._role_listeners: list[Callable[[Partition], None]] = []
         self._checked_listeners: list[Callable[[], None]] = []
         self._broker_epoch = view.broker_epoch
+        self.lease: BrokerLease | None = None
         self._context = PartitionContext(
             node_id=node_id,
             max_lag_s=max_lag_s,
@@ -129,6 +131,7 @@ class HostedPartitions:
             submit_isr=submit_isr,
             on_role_changed=self._role_changed,
             on_isr_changed=metrics.isr_changed,
+            is_withdrawing=lambda: self.lease is not None and self.lease.is_withdrawing,
         )
         self._settled = asyncio.Event()
         self._known_at_start: frozenset[TopicIdPartition] = frozenset()

@@ -9,6 +9,7 @@ from aquifer_core.cluster_metadata.topology import MISSED_BROKER
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.cluster.metadata_link import BrokerLease
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.manager import LogManager
@@ -136,6 +137,15 @@ class ReplicaManager:
         cut_off = self._cut_off_followers()
         for partition in changed:
             partition.check_followers(cut_off)
+        if (lease := self._partitions.lease) is not None:
+            lease.review_withdrawal()
+
+    def guard_withdrawals(self, lease: BrokerLease) -> None:
+        """Delays each withdrawal until the followers that lack acknowledged records have them, or have left the ISR."""
+        self._partitions.lease = lease
+        lease.may_withdraw = lambda: (
+            not any(map(Replica.unfit_successors, self._partitions.replicas()))
+        )
 
     def _cut_off_followers(self) -> set[int]:
         """Returns the brokers that cannot reach this one and have withdrawn. Writes need not wait `replica.lag.time.max.ms` for them."""

@@ -36,6 +36,7 @@ class PartitionContext:
         submit_isr: Sends an ISR change and later calls back with a definite result.
         on_role_changed: The role or the leader epoch changed.
         on_isr_changed: The ISR of a led partition changed, with the numbers of members added and removed.
+        is_withdrawing: Whether this broker is about to withdraw or may have, so that any in-sync follower may be elected.
     """
 
     node_id: int
@@ -45,6 +46,7 @@ class PartitionContext:
     submit_isr: SubmitIsr
     on_role_changed: Callable[["Partition"], None]
     on_isr_changed: Callable[[int, int], None]
+    is_withdrawing: Callable[[], bool] = lambda: False
 
 
 class Partition(ABC):

@@ -80,6 +80,7 @@ class Replica(Partition):
         self._known_end_offset = log.log_end_offset
         self._pending_acks: dict[OnCommit, int] = {}
         self._lowest_pending = inf
+        self._acknowledged_end = 0
         self._unsubscribe = log.subscribe(self._on_log_moved)
 
     @property
@@ -145,7 +146,7 @@ class Replica(Partition):
             self._is_start_saved = False
             self._save_start()
         else:
-            self.role = Role.FOLLOWER
+            self.role, self._acknowledged_end = Role.FOLLOWER, 0
         self._context.on_role_changed(self)
         self.refresh()
 
@@ -225,6 +226,31 @@ class Replica(Partition):
 
         return await self.log.append(records, leader_epoch=leader_epoch, origin=origin, admit=admit)
 
+    def acknowledge_early(self, last_offset: int) -> bool:
+        """Notes an append with acks=1 as acknowledged. Returns False if it must wait for `on_commit`, because a follower may take over."""
+        if self._context.is_withdrawing():
+            now_s = self._context.now_s()
+            is_joined = any(
+                now_s < follower.joining_until_s for follower in self._followers.values()
+            )
+            is_alone = self.is_leader and len(self.maximal_isr) == 1
+            if not is_alone or (is_joined and not self.is_under_min_isr):
+                return False
+        self._acknowledged_end = max(self._acknowledged_end, last_offset + 1)
+        return True
+
+    def unfit_successors(self) -> list[int]:
+        """Returns the followers that a withdrawal could elect although they lack acknowledged records."""
+        return [
+            broker_id
+            for broker_id, follower in self._followers.items()
+            if self._is_unfit(follower) and broker_id in self.maximal_isr
+        ]
+
+    def _is_unfit(self, follower: Follower) -> bool:
+        held_end = max(follower.log_end_offset, self.log.high_watermark)
+        return held_end < self._acknowledged_end and self._context.is_withdrawing()
+
     def on_commit(self, last_offset: int, leader_epoch: int, callback: OnCommit) -> None:
         """Calls back once, possibly at once, with the acks=all outcome of an append made in `leader_epoch`."""
         if not self.leads_in(leader_epoch):
@@ -265,7 +291,8 @@ class Replica(Partition):
         follower.log_end_offset, follower.log_start_offset = fetch_offset, log_start_offset
         follower.last_fetch_s, follower.leader_end_at_last_fetch = now_s, end_offset
         if replica_id not in self.info.isr and self._live_epoch(replica_id) == broker_epoch:
-            if is_synced and fetch_offset >= max(self.log.high_watermark, self.epoch_start_offset):
+            has_committed = fetch_offset >= max(self.log.high_watermark, self.epoch_start_offset)
+            if is_synced and has_committed and not self._is_unfit(follower):
                 follower.caught_up_s = now_s
                 self._propose((*self.info.isr, replica_id))
             elif keeps_up:
@@ -290,7 +317,7 @@ class Replica(Partition):
         )
 
     def check_followers(self, cut_off: Collection[int] = ()) -> None:
-        """Proposes an ISR without the followers that have lagged for too long, or briefly if they are `cut_off`. Called periodically."""
+        """Proposes an ISR without the followers that have lagged for too long, or briefly if they are `cut_off` or hold up a withdrawal. Called periodically."""
         if not self._followers:
             return
         now_s = self._context.now_s()
@@ -301,7 +328,11 @@ class Replica(Partition):
             for broker_id, follower in self._followers.items()
             if (follower.log_end_offset != self._known_end_offset or not follower.is_synced)
             and follower.caught_up_s
-            < (now_s - _CUT_OFF_LAG_S if broker_id in cut_off else oldest_s)
+            < (
+                now_s - _CUT_OFF_LAG_S
+                if broker_id in cut_off or self._is_unfit(follower)
+                else oldest_s
+            )
             and broker_id in isr
         ]
         if lagging:

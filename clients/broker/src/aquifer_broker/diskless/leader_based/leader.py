@@ -129,7 +129,7 @@ class CommitHandler:
             if not info.duplicate:
                 produced_bytes[partition.topic_id_partition.topic] += stored.size_bytes
                 self._downloads.expect_soon(*stored[:3])
-            if commit.options.acks_all:
+            if commit.options.acks_all or not partition.acknowledge_early(info.last_offset):
                 on_outcome = partial(in_trace, _replicated, reply, info)
                 replication.add(partition, info.last_offset, commit.leader_epoch, on_outcome)
             else:

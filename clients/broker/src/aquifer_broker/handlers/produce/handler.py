@@ -271,7 +271,7 @@ class ProduceHandler:
             "log_start_offset": info.log_start_offset,
             "record_errors": (),
         }
-        if acks_all:
+        if acks_all or (body.acks == 1 and not hosted.acknowledge_early(info.last_offset)):
             commits.add(hosted, info.last_offset, epoch, partial(_after_replication, appended))
         return appended
 
