@@ -8,6 +8,7 @@ import typer
 from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.errors import AquiferError
+from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 from rich.console import RenderableType
@@ -288,6 +289,9 @@ async def _checked(session: Session, report: Report, topic: str, topic_id: str) 
             " so records may be missing; `aquifer status` names the brokers to start, and then reports any loss"
         )
         report = _failed(report, error)
+    if any(each.code == FindingCode.CHECK_FAILED for each in findings):
+        unaudited = f"{topic} is restored, but it could not be audited, so records may be missing; run `aquifer status`"
+        report = _failed(report, unaudited)
     return with_audit(report, findings)
 
 
