@@ -69,13 +69,12 @@ def _erased_values(site):
     """Yields the values whose time in the bucket is over, with their lives."""
     for life in (each for each in site.lives if not each.is_over):
         log, copies = life.log, [each.found for each in life.logs if each.origin and each.topic]
-        erased = (
+        values = [
             record
             for each in life.logs
-            if each.excused.is_erased and not copies
             for record in each.records
-        )
-        values = list(erased)
+            if excuses.is_erased(each, record) and not copies
+        ]
         is_bound = (
             "max.compaction.lag.ms" in log.configs and not log.excused.policies[0].compaction_s
         )

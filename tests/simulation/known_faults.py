@@ -21,6 +21,25 @@ KNOWN_FAULTS = (
     KnownFault(
         "Records whose deletion was final return, because no kept start records their fate.",
         (rules.RETURNED,),
-        ({"deleted without a trash", "has a trash"}, {"empty_trash", "disable_tiering"}),
+        (
+            {"deleted without a trash", "has a trash"},
+            {"empty_trash", "disable_tiering"},
+            {"the database was rebuilt"},
+        ),
+    ),
+    KnownFault(
+        "Deleted topics use up a broker's files.",
+        (rules.OUT_OF_FILES,),
+        ({"deleted topics hold the spare files"},),
+    ),
+    KnownFault(
+        "A disk that was nearly full blocks a drain, even after it is emptied.",
+        (rules.NOT_DRAINED,),
+        ({"a disk was short of space"},),
+    ),
+    KnownFault(
+        "A nearly full disk erases deleted topics whose restore was promised.",
+        (rules.LOST,),
+        ({"given up for space"},),
     ),
 )

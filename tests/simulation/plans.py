@@ -84,7 +84,7 @@ def _operations(chance):
 
 
 def _repeats(chance):
-    """Yields runs in which each command is repeated with the same arguments, after each of some changes and further writes."""
+    """Yields runs in which each command is repeated with the same arguments, after each of some changes and further writes. In the last, producers repeat their batches."""
     for needs_link in (False, True):
         changes = ("write_to_source", "delete_topic") if needs_link else _CHANGES
         scripts = [
@@ -95,6 +95,11 @@ def _repeats(chance):
         ]
         for some in in_runs(scripts):
             yield Plan(layout="disks", scripts=some, events=[()] * 3, repeats=True)
+    changes = (None, "convert", "move_replicas")
+    live = [name for name, each in STATES.items() if each.has("live")]
+    rounds = [(), (), ("crash_broker",), ("stop_coordinators",), (), ("lose_database",)]
+    scripts = [(state, chance.choice(changes), *["resend"] * 5) for state in live]
+    yield Plan(layout="disks", scripts=scripts, events=rounds)
 
 
 def _events(chance, names=EVENTS):

@@ -32,6 +32,12 @@ from simulation.users.client import used_apis
 # ruff: noqa: T201
 
 _MAX_RUN_S = 1200
+_ORDINARY_FAILURES = (
+    "TimeoutError",
+    "OSError: [Errno 24] Too many open files",
+    "OSError: [Errno 28] No space left on device",
+)
+"""A supervised loop logs these, and tries again."""
 _MEMORY = Path("/dev/shm")
 
 
@@ -43,6 +49,7 @@ def _log_to(file, unexpected):
         world.note(f"{level} {event} {fields}")
         if world.running:
             world.running.logged.add(event)
+            world.logged_of[str(fields.get("partition"))].add(event)
         if failure:
             text = "".join(
                 traceback.format_exception(sys.exception() if failure is True else failure)
@@ -86,7 +93,8 @@ def _play(name, plan, bug, arguments, root):
         pass
     except Exception:
         sites[0].violations.append(Violation(0, "the run has failed", traceback.format_exc(), []))
-    unexpected.pop("TimeoutError", None)  # A loop logs a missed deadline in this way.
+    for ordinary in _ORDINARY_FAILURES:
+        unexpected.pop(ordinary, None)
     for text in unexpected.values():
         sites[0].violations.append(Violation(0, "a process logs an exception", text, []))
     reached = sites[0].reached + Counter(f"request {each}" for each in used_apis)

@@ -5,7 +5,7 @@ The simulation tells this module what users have asked for and what has happened
 
 import math
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -91,6 +91,12 @@ def is_final(record: Record) -> bool:
     """Whether a record's deletion can no longer be undone."""
     deletion = record.excused.deletion
     return deletion is not None and deletion.final_s <= time.time()
+
+
+def is_erased(log: Log, record: Record) -> bool:
+    """Whether a record's bytes must leave the bucket."""
+    deletion = record.excused.deletion
+    return log.excused.is_erased or (deletion is not None and deletion.is_erased)
 
 
 def is_in_trash(log: Log) -> bool:
@@ -201,7 +207,7 @@ def ask_to_keep_less(log: Log, before: Policy, after: Policy, survey: Survey) ->
     for record, copies in survey(log).items():
         # A copy may be unfinished for as long as a disk has its records.
         is_tiered = {each.medium for each in copies} == {Medium.SEGMENT}
-        is_trashed = any(each.place.startswith("_aquifer/trash/") for each in copies)
+        is_trashed = any(each.is_trashed for each in copies)
         if not is_trashed and (ends_all or (ends_untiered and not is_tiered)):
             _end_grace(record)
     return [each for each in owed if not is_kept(each)]
@@ -231,13 +237,15 @@ def ask_to_erase(log: Log) -> None:
         _end_grace(record)
 
 
-def erasure_confirmed(log: Log) -> None:
-    """Makes final whatever had been seen to be deleted before that command."""
+def erasure_confirmed(log: Log, had: Mapping[Record, frozenset[Copy]]) -> None:
+    """Makes final whatever had been seen to be deleted before that command. `had` is a survey from then."""
     if not log.is_live:
         log.excused.final_s, log.excused.is_erased = time.time(), True
     for record in log.records:
         if (deletion := record.excused.deletion) and deletion.gone_s is not None:
             deletion.final_s = min(deletion.final_s, time.time())
+            copies = _in_use(had.get(record, frozenset()))
+            deletion.is_erased |= bool(copies) and all(each.is_trashed for each in copies)
 
 
 def _end_grace(record: Record) -> None:
@@ -321,7 +329,7 @@ def database_lost(logs: Iterable[Log], groups: Iterable[Group], lost_s: float) -
             if deletion := record.excused.deletion:
                 deletion.is_confirmed &= deletion.asked_s < calm.now_s - SETTLING_S
                 if deletion.final_s > unmirrored_s:
-                    deletion.final_s = math.inf
+                    deletion.final_s, deletion.is_erased = math.inf, False
 
 
 def region_lost(log: Log, survey: Survey) -> None:

@@ -68,6 +68,10 @@ class Copy(NamedTuple):
     medium: Medium
     place: str
 
+    @property
+    def is_trashed(self) -> bool:
+        return self.place.startswith("_aquifer/trash/")
+
 
 @dataclass(kw_only=True)
 class Deletion:
@@ -80,6 +84,7 @@ class Deletion:
         gone_s: When it was first missed, by the calm clock.
         final_s: From then on it must not return.
         is_confirmed: DeleteRecords has succeeded, so its topic must not serve it again.
+        is_erased: Its segments were erased from the trash, so its bytes must go.
     """
 
     since_s: float
@@ -89,6 +94,7 @@ class Deletion:
     gone_s: float | None = None
     final_s: float = math.inf
     is_confirmed: bool = False
+    is_erased: bool = False
 
 
 @dataclass(kw_only=True)

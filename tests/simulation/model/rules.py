@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from aquifer_core.formats.batches.records import Record as Read
 
 from simulation.model import excuses
-from simulation.model.ledger import Fate, Fetched, Group, Log, Record, Survey, token_of
+from simulation.model.ledger import Fate, Fetched, Group, Log, Medium, Record, Survey, token_of
 
 RECORDS, GROUPS, TRUTH, ERASURE, STATUS, PATHS = range(1, 7)
 LOST = "a record is lost"
@@ -101,6 +101,12 @@ def _judge_missing(log: Log, record: Record, survey: Survey) -> Iterator[Problem
     else:
         places = sorted(f"{each.medium.name} {each.place}" for each in copies)
         yield Problem(RECORDS, LOST, (record,), f"of {log.name}; its copies: {places}", patience_s)
+
+
+def lacks_segment(record: Record) -> bool:
+    """Whether the cluster knows a record, and the store has lost its segment."""
+    is_lost = any(each.medium is Medium.SEGMENT for each in record.excused.lost_copies)
+    return is_lost and not (excuses.is_given_up(record) or record.excused.is_unaudited)
 
 
 def judge_group(log: Log, group: Group) -> Iterator[Problem]:

@@ -165,6 +165,7 @@ async def _rebuild(site, replace_database):
     """Follows "Restore a lost or outdated database", up to the step that resumes expiration."""
     cluster, lost_s = site.cluster, min(site.impaired_s, time.time())
     site.is_rebuilding = True
+    site.circumstances.add("the database was rebuilt")
     replace_database()
     await asyncio.sleep(2)
     await site.operations_done()

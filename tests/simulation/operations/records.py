@@ -5,7 +5,7 @@ from aquifer_broker.protocol.versions import ApiKey
 from simulation.machine.world import world
 from simulation.model import excuses
 from simulation.model.ledger import TOKEN, Fate
-from simulation.operations.registry import operation
+from simulation.operations.registry import operation, side_operation
 from simulation.users.client import TIMEOUT, RefusedError, failure_of
 from simulation.users.producer import Producer
 
@@ -32,6 +32,11 @@ async def produce(life):
     outcome = await life.command("produce", life.name, str(file), *options, then=refill)
     del life.log.records[-len(records) :]
     return outcome.code == 0
+
+
+@side_operation
+async def resend(life):
+    return not await failure_of(life.resend(), PATIENCE_S)
 
 
 @operation()

@@ -3,7 +3,7 @@
 from aquifer_core.ids import KafkaUuid
 
 from simulation import checks
-from simulation.model import excuses
+from simulation.model import excuses, rules
 from simulation.model.ledger import Log
 from simulation.operations.registry import operation
 from simulation.operations.settings import COORDINATED
@@ -57,7 +57,8 @@ async def restore(life, log=None):
     options, deletion = [by_id(log)] if deleted[1:] else [], {}
     if life.log.is_live and log is not life.log and log.name == life.name:
         options, deletion = [*options, "--replace"], _deletion_of(life, life.log)
-    log.has_lost_records = False
+    # A cache may still serve the records of a lost segment.
+    log.has_lost_records = not log.is_live and any(map(rules.lacks_segment, log.stored))
 
     def is_back():
         return log.is_live and not log.has_lost_records
@@ -84,6 +85,8 @@ async def restore_segments(life, log=None):
 
 @operation("trash")
 async def empty_trash(life):
+    had = {log: life.site.places.survey(log) for log in life.logs}
+
     def note(outcome):
         if life.is_refusal(outcome) and not outcome.has_asked:
             return
@@ -92,6 +95,6 @@ async def empty_trash(life):
                 excuses.apply_policies(log, life.site.places.survey)
             excuses.ask_to_erase(log)
             if outcome.code == 0 and not life.has_link:
-                excuses.erasure_confirmed(log)
+                excuses.erasure_confirmed(log, had.get(log, {}))
 
     return (await life.command("trash", "empty", life.name, then=note)).code == 0

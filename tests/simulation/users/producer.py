@@ -1,8 +1,9 @@
 """An idempotent or transactional producer, of either version of the transaction protocol."""
 
 import time
-from collections import Counter
+from collections import Counter, deque
 from datetime import timedelta
+from functools import partial
 
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.formats.batches.records import Record, encode_batch
@@ -18,6 +19,7 @@ class Producer:
         self._client, self._id = client, transactional_id
         self._is_v2 = world.chance.random() < 0.5
         self._identity = self._sequences = None
+        self._sent = deque(maxlen=5)
 
     async def start(self):
         timeout = {"transactional_id": self._id, "transaction_timeout": timedelta(minutes=15)}
@@ -46,15 +48,23 @@ class Producer:
             base_sequence=self._sequences[topic.topic_id, number],
         )
         data = {"name": topic.name, "topic_id": topic.topic_id}
-        response = await self._client.to_leader(
+        request = partial(
+            self._client.to_leader,
             *(topic.name, number, ApiKey.PRODUCE, 13 if self._is_v2 else 11),
             transactional_id=self._id,
             acks=-1,
             timeout=TIMEOUT,
             topic_data=[data | {"partition_data": [{"index": number, "records": batch}]}],
         )
+        response = await request()
+        self._sent.append(request)
         self._sequences[topic.topic_id, number] += len(rows)
         return response.responses[0].partition_responses[0].base_offset
+
+    async def resend(self):
+        """Sends its last batches again, as if their answers had been lost."""
+        for request in self._sent:
+            await request()
 
     async def send_offsets(self, member, topics):
         group = member["group_id"]
