@@ -29,7 +29,7 @@ from simulation.machine.world import Process, world
 
 # An idle second costs CPU time, so due work is noticed sooner and polls are rarer. Leases and deadlines have their defaults.
 _MANAGER_TIMERS = {"task_interval_ms": 4000, "observe_interval_ms": 1000, "wal_interval_ms": 3000}
-_METADATA_TIMERS = {"watch_poll_s": 2.0, "lease_check_interval_s": 1.0}
+METADATA_TIMERS = {"watch_poll_s": 2.0, "lease_check_interval_s": 1.0}
 ownership._CHECKPOINT_S, runner._ROUND_S = 5.0, 4.0
 _BROKER_TIMERS = {
     "log.retention.check.interval.ms": "2000",
@@ -214,7 +214,7 @@ class Cluster:
     def _program(self, name):
         if name in self.brokers:
             return BrokerNode(BrokerConfig.parse(self._properties(name)))
-        common, timers = {"grpc": {"listen": self.address(name)}}, _METADATA_TIMERS
+        common, timers = {"grpc": {"listen": self.address(name)}}, METADATA_TIMERS
         if self.layout.has_zones:  # Pauses are measured there, and depend on these timers.
             common["zone"], timers = zone_of(name), {}
         else:

@@ -19,7 +19,7 @@ _ERASURE_BOUND_S = 3 * HOUR_S + 12 * 60
 """See "When an erased value has left the bucket". The last two minutes are the delay of a WAL file's deletion."""
 
 
-async def finish(site):
+async def finish(site, restore):
     await for_each(site.lives, _end_activity)
     await site.operator.run([["scrub", name] for name in site.damaged])
     await site.operator.run([["scrub", log.name, trash.by_id(log)] for log in _deleted(site)])
@@ -31,7 +31,7 @@ async def finish(site):
     disks.skip(_ERASURE_BOUND_S)
     await _await_erasure(site)
     await for_each(site.lives, checks.verify)
-    await for_each(site.lives, _restore_all)
+    await for_each(site.lives, restore)
     await site.until_healthy()
     if await check_results(site, patience_s=checks.RECOVERY_S):
         site.report(Problem(rules.RECORDS, "the results cannot be read"))
@@ -97,7 +97,7 @@ async def _await_erasure(site):
         life.report(Problem(rules.ERASURE, "an erased value stays in the bucket", (value,), keys))
 
 
-async def _restore_all(life):
+async def restore_all(life):
     if life.is_linked:
         return
     life.history.append("the end")
@@ -106,12 +106,18 @@ async def _restore_all(life):
     for log in [*(each for each in life.logs if each.is_live), *deleted]:
         if log in deleted:
             await _restore_topic(life, log)
-        if log.is_live and not log.origin and excuses.restorable(log):
-            await _restore_segments(life, log)
-        elif log.is_live and not log.origin and _could_return(life, log):
-            await trash.restore_segments(life, log)
-            await checks.verify(life)
-            life.claims = []
+        if log.is_live and not log.origin:
+            await restore_records(life, log, trash.restore_segments)
+
+
+async def restore_records(life, log, operation):
+    """Restores a log's deleted records, if the trash owes some or must withhold some."""
+    if excuses.restorable(log):
+        await _restore_segments(life, log, operation)
+    elif _could_return(life, log):
+        await operation(life, log)
+        await checks.verify(life)
+        life.claims = []
 
 
 def _could_return(life, log):
@@ -130,8 +136,8 @@ async def _restore_topic(life, log):
     await checks.verify(life)
 
 
-async def _restore_segments(life, log):
-    await _restore(life, log, trash.restore_segments, lambda: not excuses.restorable(log))
+async def _restore_segments(life, log, operation):
+    await _restore(life, log, operation, lambda: not excuses.restorable(log))
     problem = Problem(rules.RECORDS, rules.NOT_RESTORED, detail=str(life.outcome))
     await checks.report(
         life, [problem._replace(records=(each,)) for each in excuses.restorable(log)]

@@ -6,7 +6,7 @@ import random
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
-from simulation.families import limits
+from simulation.families import kafka, limits
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
@@ -256,6 +256,7 @@ def _sample(chance):
     yield scenario(f"disks/{'+'.join(['deleted_classic'] * 16)}/stop_broker,cut_power,restore")
     yield scenario("disks+dns/cuts/storage.from.store,broker.to.all-manager")
     yield scenario("stateless+zones/cuts/broker.and.broker,zone.with-clients")
+    yield kafka.sample()
 
 
 _ENUMERATION = {
@@ -267,6 +268,7 @@ _ENUMERATION = {
     "settings": changes_of_settings.plans,
     "limits": limits.plans,
     "rare-events": _rare_events,
+    "kafka": kafka.plans,
     "cuts": _cuts,
 }
 _KINDS = _ENUMERATION | {
@@ -298,6 +300,7 @@ def combinations():
     interrupted += ["brokers drain", "brokers remove", "rebalance --apply", "metadata rebuild"]
     return [
         "a promise was read",
+        *kafka.combinations(),
         *(f"accepted {name}" for name in registry.OPERATIONS),
         *(f"event {name}" for name in registry.EVENTS),
         *(f"{name} after {state}" for state in STATES for name in steps if can_try(name, state)),

@@ -6,7 +6,6 @@ import itertools
 from simulation import checks
 from simulation.checks import check_results
 from simulation.cuts.trial import try_cuts
-from simulation.ending import finish
 from simulation.life import for_each
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.machine.world import world
@@ -25,7 +24,7 @@ async def play(site, plan):
         await _interrupt(site, plan)
     if plan.cuts:
         await try_cuts(site, plan.cuts)
-    await finish(site)
+    await site.finish()
 
 
 async def _round(site, plan, events, steps):

@@ -20,6 +20,7 @@ import structlog
 from aquifer_admin import cli
 
 from simulation import plans, rounds
+from simulation.kafka.site import KAFKA, KafkaSite
 from simulation.known_faults import KNOWN_FAULTS
 from simulation.machine import database, disks, limits, network, rpc, terminal
 from simulation.machine.world import world
@@ -82,7 +83,7 @@ def _play(name, plan, bug, arguments, root):
     sites = []
 
     async def main():
-        sites.append(Site(plan))
+        sites.append(KafkaSite(plan) if plan.layout == KAFKA else Site(plan))
         if bug:
             bug.stop_when_reported(sites[0])
         await rounds.play(sites[0], plan)

@@ -6,7 +6,7 @@ A test fails for one that is missing here, and the enumeration fails if it does 
 SIMULATED = """
 produce, consume, rebalance, scrub, topics create, topics delete, topics alter, trash restore, trash empty, partitions run-task,
 partitions pause, partitions resume, groups reset, transactions abort, transactions commit, brokers drain, brokers remove,
-link create, link alter, link promote, link unfence, link delete, access confirm, metadata rebuild, metadata confirm,
+link create, link alter, link promote, link unfence, link delete, access confirm, metadata rebuild, metadata confirm, kafka forget,
 PRODUCE, OFFSET_COMMIT, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CREATE_TOPICS, DELETE_TOPICS, DELETE_RECORDS,
 INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, END_TXN, TXN_OFFSET_COMMIT, CREATE_ACLS, DELETE_GROUPS,
 ELECT_LEADERS, INCREMENTAL_ALTER_CONFIGS, ALTER_PARTITION_REASSIGNMENTS, OFFSET_DELETE
@@ -28,7 +28,7 @@ LEFT_OUT = {
         users create, users delete, acls create, acls delete, quotas create, quotas delete,
         DELETE_ACLS, ALTER_CLIENT_QUOTAS, ALTER_USER_SCRAM_CREDENTIALS""",
     "The rules search the bucket for the bytes of records, so it is not encrypted.": "segments rewrap, keys rewrap",
-    "They need Apache Kafka, or librdkafka's admin client and its threads.": "kafka forget, metadata import, metadata export",
+    "They need Kafka's metadata topic, and librdkafka's threads.": "metadata import, metadata export",
     "Each simulated cluster has one store, which is its own and has no S3 protocol to check.": "store adopt, store share, store check",
     "It only dismisses a finding.": "services forget",
     "It only names `trash restore`.": "topics restore",

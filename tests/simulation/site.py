@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from aquifer_broker.protocol.versions import ApiKey
 
-from simulation import states
+from simulation import ending, states
 from simulation.cluster import LAYOUTS, SOURCE, Cluster
 from simulation.life import Life
 from simulation.machine.terminal import CRASHED, run_command
@@ -39,11 +39,9 @@ class Site:
         reached: Counts what has been tried. `report.py` compares that with what can be.
     """
 
-    def __init__(self, plan):
-        self.cluster, self.source = (
-            Cluster(LAYOUTS[plan.layout], plan.store_faults),
-            Cluster(SOURCE),
-        )
+    def __init__(self, plan, cluster=None):
+        self.cluster = cluster or Cluster(LAYOUTS[plan.layout], plan.store_faults)
+        self.source = Cluster(SOURCE)
         self.client, self.source_client = Client(self.cluster), Client(self.source)
         self.places, self.operator = Places(self.cluster), Operator(self)
         self.backup, self.interruption = world.root / "backup", plan.interruption
@@ -162,6 +160,9 @@ class Site:
 
     async def until_healthy(self):
         await self.operator.until_healthy()
+
+    async def finish(self):
+        await ending.finish(self, ending.restore_all)
 
     @contextmanager
     def harming_disks(self):

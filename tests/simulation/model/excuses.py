@@ -338,6 +338,37 @@ def region_lost(log: Log, survey: Survey) -> None:
         log.excused.keep_s = log.promised_s = 0
 
 
+# Apache Kafka
+
+
+def ask_kafka_to_delete(log: Log, records: Iterable[Record], survey: Survey) -> None:
+    """Notes DeleteRecords or the deletion of a topic. Kafka does not tier the records first, though a copy may be under way."""
+    ask_for_policy(log, log.excused.policies[0]._replace(is_copied=False))
+    ask_to_delete(log, records, survey)
+
+
+def kafka_topic_missed(log: Log) -> None:
+    """The trash has no topics of Kafka. It owes the records of a deleted one as it owes any deleted record."""
+    log.reading = []
+    for record in log.stored:
+        record_missed(log, record)
+
+
+def leave_untiered(view: Log, survey: Survey) -> None:
+    """A read replica owes only the records in its source's segments."""
+    for record, copies in survey(view).items():
+        places = (each.place for each in copies if each.medium is Medium.SEGMENT)
+        record.excused.is_written_off |= all(e.startswith("_aquifer/trash/") for e in places)
+
+
+def kafka_lost(log: Log, survey: Survey) -> None:
+    """Only Kafka knew its log starts, and its topics without a segment."""
+    log_start_lost(log)
+    apply_policies(log, survey)
+    copies = survey(log)
+    log.excused.may_be_deleted |= not any(copies[e] for e in log.records if not is_given_up(e))
+
+
 # What is seen. Most of it withdraws an excuse.
 
 

@@ -133,13 +133,13 @@ async def lose_database(site):
     """Half the time every process crashes with it."""
     cluster = site.cluster
     cluster.kill(*(cluster.names if world.chance.random() < 0.5 else ["metadata"]))
-    await _rebuild(site, cluster.empty_database)
+    await rebuild(site, cluster.empty_database)
 
 
 @event
 async def roll_back_database(site):
     """The database returns to the backup from before the first round, under the running cluster."""
-    await _rebuild(site, lambda: site.cluster.database.restore(site.backup))
+    await rebuild(site, lambda: site.cluster.database.restore(site.backup))
 
 
 @event
@@ -158,10 +158,10 @@ async def lose_region(site):
                     objects[key] = before[key]
         for name in ("manager", *cluster.brokers):
             cluster.replace_disk(name)
-    await _rebuild(site, cluster.empty_database)
+    await rebuild(site, cluster.empty_database)
 
 
-async def _rebuild(site, replace_database):
+async def rebuild(site, replace_database, *options):
     """Follows "Restore a lost or outdated database", up to the step that resumes expiration."""
     cluster, lost_s = site.cluster, min(site.impaired_s, time.time())
     site.is_rebuilding = True
@@ -174,7 +174,7 @@ async def _rebuild(site, replace_database):
     cluster.kill("metadata", "storage")
     await cluster.start("metadata")
     await cluster.start("storage")
-    await site.insist("metadata", "rebuild", "--apply", patience_s=120)
+    await site.insist("metadata", "rebuild", "--apply", *options, patience_s=120)
     for life in site.lives:
         life.claims = []
         excuses.database_lost(life.logs, life.groups, lost_s)

@@ -84,17 +84,20 @@ async def restore_segments(life, log=None):
 
 
 @operation("trash")
-async def empty_trash(life):
+async def empty_trash(life, only=None):
+    """Erases what the trash has under the life's name, or `only` of one log."""
     had = {log: life.site.places.survey(log) for log in life.logs}
 
     def note(outcome):
         if life.is_refusal(outcome) and not outcome.has_asked:
             return
-        for log in (each for each in life.logs if each.name == life.name and each.topic):
+        named = [each for each in life.logs if each.name == life.name and each.topic]
+        for log in [only] if only else named:
             if log.is_live:
                 excuses.apply_policies(log, life.site.places.survey)
             excuses.ask_to_erase(log)
             if outcome.code == 0 and not life.has_link:
                 excuses.erasure_confirmed(log, had.get(log, {}))
 
-    return (await life.command("trash", "empty", life.name, then=note)).code == 0
+    options = [by_id(only)] if only else []
+    return (await life.command("trash", "empty", life.name, *options, then=note)).code == 0
