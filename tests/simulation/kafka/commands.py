@@ -51,7 +51,7 @@ async def empty_trash(life):
     deleted = [e for log in life.own_logs for e in log.records if e.excused.deletion]
     fact = "erased in a live segment" if life.is_settled else "erased while Kafka was deleting"
     life.note(fact, (each for each in deleted if life.site.places.segments(each.token)))
-    if REBUILT not in life.circumstances:
+    if REBUILT not in life.site.circumstances:
         return await trash.empty_trash(life)
     successes = [await trash.empty_trash(life, log) for log in life.own_logs]
     return any(successes)

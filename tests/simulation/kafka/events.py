@@ -54,8 +54,7 @@ async def kafka_loses_region(site):
     for log in site.logs:
         excuses.kafka_lost(log, site.places.survey)
     site.client.own_names.clear()
-    for life in site.lives:
-        life.circumstances.add(REBUILT)
+    site.circumstances.add(REBUILT)
     await rebuild(site, cluster.empty_database, "--broker=1")
 
 
@@ -69,8 +68,8 @@ async def _rebuild_segments(site, replace_database):
     await cluster.start("metadata")
     await cluster.start("storage")
     await site.insist("metadata", "rebuild", "--segments-only", "--apply", patience_s=120)
+    site.circumstances.add(REBUILT)
     for life in site.lives:
-        life.circumstances.add(REBUILT)
         life.claims = []
         excuses.database_lost(life.logs, life.groups, lost_s)
     await cluster.start(*cluster.names)

@@ -94,6 +94,7 @@ async def restore_segments(
         target_topic_id=target.topic_id,
         cluster_id=trash.state.cluster_id,
         external=bool(target.kafka_cluster_id),
+        kafka_cluster_id=target.kafka_cluster_id,
     )
     starts = [each for each in trash.starts if str(each.where.topic_id) == target.source_topic_id]
     failures: list[str] = []

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from aquifer.common.v1 import segment_pb2
+from aquifer.metadata.v1.database_service_pb2 import RestoredKafkaTopic
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import (
     CorruptDataError,
@@ -49,11 +50,13 @@ class Holdings:
 
     Attributes:
         owners: By topic id, the owners that its segments name.
+        restored: The topics that only read replicas of Apache Kafka serve.
     """
 
     segments: StoredSegments
     damage: str | None
     owners: Mapping[str, AbstractSet[SegmentOwner]] = field(default_factory=dict)
+    restored: Sequence[RestoredKafkaTopic] = ()
 
 
 async def read_holdings(storage: Storage, topic: str | None, progress: Progress) -> Holdings:
@@ -61,6 +64,7 @@ async def read_holdings(storage: Storage, topic: str | None, progress: Progress)
     advance = progress("reading manifests", None)
     segments, unspooled = spooled_stored(), list[segment_pb2.StoredSegment]()
     owners: defaultdict[str, set[SegmentOwner]] = defaultdict(set)
+    restored: dict[str, RestoredKafkaTopic] = {}
     damage = None
     listing = storage.list_stored_segments.within(_LISTING_S)
     try:
@@ -74,6 +78,13 @@ async def read_holdings(storage: Storage, topic: str | None, progress: Progress)
                             owners[where.topic_id].add(
                                 SegmentOwner(cluster_id=answer.cluster_id, external=answer.external)
                             )
+                        if answer.restored_for:
+                            restored[where.topic_id] = RestoredKafkaTopic(
+                                topic_id=where.topic_id,
+                                name=where.topic,
+                                cluster_id=answer.restored_for,
+                                source_topic_id=answer.restored_from,
+                            )
                 advance(len(message.batch) or 1)
                 if len(unspooled) >= _SEGMENTS_PER_PAGE:
                     segments.distribute(unspooled, stored_key)
@@ -81,7 +92,9 @@ async def read_holdings(storage: Storage, topic: str | None, progress: Progress)
     except CorruptDataError as error:
         damage = error.message
     segments.distribute(unspooled, stored_key)
-    return Holdings(segments=segments, damage=damage, owners=dict(owners))
+    return Holdings(
+        segments=segments, damage=damage, owners=dict(owners), restored=list(restored.values())
+    )
 
 
 async def plan_segments(

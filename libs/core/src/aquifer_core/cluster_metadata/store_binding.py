@@ -35,7 +35,11 @@ class SegmentOwner:
     Attributes:
         cluster_id: of the database that recorded the copy.
         external: the topic did not belong to that cluster's broker nodes, but to Apache Kafka.
+        restored_for: the Apache Kafka cluster for whose read replicas it was restored from the trash, if any.
+        restored_from: with `restored_for`, the id of the topic that had deleted it.
     """
 
     cluster_id: str
     external: bool = False
+    restored_for: str = ""
+    restored_from: str = ""

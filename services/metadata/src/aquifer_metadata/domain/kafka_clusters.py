@@ -26,6 +26,15 @@ class KafkaTopic(NamedTuple):
     is_restored: bool = False
 
 
+class RestoredTopic(NamedTuple):
+    """A topic that only read replicas serve; see the message `RestoredKafkaTopic`."""
+
+    topic_id: KafkaUuid
+    name: str
+    cluster_id: str
+    source_topic_id: KafkaUuid
+
+
 class LedPartition(NamedTuple):
     """A leader's reported log, as far as read replicas need it. `latest_epochs` has pairs of epoch and start offset."""
 

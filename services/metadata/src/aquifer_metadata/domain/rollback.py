@@ -17,6 +17,8 @@ from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
 
+from aquifer_metadata.domain.kafka_clusters import RestoredTopic
+
 logger = structlog.get_logger(__name__)
 
 OUTDATED: Final = f"the database is out of date: it has lost commits; {REBUILD_REMEDY}"
@@ -81,7 +83,7 @@ class PositionStore(Protocol):
     async def mark_outdated(self, lost: DatabasePosition) -> None:
         """Marks the database as outdated, unless it has the position by now."""
 
-    async def complete_segment_rebuild(self) -> None:
+    async def complete_segment_rebuild(self, restored: Sequence[RestoredTopic]) -> None:
         """Ends the outdated state of a database that serves only Apache Kafka. See `CompleteSegmentRebuild`."""
 
     async def durability_warnings(self) -> Sequence[str]:

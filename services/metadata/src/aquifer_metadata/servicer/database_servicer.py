@@ -4,8 +4,12 @@ from collections.abc import Callable
 
 from aquifer.metadata.v1 import database_service_pb2 as pb
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceServicer
+from aquifer_rpc.convert import uuid_from_pb
 
+from aquifer_metadata.domain.kafka_clusters import RestoredTopic
 from aquifer_metadata.domain.rollback import PositionStore, RollbackDetector
+from aquifer_metadata.domain.topic_names import check_topic_name
+from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
 
 
 class DatabaseServicer(DatabaseServiceServicer):
@@ -30,6 +34,16 @@ class DatabaseServicer(DatabaseServiceServicer):
     async def CompleteSegmentRebuild(
         self, request: pb.CompleteSegmentRebuildRequest, context: object
     ) -> pb.CompleteSegmentRebuildResponse:
-        await self._store.complete_segment_rebuild()
+        await self._store.complete_segment_rebuild(list(map(_restored, request.restored_topics)))
         history = await self._detector.refresh()
         return pb.CompleteSegmentRebuildResponse(outdated=history.outdated)
+
+
+def _restored(topic: pb.RestoredKafkaTopic) -> RestoredTopic:
+    check_topic_name(topic.name)
+    return RestoredTopic(
+        uuid_from_pb(topic.topic_id, "topic_id"),
+        topic.name,
+        checked_cluster_id(topic.cluster_id),
+        uuid_from_pb(topic.source_topic_id, "source_topic_id"),
+    )

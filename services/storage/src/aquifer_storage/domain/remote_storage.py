@@ -153,11 +153,15 @@ class RemoteStorage(RemoteStorageManager):
         """No-op: the constructor takes all options."""
 
     async def copy_log_segment_data(
-        self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
+        self,
+        metadata: RemoteLogSegmentMetadata,
+        data: LogSegmentData,
+        owner: SegmentOwner | None = None,
     ) -> CopyResult:
+        """Copies a segment. Without `owner`, the metadata service says whose it is."""
         await self.require_identity()
         async with self.writer.room(metadata, index_bytes(data)):
-            return await self.writer.copy(metadata, data)
+            return await self.writer.copy(metadata, data, owner)
 
     async def copy_received(
         self,

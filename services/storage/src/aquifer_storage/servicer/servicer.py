@@ -235,4 +235,6 @@ def _listed(stored: StoredSegment, owner: SegmentOwner | None) -> pb.ListStoredS
         segment=convert.stored_segment_to_pb(stored),
         cluster_id=owner.cluster_id if owner else "",
         external=owner is not None and owner.external,
+        restored_for=owner.restored_for if owner else "",
+        restored_from=owner.restored_from if owner else "",
     )

@@ -9,10 +9,10 @@ from aquifer.storage.v1 import segment_trash_service_pb2 as pb
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceServicer
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import InvalidRequestError
-from aquifer_core.ports import RemoteStorageManager
 from aquifer_rpc import convert
 
 from aquifer_storage.domain.object_key import check_topic_name
+from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.data_keys import TrashKeys
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 from aquifer_storage.domain.trash.parts import Part, copy_parts
@@ -34,7 +34,7 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
         keys: TrashKeys,
         require_identity: Callable[[], Awaitable[None]],
         *,
-        storage: RemoteStorageManager,
+        storage: RemoteStorage,
     ) -> None:
         self._storage = storage
         self._entries = entries
@@ -67,7 +67,12 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
             reasons=frozenset(request.reasons),
             target_topic=request.target_topic,
             target_topic_id=convert.uuid_from_pb(request.target_topic_id, "target_topic_id"),
-            owner=SegmentOwner(cluster_id=request.cluster_id, external=request.external),
+            owner=SegmentOwner(
+                cluster_id=request.cluster_id,
+                external=request.external,
+                restored_for=request.kafka_cluster_id,
+                restored_from=request.topic_id if request.kafka_cluster_id else "",
+            ),
         )
         if wanted.topic_id == wanted.target_topic_id or not request.cluster_id:
             raise InvalidRequestError("give a cluster_id, and a target with an id of its own")

@@ -73,16 +73,57 @@ class CompleteSegmentRebuildRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    RESTORED_TOPICS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def restored_topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredKafkaTopic]:
+        """The stored topics that only read replicas serve. No broker will report them."""
+
     def __init__(
         self,
+        *,
+        restored_topics: _abc.Iterable[Global___RestoredKafkaTopic] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["restored_topics", b"restored_topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CompleteSegmentRebuildRequest: _TypeAlias = CompleteSegmentRebuildRequest  # noqa: Y015
+
+@_typing.final
+class RestoredKafkaTopic(_message.Message):
+    """A topic that was restored from the trash for read replicas of Apache Kafka."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    SOURCE_TOPIC_ID_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id in Kafka's 22-character form."""
+    name: _builtins.str
+    """Name."""
+    cluster_id: _builtins.str
+    """Kafka's cluster id."""
+    source_topic_id: _builtins.str
+    """Id of the topic whose segments it has got."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        name: _builtins.str = ...,
+        cluster_id: _builtins.str = ...,
+        source_topic_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "name", b"name", "source_topic_id", b"source_topic_id", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoredKafkaTopic: _TypeAlias = RestoredKafkaTopic  # noqa: Y015
 
 @_typing.final
 class CompleteSegmentRebuildResponse(_message.Message):

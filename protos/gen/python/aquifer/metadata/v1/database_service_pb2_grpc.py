@@ -76,7 +76,7 @@ class DatabaseServiceServicer:
 
     def CompleteSegmentRebuild(self, request, context):
         """Declares that every segment in the object store has been added again. For Apache Kafka, whose topics are not in the database,
-        that is the whole rebuild, and service resumes. Changes nothing in a cluster of broker nodes. Idempotent.
+        that is the whole rebuild, and service resumes. In a cluster of broker nodes, it only records `restored_topics`. Idempotent.
 
         Errors: none beyond the service's.
         """

@@ -48,7 +48,7 @@ class DatabaseServiceStub:
     """
     CompleteSegmentRebuild: _grpc.UnaryUnaryMultiCallable[_database_service_pb2.CompleteSegmentRebuildRequest, _database_service_pb2.CompleteSegmentRebuildResponse]
     """Declares that every segment in the object store has been added again. For Apache Kafka, whose topics are not in the database,
-    that is the whole rebuild, and service resumes. Changes nothing in a cluster of broker nodes. Idempotent.
+    that is the whole rebuild, and service resumes. In a cluster of broker nodes, it only records `restored_topics`. Idempotent.
 
     Errors: none beyond the service's.
     """
@@ -73,7 +73,7 @@ class DatabaseServiceAsyncStub(DatabaseServiceStub):
     """
     CompleteSegmentRebuild: _aio.UnaryUnaryMultiCallable[_database_service_pb2.CompleteSegmentRebuildRequest, _database_service_pb2.CompleteSegmentRebuildResponse]  # type: ignore[assignment]
     """Declares that every segment in the object store has been added again. For Apache Kafka, whose topics are not in the database,
-    that is the whole rebuild, and service resumes. Changes nothing in a cluster of broker nodes. Idempotent.
+    that is the whole rebuild, and service resumes. In a cluster of broker nodes, it only records `restored_topics`. Idempotent.
 
     Errors: none beyond the service's.
     """
@@ -107,7 +107,7 @@ class DatabaseServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_database_service_pb2.CompleteSegmentRebuildResponse, _abc.Awaitable[_database_service_pb2.CompleteSegmentRebuildResponse]]:
         """Declares that every segment in the object store has been added again. For Apache Kafka, whose topics are not in the database,
-        that is the whole rebuild, and service resumes. Changes nothing in a cluster of broker nodes. Idempotent.
+        that is the whole rebuild, and service resumes. In a cluster of broker nodes, it only records `restored_topics`. Idempotent.
 
         Errors: none beyond the service's.
         """

@@ -756,10 +756,16 @@ class ListStoredSegmentsResponse(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     EXTERNAL_FIELD_NUMBER: _builtins.int
     BATCH_FIELD_NUMBER: _builtins.int
+    RESTORED_FOR_FIELD_NUMBER: _builtins.int
+    RESTORED_FROM_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Cluster id of the database that recorded the copy; empty if the manifest does not say."""
     external: _builtins.bool
     """The topic did not belong to that cluster's broker nodes, but to Apache Kafka."""
+    restored_for: _builtins.str
+    """If the segment was restored for read replicas of Apache Kafka, the id of that cluster."""
+    restored_from: _builtins.str
+    """With `restored_for`, the id of the topic that had deleted it."""
     @_builtins.property
     def segment(self) -> _segment_pb2.StoredSegment:
         """Contents of its manifest."""
@@ -775,10 +781,12 @@ class ListStoredSegmentsResponse(_message.Message):
         cluster_id: _builtins.str = ...,
         external: _builtins.bool = ...,
         batch: _abc.Iterable[Global___ListStoredSegmentsResponse] | None = ...,
+        restored_for: _builtins.str = ...,
+        restored_from: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["segment", b"segment"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "cluster_id", b"cluster_id", "external", b"external", "segment", b"segment"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "cluster_id", b"cluster_id", "external", b"external", "restored_for", b"restored_for", "restored_from", b"restored_from", "segment", b"segment"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

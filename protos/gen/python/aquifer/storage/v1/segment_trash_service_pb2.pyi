@@ -144,6 +144,7 @@ class RestoreSegmentsRequest(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     EXTERNAL_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
+    KAFKA_CLUSTER_ID_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """Name of the topic that had them."""
     topic_id: _builtins.str
@@ -156,6 +157,8 @@ class RestoreSegmentsRequest(_message.Message):
     """Cluster id of the database that will record them."""
     external: _builtins.bool
     """The target is for read replicas of Apache Kafka, and no topic of broker nodes."""
+    kafka_cluster_id: _builtins.str
+    """With `external`, the id of that Apache Kafka cluster. The manifests keep it for a rebuild."""
     @_builtins.property
     def reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only segments that were deleted for one of these reasons; empty for all."""
@@ -175,10 +178,11 @@ class RestoreSegmentsRequest(_message.Message):
         cluster_id: _builtins.str = ...,
         external: _builtins.bool = ...,
         parts: _abc.Iterable[Global___DeletedPart] | None = ...,
+        kafka_cluster_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "external", b"external", "parts", b"parts", "reasons", b"reasons", "target_topic", b"target_topic", "target_topic_id", b"target_topic_id", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "external", b"external", "kafka_cluster_id", b"kafka_cluster_id", "parts", b"parts", "reasons", b"reasons", "target_topic", b"target_topic", "target_topic_id", b"target_topic_id", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -72,7 +72,7 @@ def encode_manifest(manifest: Manifest) -> bytes:
         _ENCRYPTION: _encryption_document(manifest.encryption),
     }
     if (owner := manifest.owner) is not None:
-        document[_OWNER] = {"cluster_id": owner.cluster_id, "external": owner.external}
+        document[_OWNER] = _owner_document(owner)
     if (origin := manifest.origin) is not None:
         partition = origin.topic_id_partition
         document[_ORIGIN] = {
@@ -228,8 +228,21 @@ def _decode_rewrite(fields: JsonFields) -> SegmentRewrite:
     )
 
 
+def _owner_document(owner: SegmentOwner) -> dict[str, object]:
+    document: dict[str, object] = {"cluster_id": owner.cluster_id, "external": owner.external}
+    if owner.restored_for:
+        document |= {"restored_for": owner.restored_for, "restored_from": owner.restored_from}
+    return document
+
+
 def _decode_owner(fields: JsonFields) -> SegmentOwner:
-    return SegmentOwner(cluster_id=fields.text("cluster_id"), external=fields.boolean("external"))
+    is_restored = fields.has("restored_for")
+    return SegmentOwner(
+        cluster_id=fields.text("cluster_id"),
+        external=fields.boolean("external"),
+        restored_for=fields.text("restored_for") if is_restored else "",
+        restored_from=fields.text("restored_from") if is_restored else "",
+    )
 
 
 def _decode_log(fields: JsonFields) -> StoredLog:

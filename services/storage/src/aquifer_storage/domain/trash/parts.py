@@ -6,6 +6,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Final
 
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
 from aquifer_core.formats.compaction.batch_filter import cut_batch
@@ -27,6 +28,7 @@ from aquifer_core.producers.state import ProducerState
 from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import IndexType, LogSegmentData, RemoteLogSegmentMetadata, StoredSegment
 
+from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.restore import Restoration
 
 _INDEX_INTERVAL_BYTES: Final = 4096
@@ -56,7 +58,7 @@ class _CutLog:
 
 
 async def copy_parts(
-    storage: RemoteStorageManager, wanted: Restoration, parts: Sequence[Part]
+    storage: RemoteStorage, wanted: Restoration, parts: Sequence[Part]
 ) -> AsyncGenerator[list[StoredSegment | str], None]:
     """Yields each copy, or the reason why there is none. It skips what the target has, and segments that are gone."""
     async with closing(
@@ -73,7 +75,7 @@ async def copy_parts(
             continue
         target = TopicIdPartition(wanted.target_topic_id, wanted.target_topic, number)
         try:
-            copy = await _copy(storage, source, end_offset, target)
+            copy = await _copy(storage, source, end_offset, target, wanted.owner)
         except RemoteResourceNotFoundError:
             continue  # It has moved to the trash, or was replaced. The caller sees what is missing in the end.
         except CorruptDataError as error:
@@ -85,10 +87,11 @@ async def copy_parts(
 
 
 async def _copy(
-    storage: RemoteStorageManager,
+    storage: RemoteStorage,
     source: RemoteLogSegmentMetadata,
     end_offset: int,
     target: TopicIdPartition,
+    owner: SegmentOwner,
 ) -> StoredSegment | None:
     source = replace(source, rewrite=(await storage.describe_segment(source)).metadata.rewrite)
     indexes = IndexBuilder(source.start_offset, _INDEX_INTERVAL_BYTES)
@@ -130,7 +133,7 @@ async def _copy(
             entry for entry in epochs if entry.start_offset <= end_offset
         ),
     )
-    await storage.copy_log_segment_data(metadata, data)
+    await storage.copy_log_segment_data(metadata, data, owner)
     return await storage.describe_segment(metadata)
 
 

@@ -12,6 +12,7 @@ from functools import partial
 import structlog
 from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core._concurrency.task_owner import TaskOwner
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import (
     ConcurrentUpdateError,
     CorruptSegmentError,
@@ -107,7 +108,12 @@ class SegmentWriter:
         bundle_bytes = small_bytes if self._transforms.key_ring is None else 2 * small_bytes
         return self.budget.hold(small_bytes + max(chunk_bytes, bundle_bytes))
 
-    async def copy(self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData) -> CopyResult:
+    async def copy(
+        self,
+        metadata: RemoteLogSegmentMetadata,
+        data: LogSegmentData,
+        owner: SegmentOwner | None = None,
+    ) -> CopyResult:
         """Copy a segment whose memory is reserved; see `RemoteStorageManager.copy_log_segment_data`.
 
         Raises:
@@ -119,7 +125,7 @@ class SegmentWriter:
             needs_lookup = not self._may_skip_lookup(metadata)
             copied = await self._manifests.find(metadata) if needs_lookup else None
             if copied is None:
-                return await self._copy(metadata, data)
+                return await self._copy(metadata, data, owner)
             await _drain(data.log_segment)
             logger.info("segment_was_copied_before", segment_id=str(metadata.segment_id))
         return _copy_result(copied)
@@ -158,7 +164,9 @@ class SegmentWriter:
             metadata.topic_id_partition.topic
         )
 
-    async def _copy(self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData) -> CopyResult:
+    async def _copy(
+        self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData, owner: SegmentOwner | None
+    ) -> CopyResult:
         keys = self._keys.of(metadata)
         topic = self._options.of_topic(metadata.topic_id_partition.topic)
         transform = await self._transforms.begin(metadata)
@@ -187,7 +195,7 @@ class SegmentWriter:
                 if not upload.is_confirmed:
                     await self._check_stored_size(keys.log, log.stored_bytes)
                 table = RemoteLogIndex(log.chunks)
-                copied = await self._finish(metadata, data, log, table, transform)
+                copied = await self._finish(metadata, data, log, table, transform, owner=owner)
                 await self._check_still_there(copied)
                 return _copy_result(copied, table)
         except ConcurrentCopyError:
@@ -248,6 +256,8 @@ class SegmentWriter:
         log: CopiedLog,
         table: RemoteLogIndex,
         transform: SegmentTransform,
+        *,
+        owner: SegmentOwner | None,
     ) -> StoredManifest:
         """Write the index bundle, and then the manifest, which makes the segment count as copied."""
         if index_bytes(data) <= self._options.manifest_bundle_max_bytes:
@@ -257,7 +267,8 @@ class SegmentWriter:
         is_small = len(bundle.data) <= self._options.manifest_bundle_max_bytes
         if not is_small:
             await self._write_bundle(self._keys.of(metadata).indexes, bundle.data)
-        topic_id = metadata.topic_id_partition.topic_id
+        if owner is None and self._owner:
+            owner = await self._owner.of_topic(metadata.topic_id_partition.topic_id)
         copied = await self._manifests.create(
             Manifest(
                 metadata=metadata,
@@ -272,7 +283,7 @@ class SegmentWriter:
                 bundle=bundle.data if is_small else None,
                 writer_version=self._writer_version,
                 encryption=await self._transforms.envelope_of(transform),
-                owner=await self._owner.of_topic(topic_id) if self._owner else None,
+                owner=owner,
             )
         )
         logger.info(

@@ -56,23 +56,29 @@ WHERE name IS NOT NULL ORDER BY name, reported_at DESC, topic_id
 """)
 _OWN: Final = "(x.topic_id, x.partition) = (w.topic_id, w.partition)"
 _OF_EPOCH: Final = f"{_OWN} AND x.leader_epoch = h.leader_epoch AND x.referenced"
+# Between the segments of a restored topic lie the offsets that the trash lacked. The restore has named them, and consumers skip them.
+_NOT_RESTORED: Final = f"""
+SELECT json_agg(json_build_array(w.partition, reached, start_offset, true)) FROM (
+  SELECT start_offset, 1 + max(end_offset) OVER (ORDER BY start_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS reached
+  FROM remote_log_segment x WHERE {_OWN}) s WHERE reached < start_offset"""
 # The first segment shows an expiry sooner than Kafka's report does. A gap before it is a loss, which leaves the log start alone.
 _RANGES: Final = text(f"""
 SELECT greatest(0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset, least(
     (SELECT min(start_offset) FROM remote_log_segment x WHERE {_OWN} AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d}),
     (SELECT min(start_offset) FROM offset_gap x WHERE {_OWN}))) AS start_offset,
   k.latest_epochs, p.resumed_at, coalesce(p.leader_epoch, k.leader_epoch) AS leader_epoch,
-  EXISTS (SELECT FROM kafka_topic t WHERE t.topic_id = w.topic_id AND restored_from IS NOT NULL) AS is_restored,
+  t.restored_from IS NOT NULL AS is_restored,
   (SELECT json_agg(json_build_array(h.leader_epoch, h.highest_offset,
       (SELECT min(start_offset) FROM remote_log_segment_epoch x WHERE {_OF_EPOCH}),
       (SELECT max_timestamp_ms FROM remote_log_segment WHERE segment_id = (
         SELECT segment_id FROM remote_log_segment_epoch x WHERE {_OF_EPOCH} ORDER BY start_offset DESC LIMIT 1))) ORDER BY h.leader_epoch DESC)
    FROM (SELECT * FROM remote_log_epoch x WHERE {_OWN} ORDER BY leader_epoch DESC LIMIT 16) h) AS tiered,
-  (SELECT json_agg(json_build_array(partition, start_offset, end_offset, accepted)) FROM offset_gap x WHERE {_OWN}) AS gaps
+  CASE WHEN t.restored_from IS NOT NULL THEN ({_NOT_RESTORED})
+    ELSE (SELECT json_agg(json_build_array(partition, start_offset, end_offset, accepted)) FROM offset_gap x WHERE {_OWN}) END AS gaps
 FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) WITH ORDINALITY w (topic_id, partition, position)
 LEFT JOIN remote_log_partition r USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
 LEFT JOIN kafka_partition k USING (topic_id, partition) LEFT JOIN topic_partition p USING (topic_id, partition)
-ORDER BY position
+LEFT JOIN kafka_topic t USING (topic_id) ORDER BY position
 """)
 # A replaced leader may not know that it is, so its report counts as no newer than that of any possible successor.
 # A broker that has been silent for 20 s is taken for dead, because it would otherwise hold back every reset.

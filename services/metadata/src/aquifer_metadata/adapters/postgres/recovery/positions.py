@@ -16,12 +16,14 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.access import advance_access
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.durability import durability_warnings
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
 from aquifer_metadata.adapters.postgres.tables import broker, kafka_broker, kafka_partition, topic
+from aquifer_metadata.domain.kafka_clusters import RestoredTopic
 from aquifer_metadata.domain.rollback import History
 
 # Two writers are reserved. The first stands for every position up to its number. The second holds the highest number found missing, so
@@ -79,6 +81,10 @@ _UNCONFIRMED_EPOCH: Final = text(f"""
 SELECT number / 1000 + 1 FROM ONLY database_position WHERE writer = '{_REBUILD}' AND EXISTS (
   SELECT FROM topic WHERE trim(configs ->> '{DISKLESS_MODE}') = 'coordinator'
     AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true' AND NOT paused_by_restore)
+""")
+_ADD_RESTORED: Final = text("""
+INSERT INTO kafka_topic (topic_id, cluster_id, restored_from, restored_name) SELECT :id, :cluster_id, :source, :name
+WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = :id) AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :id) ON CONFLICT DO NOTHING
 """)
 _ADMIT: Final = text("UPDATE cluster SET admission = 'admitted'")
 _REWRITE_A_ROW: Final = text("UPDATE producer_id_block SET next_producer_id = next_producer_id")
@@ -144,10 +150,13 @@ class SqlPositionStore:
 
         await self._database.write(work)
 
-    async def complete_segment_rebuild(self) -> None:
+    async def complete_segment_rebuild(self, restored: Sequence[RestoredTopic]) -> None:
 
         async def work(connection: AsyncConnection) -> None:
             await change_log.begin(connection)
+            for each in restored:
+                ids = {"id": to_uuid(each.topic_id), "source": to_uuid(each.source_topic_id)}
+                await connection.execute(_ADD_RESTORED, each._asdict() | ids)
             if await connection.scalar(select(exists(broker.select()) | exists(topic.select()))):
                 return
             state = await load_state(connection)

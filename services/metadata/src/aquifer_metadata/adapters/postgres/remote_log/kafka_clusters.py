@@ -104,9 +104,10 @@ FROM page
 _FORGET_BROKERS: Final = text("""
 DELETE FROM kafka_broker WHERE cluster_id = :cluster_id AND broker_id = coalesce(CAST(:broker_id AS int), broker_id) RETURNING broker_id
 """)
+# No broker would claim a restored topic again.
 _RELEASE_TOPICS: Final = text("""
 WITH partitions AS (DELETE FROM kafka_partition WHERE topic_id IN (SELECT topic_id FROM kafka_topic WHERE cluster_id = :cluster_id))
-DELETE FROM kafka_topic WHERE cluster_id = :cluster_id
+DELETE FROM kafka_topic WHERE cluster_id = :cluster_id AND restored_from IS NULL
 """)
 
 
