@@ -1,4 +1,4 @@
-"""The planted bugs, by rule. Many bring back a fault that the changelog lists under "Data safety"."""
+"""The planted bugs, by rule. Many resemble a fault that the changelog lists under "Data safety"."""
 
 from simulation.planted.planting import Bug
 
@@ -43,6 +43,15 @@ BUGS = (
         new="step.last_ms <= now_ms",
         rule=1,
         scenario="stateless/in_wal_files/produce,delete_records",
+    ),
+    Bug(
+        name="retry-is-appended",
+        description="A batch that a producer repeats is stored again, unless it is its latest.",
+        module="aquifer_core.producers.state",
+        old="return duplicate",
+        new="return duplicate if duplicate == entry.batches[-1] else None",
+        rule=1,
+        scenario="disks/classic/produce,resend",
     ),
     Bug(
         name="aborted-records-are-served",
