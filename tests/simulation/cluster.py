@@ -79,7 +79,7 @@ id_claim.lock_id = lambda _: f"{world.running.host} {_boots[world.running.host]}
 class Cluster:
     """A cluster that starts a process again when it ends by itself, as a supervisor would."""
 
-    def __init__(self, layout, store_faults=0.0):
+    def __init__(self, layout, store_faults=0.0, database="postgres"):
         self.layout, self.is_source = layout, layout is SOURCE
         self.disks = [f"broker-{n}" for n in range(1, layout.disks + 1)]
         self.brokers = self.disks + [f"stateless-{n}" for n in range(1, layout.stateless + 1)]
@@ -90,7 +90,7 @@ class Cluster:
         self.names = self.services + self.brokers
         self.hosts = {name: f"10.{self.is_source:d}.0.{n}" for n, name in enumerate(self.names, 1)}
         self.bucket = Bucket(random.Random(world.chance.random()))
-        self.database = Server(world.root / f"postgres-{self.is_source:d}")
+        self.database = Server(world.root / f"{database}-{self.is_source:d}")
         self.processes, self.ready, self.stalled, self.failures = {}, set(), [], []
         self.down, self._store_faults = [], store_faults
         self.options = {"metadata": {}, "manager": {}}

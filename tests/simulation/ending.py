@@ -29,12 +29,17 @@ async def finish(site, restore):
     await asyncio.sleep(6)
     await _await_retries(site)
     disks.skip(_ERASURE_BOUND_S)
-    await _await_erasure(site)
+    await _await_erasure(site, [] if site.clock_lead_s else list(_erased_values(site)))
     await for_each(site.lives, checks.verify)
     await for_each(site.lives, restore)
     await site.until_healthy()
     if await check_results(site, patience_s=checks.RECOVERY_S):
         site.report(Problem(rules.RECORDS, "the results cannot be read"))
+    if site.clock_lead_s:  # This wait would have emptied the trash before the restores.
+        await site.insist("metadata", "confirm", "--apply", patience_s=10)
+        await asyncio.sleep(6)
+        disks.skip(site.clock_lead_s + _ERASURE_BOUND_S)
+        await _await_erasure(site, list(_erased_values(site)))
     for name, error in site.cluster.failures:
         if "database" not in str(error):  # A process exits rather than use an outdated one.
             site.report(Problem(rules.TRUTH, "a process fails", detail=f"{name}: {error!r}"))
@@ -83,9 +88,8 @@ def _erased_values(site):
         yield from ((life, e) for e in values if not any(e.token in each for each in copies))
 
 
-async def _await_erasure(site):
+async def _await_erasure(site, values):
     """Waits for the loops, whose timers a skip does not fire."""
-    values = list(_erased_values(site))
     for turn in range(25 if site.is_random else 10):  # There the store can fail.
         await asyncio.sleep(4)
         values = [(life, value) for life, value in values if site.places.objects(value.token)]

@@ -41,6 +41,7 @@ class Life:
         self.application = self.transaction = self.interruption = self.outcome = None
         self.is_linked = self.has_link = self.is_stranded = self.is_over = False
         self.is_verified = True
+        self.further_readers = []
         self.claims, self.first_calls, self.numbers = [], [], itertools.count()
         self.wishes, self.circumstances = {("retention.ms", "-1")}, set()
         self.former_configs, self._producer, self._choices = {}, None, {}
@@ -115,6 +116,12 @@ class Life:
             await self.insist(lambda s: failure_of(self.write(), s), "the topic takes no writes")
         if self.application and not self.is_over:
             await self.insist(self.application.poll, "the application cannot work")
+        for reader in self.further_readers:
+            await reader.work()
+
+    async def catch_up(self):
+        for reader in self.further_readers:
+            await reader.catch_up()
 
     async def insist(self, attempt, symptom):
         began_s = world.now_s

@@ -6,7 +6,7 @@ import random
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
-from simulation.families import kafka, limits
+from simulation.families import clocks, kafka, limits, readers
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
@@ -19,6 +19,9 @@ _UNDOING = {"delete_topic": ("restore", "create_again"), "disable_tiering": ("en
 _RARE_EVENTS = {
     "fill_disk": ("crash_broker", "cut_power", "replace_disk", "lose_database"),
     "run_out_of_files": ("crash_broker", "cut_power", "replace_disk", "replace_broker"),
+    "roll_back_disk": ("stop_broker", "replace_disk", "roll_back_database"),
+    "roll_back_disks": ("hours_pass", "stop_storage", "lose_database"),
+    "broker_clock_ahead": ("crash_broker", "stop_metadata", "replace_disk"),
 }
 _ROUNDS_PER_RUN = 8
 _DRASTIC = ("delete_topic", "delete_link", "shorten_retention")
@@ -117,8 +120,14 @@ def _events(chance, names=EVENTS):
 
 def _rare_events(chance):
     """Yields such runs for the rare events, and others in which those come before and after the events that they interact with."""
-    yield from _events(chance, _RARE_EVENTS)
-    for name, others in _RARE_EVENTS.items():
+    for names in in_runs(list(_RARE_EVENTS), 2):  # A further event leaves earlier runs as they are.
+        yield from _events(chance, names)
+        yield from _rare_pairs(chance, names)
+
+
+def _rare_pairs(chance, names):
+    for name in names:
+        others = _RARE_EVENTS[name]
         rounds = [pair for other in others for pair in ((name, other), (other, name))]
         on_disks = [each for each in _UNLINKED if STATES[each].has("disks")]
         states = ("rolled", *chance.sample(on_disks, 5))
@@ -267,6 +276,8 @@ _ENUMERATION = {
     "repeats": _repeats,
     "settings": changes_of_settings.plans,
     "limits": limits.plans,
+    "readers": readers.plans,
+    "clocks": clocks.plans,
     "rare-events": _rare_events,
     "kafka": kafka.plans,
     "cuts": _cuts,
@@ -301,6 +312,8 @@ def combinations():
     return [
         "a promise was read",
         *kafka.combinations(),
+        "a share group has accepted records",
+        "a read replica has served records",
         *(f"accepted {name}" for name in registry.OPERATIONS),
         *(f"event {name}" for name in registry.EVENTS),
         *(f"{name} after {state}" for state in STATES for name in steps if can_try(name, state)),

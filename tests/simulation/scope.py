@@ -9,7 +9,8 @@ partitions pause, partitions resume, groups reset, transactions abort, transacti
 link create, link alter, link promote, link unfence, link delete, access confirm, metadata rebuild, metadata confirm, kafka forget,
 PRODUCE, OFFSET_COMMIT, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP, SYNC_GROUP, CREATE_TOPICS, DELETE_TOPICS, DELETE_RECORDS,
 INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, END_TXN, TXN_OFFSET_COMMIT, CREATE_ACLS, DELETE_GROUPS,
-ELECT_LEADERS, INCREMENTAL_ALTER_CONFIGS, ALTER_PARTITION_REASSIGNMENTS, OFFSET_DELETE
+ELECT_LEADERS, INCREMENTAL_ALTER_CONFIGS, ALTER_PARTITION_REASSIGNMENTS, OFFSET_DELETE,
+SHARE_GROUP_HEARTBEAT, SHARE_FETCH, SHARE_ACKNOWLEDGE
 """
 
 READ_ONLY = """
@@ -32,15 +33,15 @@ LEFT_OUT = {
     "Each simulated cluster has one store, which is its own and has no S3 protocol to check.": "store adopt, store share, store check",
     "It only dismisses a finding.": "services forget",
     "It only names `trash restore`.": "topics restore",
-    "It needs a read replica, which is not simulated.": "groups copy",
+    "The consumers of the simulated read replicas have no group.": "groups copy",
     "Its only change, --release, gives up a topic that no database knows. No event leaves one.": "wal",
     "A simulated command makes the same change in the metadata service.": """
         ALTER_CONFIGS, CREATE_PARTITIONS, UNREGISTER_BROKER""",
     "Brokers send it to each other for every simulated transaction. Operators use `aquifer transactions`.": "WRITE_TXN_MARKERS",
     "A simulated broker has one log directory.": "ALTER_REPLICA_LOG_DIRS",
     "The application joins with the classic protocol. Both protocols commit offsets in the same way.": "CONSUMER_GROUP_HEARTBEAT",
-    "A share group has a state for each record, which the rule for groups does not model.": """
-        SHARE_GROUP_HEARTBEAT, SHARE_FETCH, SHARE_ACKNOWLEDGE, ALTER_SHARE_GROUP_OFFSETS, DELETE_SHARE_GROUP_OFFSETS""",
+    "The simulated share groups read from the start, and nobody moves them.": """
+        ALTER_SHARE_GROUP_OFFSETS, DELETE_SHARE_GROUP_OFFSETS""",
     "Broker nodes refuse to change anything with them.": """
         CREATE_DELEGATION_TOKEN, RENEW_DELEGATION_TOKEN, EXPIRE_DELEGATION_TOKEN, UPDATE_FEATURES, ADD_RAFT_VOTER, REMOVE_RAFT_VOTER""",
 }

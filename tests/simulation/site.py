@@ -10,7 +10,7 @@ from aquifer_broker.protocol.versions import ApiKey
 
 from simulation import ending, states
 from simulation.cluster import LAYOUTS, SOURCE, Cluster
-from simulation.life import Life
+from simulation.life import Life, for_each
 from simulation.machine.terminal import CRASHED, run_command
 from simulation.machine.world import world
 from simulation.model import excuses, rules
@@ -36,6 +36,7 @@ class Site:
         watchers: Tasks that events have started, and that end with the run.
         circumstances: Facts for every later violation; see `Life.facts`.
         interruption: How the commands of events are interrupted, if at all.
+        clock_lead_s: How far a clock has been ahead. Erasures may be that much later.
         reached: Counts what has been tried. `report.py` compares that with what can be.
     """
 
@@ -49,6 +50,7 @@ class Site:
         self.impaired_s, self.is_rebuilding, self.operations = math.inf, False, None
         self.damaged, self.defaults, self.circumstances = {}, {}, set()
         self.events, self.repairs, self.watchers = [], [], []
+        self.replica, self.clock_lead_s = None, 0
         self.is_random, self.repeats = plan.overlaps, plan.repeats
 
     @property
@@ -160,6 +162,8 @@ class Site:
 
     async def until_healthy(self):
         await self.operator.until_healthy()
+        if lives := [each for each in self.lives if each.further_readers]:
+            await for_each(lives, Life.catch_up)
 
     async def finish(self):
         await ending.finish(self, ending.restore_all)

@@ -10,6 +10,7 @@ from simulation.machine.database import Server
 from simulation.machine.world import world
 from simulation.model.ledger import Copy, Medium
 from simulation.places import Places, tokens_in
+from simulation.read_replica import replica_properties
 
 KAFKA_BROKERS = {f"kafka-{each}": each for each in BROKER_IDS}
 _REPLICA, _REPLICA_METADATA, _SUCCESSOR = "stateless-1", "replica-metadata", "broker-1"
@@ -66,12 +67,7 @@ class KafkaCluster(Cluster):
         return {
             "listeners": f"PLAINTEXT://{self.address(name)}",
             "log.dirs": str(self.folder(name)),
-            "aquifer.read.replica.of": self.kafka.cluster_id,
-            "aquifer.read.replica.topics": ".*",
-            "aquifer.metadata.endpoints": self.address(_REPLICA_METADATA),
-            "remote.log.metadata.endpoints": self.endpoints("metadata"),
-            "remote.log.storage.endpoints": self.endpoints("storage"),
-            "aquifer.manager.endpoints": self.endpoints("manager"),
+            **replica_properties(self, self.kafka.cluster_id, self.address(_REPLICA_METADATA)),
         }
 
 

@@ -77,7 +77,7 @@ class Server:
         servers[str(folder)] = self
 
     def start(self):
-        (self.folder / "clock").write_bytes(b"%016d" % int(world.wall_s() * 1e6) * 3)
+        (self.folder / "clock").write_bytes(b"%016d" % int(world.wall_s(DATABASE_HOST) * 1e6) * 3)
         with (self.folder / "clock").open("r+b") as file:
             self.clock = mmap.mmap(file.fileno(), 32)
         self.process = self.run("postgres", "-D", self.folder)
@@ -276,7 +276,7 @@ async def _wait(connection, steps, **_):
     path = connection.path
     if path.outward in world.cuts and _needs_server(connection, steps):
         await path.cross(path.outward)
-    now_us = int(world.wall_s() * 1e6)
+    now_us = int(world.wall_s(DATABASE_HOST) * 1e6)
     if connection.pgconn.transaction_status == pq.TransactionStatus.IDLE:
         connection.began_us = now_us
     connection.clock[:] = b"%016d%016d" % (now_us, connection.began_us)

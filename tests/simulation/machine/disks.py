@@ -27,6 +27,23 @@ def cut_power(folder):
     left = _syncs.leave(folder, folder.with_suffix(".left"), world.chance)
     shutil.rmtree(folder)
     left.rename(folder)
+    _sync(folder)
+
+
+def take_snapshot(snapshots):
+    """Copies every disk as it is at this moment."""
+    skip(0)
+    shutil.copytree(world.root / "disks", snapshots)
+
+
+def roll_back(folder, snapshots):
+    """Puts the snapshot in the place of a disk that was removed. A disk that was empty then has none."""
+    if (snapshots / folder.name).exists():
+        shutil.copytree(snapshots / folder.name, folder)
+        _sync(folder)
+
+
+def _sync(folder):
     for path in (folder, *folder.rglob("*")):
         descriptor = os.open(path, os.O_RDONLY)
         os.fsync(descriptor)

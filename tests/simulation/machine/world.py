@@ -33,6 +33,8 @@ class World:
         self.chance = random.Random(0)
         self.now_s = 1_000.0
         self.skipped_s = 0.0
+        self.skews_s = {}
+        """By how much the wall clocks of some hosts are wrong."""
         self.running = self.main = None
         self.root = self.trace_file = self.log_file = None
         self.cuts = set()
@@ -52,8 +54,8 @@ class World:
         self._runnable = deque()
         self._digest = hashlib.sha256()
 
-    def wall_s(self):
-        return EPOCH_S + self.now_s + self.skipped_s
+    def wall_s(self, host=None):
+        return EPOCH_S + self.now_s + self.skipped_s + self.skews_s.get(host, 0)
 
     def record(self, text, payload=b""):
         """Adds an event, with its time and all its bytes, to the digest."""
@@ -294,8 +296,8 @@ def _sleep(seconds):
 
 def install_clocks():
     """Call it before the product is imported, which binds some functions of `time` as default arguments."""
-    time.time = _or_real(time.time, world.wall_s)
-    time.time_ns = _or_real(time.time_ns, lambda: int(world.wall_s() * 1e6) * 1000)
+    time.time = _or_real(time.time, lambda: world.wall_s(world.running.host))
+    time.time_ns = _or_real(time.time_ns, lambda: int(time.time() * 1e6) * 1000)
     time.sleep = _or_real(time.sleep, _sleep)
     monotonic = time.monotonic
     time.monotonic = time.perf_counter = lambda: world.now_s if world.running else monotonic()

@@ -7,4 +7,5 @@ Read it in this order:
 3. `excuses` has every reason for which a promise does not apply.
 4. `rules` compares a reading with the ledger.
 5. `statements` holds commands to their words.
+6. `readers` has the rules for share groups and read replicas.
 """

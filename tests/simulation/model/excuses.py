@@ -26,6 +26,8 @@ from simulation.model.policy import Policy
 SETTLING_S = 10
 """Within this much calm time, a change has reached every process and the cluster manifest."""
 _MIRROR_LAG_S = 3
+_OFFSETS_LAG_S = 30
+"""For this long, only the database may have a group's progress."""
 _MARGIN_S = 300
 """Nothing is demanded this close to the end of a grace period."""
 _LATENESS = 25 / 24
@@ -110,6 +112,11 @@ def may_skip(group: Group, log: Log, record: Record) -> bool:
     is_compacted = record.excused.was_compacted and is_overwritten(log, record)
     # `aquifer consume` prints no header, so nobody knows whether it has got a tombstone.
     return record.token in group.excused.skipped or is_compacted or record.is_tombstone
+
+
+def may_have_left(log: Log, record: Record) -> bool:
+    """Whether a record that one consumer has got may be gone when the next one comes."""
+    return is_given_up(record) or is_overwritten(log, record) or bool(record.excused.lost_copies)
 
 
 def can_erase(tombstone: Record) -> bool:
@@ -326,6 +333,8 @@ def database_lost(logs: Iterable[Log], groups: Iterable[Group], lost_s: float) -
         for record in log.records:
             record.excused.may_move |= record.written_s > unmirrored_s
             record.excused.is_unaudited = True
+            if record.accepted_s is not None and record.accepted_s > calm.now_s - _OFFSETS_LAG_S:
+                record.excused.may_be_redelivered = True
             if deletion := record.excused.deletion:
                 deletion.is_confirmed &= deletion.asked_s < calm.now_s - SETTLING_S
                 if deletion.final_s > unmirrored_s:
@@ -435,6 +444,11 @@ def take_over(copy: Log, origin: Log) -> list[Record]:
             arrived.append(original)
             _end_grace(original)
     return arrived
+
+
+def acceptance_confirmed(records: Iterable[Record]) -> None:
+    for record in records:
+        record.accepted_s, record.excused.may_be_redelivered = calm.now_s, False
 
 
 def audited(records: Iterable[Record]) -> None:

@@ -104,6 +104,7 @@ class RecordExcuses:
     Attributes:
         lost_copies: Its last copies, if a disaster has destroyed them. That was at `lost_s`.
         may_move: A rebuild may give it another offset.
+        may_be_redelivered: A rebuild may have lost its acceptance by the share group.
         was_compacted: One replica has compacted it away. Another may still serve it.
         is_unaudited: No audit can remember it, so its loss needs no finding.
         is_written_off: Its topic does not owe it: another one does, or its loss has been dealt with.
@@ -113,6 +114,7 @@ class RecordExcuses:
     lost_copies: frozenset[Copy] = frozenset()
     lost_s: float = 0
     may_move: bool = False
+    may_be_redelivered: bool = False
     was_compacted: bool = False
     is_unaudited: bool = True
     is_written_off: bool = False
@@ -120,7 +122,10 @@ class RecordExcuses:
 
 @dataclass(eq=False, kw_only=True)
 class Record:
-    """A record that was sent. A command has said that the trash keeps it until `promised_s`."""
+    """A record that was sent. A command has said that the trash keeps it until `promised_s`.
+
+    It `is_processed` once its share group has tried to accept it. That was confirmed at `accepted_s`, by the calm clock.
+    """
 
     token: bytes
     partition: int = 0
@@ -132,6 +137,8 @@ class Record:
     fate: Fate = Fate.UNKNOWN
     offset: int | None = None
     promised_s: float = 0
+    is_processed: bool = False
+    accepted_s: float | None = None
     excused: RecordExcuses = field(default_factory=RecordExcuses)
 
 
