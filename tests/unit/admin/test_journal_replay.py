@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 from aquifer.common.v1.segment_pb2 import RemoteLogSegmentMetadata
+from aquifer_admin.recovery.journal.holes import find_passed
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.tiered import TieredPart, find_tiered_part
@@ -51,7 +52,8 @@ def replay(spool, entries=(), batches=(), *, start=0, files=(FILE,), **evidence)
     for each in batches:
         spool.add_batch(NO_LOG, each, 5000)
     log = LogReplay(Evidence(**evidence), TieredPart(start), ProducerState(), files)
-    found = list(log.mirrored(spool.entries(NO_LOG)))
+    passed = find_passed(spool.undecided(NO_LOG), spool.entries(NO_LOG))
+    found = list(log.mirrored(spool.entries(NO_LOG), passed))
     found += log.unmirrored(spool.undecided(NO_LOG), 0, notices=spool.notices(NO_LOG))
     return log, found
 
@@ -113,6 +115,35 @@ def test_producers_keep_their_turns_despite_a_late_retry(spool):
     plain, other = stored(), stored(producer=2)
     _, found = replay(spool, (), [first, plain, second, other, retry])
     assert found == [placed(b, n, NEW_EPOCH) for n, b in enumerate([first, plain, second, other])]
+
+
+@pytest.mark.parametrize("first", [0, 2**31 - 3])
+def test_batches_that_their_producer_has_passed_fill_the_holes_of_the_mirror(spool, first):
+    sent, retries = (
+        [stored(producer=1, sequence=(first + n) % 2**31) for n in range(6)] for _ in range(2)
+    )
+    whole, unproven = [placed(each, n) for n, each in enumerate(sent)], stored(producer=2)
+
+    log, found = replay(spool, [whole[n] for n in (0, 3, 5)], [unproven, *sent, *retries])
+
+    assert found == [*whole, placed(unproven, 6, NEW_EPOCH)]
+    assert (log.gaps, log.reordered_from, log.rewind_offset, log.left_out) == ([], 1, 1, 6)
+
+
+def test_a_hole_takes_no_batch_of_a_later_one_and_its_rest_is_a_gap(spool):
+    sent = [stored(producer=1, sequence=n) for n in range(7)]
+    whole = [placed(each, n) for n, each in enumerate(sent)]
+
+    log, found = replay(spool, [whole[n] for n in (0, 3, 6)], [sent[2], sent[4], sent[5]])
+
+    assert found == [whole[0], placed(sent[2], 1), *whole[3:]]
+    assert log.gaps == [range(2, 3)]
+
+
+def test_a_hole_takes_no_batch_that_may_have_been_deleted(spool):
+    later = placed(stored(producer=1, sequence=2), 2)
+    log, found = replay(spool, [later], [stored(producer=1)], start=1)
+    assert (found, log.gaps) == ([later], [range(1, 2)])
 
 
 def test_a_batch_whose_predecessor_was_never_stored_is_left_out(spool):

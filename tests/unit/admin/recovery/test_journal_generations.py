@@ -44,14 +44,16 @@ def start_coordinator(lost):
     ],
     ids=["missing", "corrupt", "truncated"],
 )
-async def test_a_lost_round_is_a_gap_until_its_object_is_restored(lost, harm, reported):
+async def test_a_lost_round_is_damage_until_it_is_restored_and_its_batch_is_kept(
+    lost, harm, reported
+):
     intact = dict(lost.bucket.stored)
     harm(lost.bucket.stored, lost.objects[1])
     for _ in range(2):
         outcome = await lost.rebuild()
         assert reported in outcome.journal.damage[0]
-        assert outcome.journal.partitions[0].gaps == [range(1, 2)]
-        assert lost.database.entries() == lost.entries[::2]
+        assert outcome.journal.partitions[0].gaps == []
+        assert lost.database.entries() == lost.entries
         assert (outcome.is_complete, is_sealed(lost)) == (False, False)
     start_coordinator(lost)
 
@@ -116,8 +118,10 @@ async def test_a_sealed_generation_prevails_over_the_late_rounds_of_the_former(l
 @pytest.mark.parametrize("is_readable", [True, False])
 async def test_an_unsealed_generation_prevails_once_brokers_may_have_used_it(lost, is_readable):
     bucket = lost.bucket
-    intact = bucket.stored.pop(lost.objects[1])
+    intact, files = bucket.stored.pop(lost.objects[1]), dict(bucket.files)
+    del bucket.files[list(files)[1]]
     await lost.rebuild()
+    bucket.files |= files
     start_coordinator(lost)
     name = bucket.mirror(placed(bucket.upload(), 3, NEW_EPOCH))
     if not is_readable:

@@ -88,6 +88,19 @@ async def test_the_journal_stands_in_for_a_segment_without_data(lost):
     assert (await served(lost), lost.database.entries()) == ([], entries)
 
 
+@pytest.mark.parametrize(("age_ms", "segments"), [(0, []), (-1, [(0, 1)])], ids=["own", "later"])
+async def test_a_segment_without_data_does_not_displace_its_unmirrored_batches(
+    lost, age_ms, segments
+):
+    """The producers of a segment that kept its place would make duplicates of them."""
+    batch = lost.bucket.upload(producer=1, time_ms=builders.BASE_TIMESTAMP_MS + 1 - age_ms)
+    lost.bucket.tier(0, 1).missing_keys.append("late.log")
+
+    assert not (await lost.rebuild()).is_complete
+    assert await served(lost) == segments
+    assert lost.database.entries() == [placed(batch, 2, 2 * EPOCH_GAP)]
+
+
 async def test_a_missing_first_segment_does_not_raise_the_log_start(lost):
     lost.bucket.tier(5, 9)
     [log] = (await lost.rebuild()).journal.partitions

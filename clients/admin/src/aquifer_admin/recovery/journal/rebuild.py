@@ -15,7 +15,7 @@ from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
 from aquifer_core.cluster_metadata.transactions import Decision
 from aquifer_core.cluster_metadata.wal import WalFile, WalFileId
 from aquifer_core.errors import CorruptDataError, PreconditionError, RemoteResourceNotFoundError
-from aquifer_core.formats.batches.record_batch import iter_batches
+from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal._shards import name_in_shard
 from aquifer_core.journal.entries import Bounds, Kind, Marker, batch_of, offset_of, split_entries
@@ -30,6 +30,7 @@ from aquifer_admin.output.progress import Progress
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.file_listing import FileListing
+from aquifer_admin.recovery.journal.holes import find_passed
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.shards import LogShards
@@ -380,9 +381,23 @@ class _Rebuild:
             entries = self._spool.entries(key, offsets.start)
             within = takewhile(lambda entry: offset_of(entry) < offsets.stop, entries)
             batches = (batch_of(entry) for entry in within if entry[0] == Kind.BATCH)
-            return any(coordinates_of(batch).file in self._files for batch in batches)
+            is_mirrored = any(coordinates_of(batch).file in self._files for batch in batches)
+            return is_mirrored or self._has_unmirrored(key, offsets)
 
         return with_awaited(segments, self._lacking[key], start_offset, has_journal, has_any)
+
+    def _has_unmirrored(self, key: LogKey, offsets: range) -> bool:
+        """Whether the mirror lacks offsets of a segment without data, and a WAL file has an undecided batch from that segment's time."""
+        holes = self._spool.gaps(key, offsets.start, offsets.stop)
+        if not holes or holes[0].start >= offsets.stop:
+            return False
+        known = [*self._segments.get(key, ()), *(each.metadata for each in self._lacking[key])]
+        after_ms, until_ms = (
+            max((each.max_timestamp_ms for each in known if each.end_offset < end), default=-1)
+            for end in (offsets.start, offsets.stop)
+        )
+        stored = (RecordBatch(each.placeholder) for each in self._spool.undecided(key))
+        return any(after_ms < batch.max_timestamp_ms <= until_ms for batch in stored)
 
     def _gaps(self, key: LogKey) -> list[range]:
         return self._spool.gaps(key, self._tiered(key).released_offset, self._logs[key].end_offset)
@@ -443,8 +458,11 @@ class _Rebuild:
     ) -> None:
         log = LogReplay(self._logs[key], tiered, producers, self._files)
         now_ms = time.time_ns() // 1_000_000
+        passed = []
+        if self._spool.gaps(key, tiered.released_offset, 0):
+            passed = find_passed(self._spool.undecided(key), self._spool.entries(key))
         entries = chain(
-            log.mirrored(self._spool.entries(key, tiered.end_offset)),
+            log.mirrored(self._spool.entries(key, tiered.end_offset), passed),
             log.unmirrored(self._spool.undecided(key), now_ms, verdicts, self._spool.notices(key)),
         )
         if writer is None:

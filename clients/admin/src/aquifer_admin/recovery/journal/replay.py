@@ -22,6 +22,7 @@ from aquifer_core.producers.errors import InvalidTxnStateError, ProducerError
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 
+from aquifer_admin.recovery.journal.holes import Passed, follows
 from aquifer_admin.recovery.journal.spool import Undecided
 from aquifer_admin.recovery.journal.stale import Verdict
 from aquifer_admin.recovery.journal.tiered import TieredPart
@@ -100,6 +101,7 @@ class LogReplay:
         self._has_append_time = False
         self._last_end, self._last_epoch = tiered.end_offset, max(tiered.released_epoch, 0)
         self._maybe_aborted: set[int] = set()
+        self._filled: set[bytes] = set()
         # The producers reflect every marker from this offset on.
         self._known_from = 0 if len(producers) else tiered.end_offset
 
@@ -116,14 +118,14 @@ class LogReplay:
         """The number of transactions that are still open after the replay. An operator must end them."""
         return len(self._open_producers())
 
-    def mirrored(self, entries: Iterable[bytes]) -> Iterator[bytes]:
-        """Replays the mirrored entries after the tiered part, in order. They keep their offsets, also after a gap."""
+    def mirrored(self, entries: Iterable[bytes], passed: Sequence[Passed] = ()) -> Iterator[bytes]:
+        """Replays the mirrored entries after the tiered part, in order. They keep their offsets, also after a gap, which `passed` may fill."""
         start = self._tiered.start_offset
         for stored in entries:
             batch = batch_of(stored)
             if batch.base_offset < self.end_offset:
                 continue  # The entry contradicts a segment. The rest of its offsets are a gap.
-            yield from self._skip_to(batch.base_offset)
+            yield from self._skip_to(batch.base_offset, passed)
             entry = self._safe_marker(stored) if stored[0] == Kind.MARKER else stored
             self._append(entry)
             if self.end_offset > self._tiered.released_offset:
@@ -153,7 +155,7 @@ class LogReplay:
             if (committed := self._outcome(producer)) is not None:
                 yield self._end(producer, epoch, now_ms, commit=committed)
         for stored in batches:
-            if not self._is_admitted(stored):
+            if stored.placeholder in self._filled or not self._is_admitted(stored):
                 continue
             where = coordinates_of(RecordBatch(stored.placeholder))
             verdict = verdicts.get(where) if verdicts else None
@@ -161,7 +163,8 @@ class LogReplay:
             if is_spare and not stored.was_accepted:
                 self.stale.append(where.file)
                 continue
-            self.reordered_from, first = mirrored_end, self.end_offset
+            self._note_reordering(mirrored_end)
+            first = self.end_offset
             self._append(entry := self._placed(stored, epoch))
             self._check(entry, batch_of(entry))
             self._note_overtaken(range(first, self.end_offset), verdict)
@@ -179,6 +182,12 @@ class LogReplay:
                 f"WAL file {file}, which has offset {offset}, is missing"
                 + (f", as are {len(missing) - 1} more" if len(missing) > 1 else "")
             )
+
+    def _note_reordering(self, offset: int) -> None:
+        if self.reordered_from is None:
+            self.reordered_from = offset
+        if self.rewind_offset is None:
+            self.rewind_offset = offset
 
     def _note_overtaken(self, offsets: range, verdict: Verdict | None) -> None:
         if verdict is not None:
@@ -238,13 +247,15 @@ class LogReplay:
         )
         return entry
 
-    def _skip_to(self, offset: int) -> Iterator[bytes]:
+    def _skip_to(self, offset: int, passed: Sequence[Passed] = ()) -> Iterator[bytes]:
         """Records a gap up to the offset, and writes the known outcomes into it. The gap may hide the abort of any other open transaction."""
         start = self._tiered.start_offset
         if offset <= self.end_offset:
             return
         if self.end_offset < start:
             self.producers = ProducerState()
+        else:
+            yield from self._fill(offset, passed)
         if gap := range(max(self.end_offset, start), offset):
             self.gaps.append(gap)
         for producer in self._open_producers():
@@ -257,6 +268,29 @@ class LogReplay:
             else:
                 yield self._end(producer, self._last_epoch, -1, commit=producer.txn_committed)
         self.end_offset = self._known_from = offset
+
+    def _fill(self, end_offset: int, passed: Sequence[Passed]) -> Iterator[bytes]:
+        """Places the batches that can have been in a gap. The order among producers is unknown, so groups go back to its start."""
+        for each in passed:
+            batch, first = each.batch, self.end_offset
+            last = first + batch.last_offset - batch.base_offset
+            if (
+                each.start_offset <= first
+                and last < end_offset <= each.end_offset
+                and self._is_new(batch)
+            ):
+                self._note_reordering(first)
+                self._filled.add(each.stored.placeholder)
+                self._append(entry := self._placed(each.stored, self._last_epoch))
+                self._check(entry, batch_of(entry))
+                yield entry
+
+    def _is_new(self, batch: RecordBatch) -> bool:
+        """Whether a batch comes after all that the log has of its producer."""
+        known = self.producers.peek(batch.producer_id)
+        if known is None or known.epoch != batch.producer_epoch:
+            return known is None or known.epoch < batch.producer_epoch
+        return follows(batch.base_sequence, known.last_sequence)
 
     def _safe_marker(self, entry: bytes) -> bytes:
         """Returns a marker, with a commit turned into an abort if it would also commit records whose own marker is lost."""
