@@ -31,6 +31,7 @@ from simulation.machine.world import Process, world
 _MANAGER_TIMERS = {"task_interval_ms": 4000, "observe_interval_ms": 1000, "wal_interval_ms": 3000}
 METADATA_TIMERS = {"watch_poll_s": 2.0, "lease_check_interval_s": 1.0}
 ownership._CHECKPOINT_S, runner._ROUND_S = 5.0, 4.0
+_SWEEPING = {"sweep_objects_interval_s": 15}
 _BROKER_TIMERS = {
     "log.retention.check.interval.ms": "2000",
     "log.cleaner.backoff.ms": "2000",
@@ -94,7 +95,7 @@ class Cluster:
         self.processes, self.ready, self.stalled, self.failures = {}, set(), [], []
         self.down, self._store_faults = [], store_faults
         self.options = {"metadata": {}, "manager": {}}
-        """Further settings of those services."""
+        """Further settings of those services, or of a broker."""
         for role in roles if layout.has_names else ():
             world.names[f"{role}.test"] = [self.hosts[role + each] for each in suffixes]
 
@@ -228,7 +229,7 @@ class Cluster:
             return metadata.running_server(settings)
         if role_of(name) == "storage":
             return storage.running_server(
-                StorageSettings(**common, metadata=to_metadata),
+                StorageSettings(**common, metadata=to_metadata, copying=_SWEEPING),
                 open_store=lambda: Store(self.bucket, self._store_faults),
             )
         to_storage, defaults = {"endpoints": self.endpoints("storage")}, ManagerSettings()
@@ -250,6 +251,7 @@ class Cluster:
         properties = _BROKER_TIMERS | {
             **({"node.id": name[-1]} if name in self.disks else _STATELESS),
             **({"broker.rack": zone_of(name), **_REBALANCING} if self.layout.has_zones else {}),
+            **self.options.get(name, {}),
             "listeners": f"PLAINTEXT://{self.address(name)}",
             "log.dirs": str(self.folder(name)),
             "auto.create.topics.enable": "false",

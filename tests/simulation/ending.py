@@ -1,15 +1,17 @@
 """The end of every run: all that is due happens, and the operator asks for whatever the trash still owes."""
 
 import asyncio
+import json
 
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.health.findings import FindingCode
+from aquifer_core.ids import KafkaUuid
 
 from simulation import checks
 from simulation.checks import check_results
 from simulation.life import for_each
 from simulation.machine import disks
-from simulation.model import excuses, rules
+from simulation.model import excuses, rules, statements
 from simulation.model.policy import HOUR_S
 from simulation.model.rules import Problem
 from simulation.operations import records, trash
@@ -106,12 +108,26 @@ async def restore_all(life):
         return
     life.history.append("the end")
     life.claims = []
+    await _check_listing(life)
     deleted = [each for each in life.logs if excuses.is_in_trash(each)]
     for log in [*(each for each in life.logs if each.is_live), *deleted]:
         if log in deleted:
             await _restore_topic(life, log)
         if log.is_live and not log.origin:
             await restore_records(life, log, trash.restore_segments)
+
+
+async def _check_listing(life):
+    logs = [log for log in life.logs if log.topic and log.name == life.name]
+    if all(log.is_live and not excuses.restorable(log) for log in logs):
+        return
+    outcome = await life.site.insist("trash", "list", life.name, "--json", patience_s=10)
+    listing = json.loads(outcome.out)
+    for log in logs:
+        topic_id = str(KafkaUuid(log.topic.topic_id.bytes))
+        rows = [e for e in listing["topics"] + listing["segments"] if e["topic_id"] == topic_id]
+        for problem in statements.judge_listing(log, rows):
+            life.report(problem)
 
 
 async def restore_records(life, log, operation):

@@ -7,14 +7,17 @@ from simulation import checks
 from simulation.checks import check_results
 from simulation.cuts.trial import try_cuts
 from simulation.life import for_each
+from simulation.machine.bucket import FOREIGN_KEY
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.machine.world import world
+from simulation.model import rules
 from simulation.operations.registry import EVENTS, OPERATIONS, paired
 from simulation.plan import ANY
 
 
 async def play(site, plan):
     await site.begin()
+    site.cluster.bucket.write(FOREIGN_KEY, b"")
     lives = await site.add_lives([state for state, *_ in plan.scripts])
     site.cluster.database.back_up(site.backup)
     for number, events in enumerate(plan.events, 1):
@@ -25,6 +28,8 @@ async def play(site, plan):
     if plan.cuts:
         await try_cuts(site, plan.cuts)
     await site.finish()
+    if FOREIGN_KEY not in site.cluster.bucket.objects:
+        site.report(rules.Problem(rules.RECORDS, "another program's object is deleted"))
 
 
 async def _round(site, plan, events, steps):

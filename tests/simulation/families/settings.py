@@ -30,3 +30,5 @@ def plans(_chance):
         ]
         rounds = [(), (), (f"set_{name}", "minutes_pass"), (), (f"reset_{name}",), ()]
         yield Plan(layout="disks", scripts=scripts, events=rounds)
+    scripts = [(e, "use_defaults") for e in ("single_replica", "tiered", "rolled", "in_wal_files")]
+    yield Plan(layout="disks", scripts=scripts, events=[(), ("misconfigure_broker", "hours_pass")])

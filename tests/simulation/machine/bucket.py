@@ -9,6 +9,8 @@ from fixtures.storage.simulated_bucket import BucketAccess, SimulatedBucket
 from simulation.machine.world import Pipe, Process, world
 
 STORE_HOST = "10.8.0.2"
+FOREIGN_KEY = f"theirs-{'B' * 21}A/0/{0:020}-{'C' * 21}A.log"
+"""Another plugin's object, which looks like a segment without a manifest."""
 _READ_TIMEOUT_S = 30
 
 
@@ -55,6 +57,9 @@ class Store(BucketAccess):
         if isinstance(answer, AquiferError):
             raise answer
         return answer
+
+    async def is_stamped(self, key):
+        return await super().is_stamped(key) and key != FOREIGN_KEY
 
     async def store_time_ms(self):
         return self.bucket.now_ms

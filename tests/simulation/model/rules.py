@@ -66,8 +66,11 @@ def _judge_served(log: Log, survey: Survey) -> Iterator[Problem]:
     read = Counter(token_of(each) for fetched in log.reading for each in fetched.records)
     if foreign := sorted(found.keys() - {each.token for each in log.records}):
         yield Problem(RECORDS, "a record is read that was not written there", detail=str(foreign))
+    keys = {token_of(each): each.key for fetched in log.reading for each in fetched.records}
     for record in log.readable():
-        if read[record.token] > 1:
+        if keys[record.token] != record.key:
+            yield Problem(RECORDS, "a record is read with another key", (record,))
+        elif read[record.token] > 1:
             yield Problem(RECORDS, "a record is there twice", (record,))
         elif record.fate in (Fate.OPEN, Fate.ABORTED):
             yield Problem(RECORDS, "a record is read that was not committed", (record,))

@@ -2,9 +2,10 @@
 
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
 
+from simulation.model import excuses
 from simulation.model.ledger import Log, Record
 from simulation.model.policy import HOUR_S
 from simulation.model.rules import TRUTH, Problem
@@ -29,6 +30,17 @@ def judge_claims(claims: Iterable[Claim]) -> Iterator[Problem]:
             yield Problem(TRUTH, "it reports success wrongly", (), claim.detail, 10)
         elif not claim.is_success and claim.is_done():
             yield Problem(TRUTH, "it reports a failure wrongly", (), claim.detail)
+
+
+def judge_listing(log: Log, rows: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
+    """Compares a topic's rows in `aquifer trash list --json` with what the trash owes. That of a deleted topic has `deleted_ms`."""
+    is_listed = any("deleted_ms" in row for row in rows)
+    if excuses.is_in_trash(log) and not is_listed:
+        yield Problem(TRUTH, "the trash does not list a deleted topic", detail=log.name)
+    if is_listed and (log.is_live or log.excused.final_s):
+        yield Problem(TRUTH, "the trash lists a topic that it does not have", detail=str(rows))
+    if log.is_live and sum(row["offsets"] for row in rows) < len(excuses.restorable(log)):
+        yield Problem(TRUTH, "the trash does not list deleted records", detail=str(rows))
 
 
 def denies_change(code: int | None, text: str) -> bool:

@@ -47,17 +47,24 @@ async def replace_broker(site):
     """Follows "Removing a broker". Then a new machine takes its id."""
     cluster, name = site.cluster, victim(site)
     if name in cluster.disks:
-        if (outcome := await site.insist("brokers", "drain", name[-1], "--apply")).code:
-            if site.events == ["replace_broker"] and not (site.is_random or limits.free_shares):
-                site.report(rules.Problem(rules.TRUTH, rules.NOT_DRAINED, detail=str(outcome)))
+        if not await _succeeds(site, "drain", name[-1], "--apply"):
             await site.aquifer("brokers", "drain", name[-1], "--cancel", "--apply")
             return
         await cluster.stop(name)
-        if (await site.insist("brokers", "remove", name[-1])).code:
+        if not await _succeeds(site, "remove", name[-1]):
             return
     await cluster.stop(name)
     cluster.replace_disk(name)
     await cluster.start(name, patience_s=15)
+
+
+async def _succeeds(site, *words):
+    """Runs a step of a broker's removal. It must succeed unless something else is wrong."""
+    outcome = await site.insist("brokers", *words)
+    is_disturbed = site.is_random or site.interruption or limits.free_shares
+    if outcome.code and site.events == ["replace_broker"] and not is_disturbed:
+        site.report(rules.Problem(rules.TRUTH, rules.NOT_DRAINED, detail=str(outcome)))
+    return outcome.code == 0
 
 
 @event

@@ -82,6 +82,19 @@ async def use_defaults(life):
     return await alter(life, {"retention.ms": None, "local.retention.ms": None})
 
 
+@side_event
+async def misconfigure_broker(site):
+    """Until the round's end, one broker's file has a retention that nobody wants for the cluster."""
+
+    async def restart(properties):
+        site.cluster.options["broker-1"] = properties
+        await site.cluster.stop("broker-1")
+        await site.cluster.start("broker-1")
+
+    await restart({"log.retention.ms": "1000"})
+    site.repairs.append(partial(restart, {}))
+
+
 async def _set(setting, life):
     life.former_configs = life.log.configs
     return await alter(life, setting.configs)

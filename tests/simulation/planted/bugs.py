@@ -1,4 +1,4 @@
-"""The planted bugs, by rule. Many resemble a fault that the changelog lists under "Data safety"."""
+"""The planted bugs. Many resemble a fault that the changelog lists under "Data safety"."""
 
 from simulation.planted.planting import Bug
 
@@ -52,6 +52,51 @@ BUGS = (
         new="return duplicate if duplicate == entry.batches[-1] else None",
         rule=1,
         scenario="disks/classic/produce,resend",
+    ),
+    Bug(
+        name="sweep-deletes-foreign-objects",
+        description="The sweep deletes another plugin's objects in a shared bucket.",
+        module="aquifer_storage.domain.maintenance.leftover_sweeper",
+        old="unproven += len(group.listed_keys)",
+        new="await self._objects.delete(group.listed_keys)",
+        rule=1,
+        scenario="stateless/in_wal_files/day_passes",
+    ),
+    Bug(
+        name="one-broker-decides-retention",
+        description="A broker applies a default retention that the others do not share.",
+        module="aquifer_broker.config.topic_config",
+        old="for default in of_cluster\n",
+        new="for default in of_cluster[:0]\n",
+        rule=1,
+        scenario="disks/single_replica/use_defaults,misconfigure_broker,hours_pass",
+    ),
+    Bug(
+        name="drain-leaves-deleted-topics",
+        description="A drain reports success, and leaves the replicas of deleted topics behind.",
+        module="aquifer_admin.cluster.lookup",
+        old="snapshot.topics} | hidden",
+        new="snapshot.topics}",
+        rule=3,
+        scenario="disks/deleted_single_replica/replace_broker",
+    ),
+    Bug(
+        name="shorter-grace-erases-earlier",
+        description="A cluster's new grace period also ends that of earlier deletions.",
+        module="aquifer_core.cluster_metadata._trash",
+        old="max(owed_ms, 0 if",
+        new="max(0, 0 if",
+        rule=1,
+        scenario="stateless/merged/delete_records,-,-,set_no_grace,minutes_pass,-,reset_no_grace",
+    ),
+    Bug(
+        name="restore-passes-without-audit",
+        description="A restore reports success although it could not audit the topic.",
+        module="aquifer_admin.commands.trash",
+        old="each.code == FindingCode.CHECK_FAILED",
+        new="each.code == FindingCode.CLOCK_WRONG",
+        rule=3,
+        scenario="disks/deleted_single_replica/stop_coordinators,replace_disk,hours_pass,hours_pass,hours_pass,restore",
     ),
     Bug(
         name="aborted-records-are-served",

@@ -225,6 +225,16 @@ def test_an_exit_code_must_agree_with_what_has_happened(is_done, is_success):
     assert [each.rule for each in problems] == ([] if is_done is is_success else [rules.TRUTH])
 
 
+@pytest.mark.parametrize(
+    ("rows", "count"),
+    [([{"offsets": 1}], 0), ([], 1), ([{"offsets": 1, "deleted_ms": 5}], 1)],
+)
+def test_the_trash_lists_what_it_owes(rows, count):
+    log = log_with([(1, B)])
+    excuses.ask_to_delete(log, log.records[:1], survey_of())
+    assert len(list(statements.judge_listing(log, rows))) == count
+
+
 @pytest.mark.parametrize(("offset", "skipped"), [(1, []), (2, [B])])
 def test_a_group_may_pass_only_what_it_has_got(offset, skipped):
     problems = rules.judge_group(log_with([(0, A), (1, B)]), Group("g", {A}, offsets={0: offset}))
