@@ -8,6 +8,7 @@ from simulation.kafka.client import KafkaClient
 from simulation.kafka.cluster import KafkaCluster, KafkaPlaces
 from simulation.kafka.life import KafkaLife
 from simulation.life import for_each
+from simulation.model import excuses
 from simulation.site import Site
 from simulation.users.client import Client
 
@@ -32,6 +33,11 @@ class KafkaSite(Site):
         await for_each(self.lives, steps.prepare)
         await self.operator.attend()
         return self.lives
+
+    def impair(self):
+        super().impair()
+        for life in self.lives:
+            excuses.kafka_may_not_tier(life.log)
 
     async def recover(self):
         await super().recover()

@@ -350,9 +350,14 @@ def region_lost(log: Log, survey: Survey) -> None:
 # Apache Kafka
 
 
+def kafka_may_not_tier(log: Log) -> None:
+    """The trash has only what Kafka has copied. In an outage, its retention also expires the records of a copy that has failed."""
+    ask_for_policy(log, log.excused.policies[0]._replace(is_copied=False))
+
+
 def ask_kafka_to_delete(log: Log, records: Iterable[Record], survey: Survey) -> None:
     """Notes DeleteRecords or the deletion of a topic. Kafka does not tier the records first, though a copy may be under way."""
-    ask_for_policy(log, log.excused.policies[0]._replace(is_copied=False))
+    kafka_may_not_tier(log)
     ask_to_delete(log, records, survey)
 
 
@@ -366,8 +371,8 @@ def kafka_topic_missed(log: Log) -> None:
 def leave_untiered(view: Log, survey: Survey) -> None:
     """A read replica owes only the records in its source's segments."""
     for record, copies in survey(view).items():
-        places = (each.place for each in copies if each.medium is Medium.SEGMENT)
-        record.excused.is_written_off |= all(e.startswith("_aquifer/trash/") for e in places)
+        segments = (each for each in copies if each.medium is Medium.SEGMENT)
+        record.excused.is_written_off |= all(each.is_trashed for each in segments)
 
 
 def kafka_lost(log: Log, survey: Survey) -> None:
