@@ -1,23 +1,21 @@
 """Tells the metadata service when a rebuild of segments is complete."""
 
-from collections.abc import Sequence
-
-from aquifer.metadata.v1.database_service_pb2 import RestoredKafkaTopic
 from aquifer_core.errors import ErrorReason, PreconditionError
 
+from aquifer_admin.recovery.rebuilding import Holdings
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.peer import if_supported
 
 
-async def complete_segment_rebuild(
-    metadata: Metadata, restored: Sequence[RestoredKafkaTopic]
-) -> None:
+async def complete_segment_rebuild(metadata: Metadata, holdings: Holdings) -> None:
     """Lets Apache Kafka use the database again, and its read replicas serve the restored topics.
 
     Raises:
         PreconditionError: The database is out of date and belongs to broker nodes.
     """
-    response = await if_supported(metadata.complete_segment_rebuild(restored_topics=restored))
+    response = await if_supported(
+        metadata.complete_segment_rebuild(restored_topics=holdings.restored)
+    )
     if response and response.outdated:
         raise PreconditionError(
             "the segments were added, but the topics and settings in the database are out of date too;"

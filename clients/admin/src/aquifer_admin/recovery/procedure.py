@@ -281,7 +281,7 @@ class _Run:
     async def complete_segments(self) -> None:
         """Lets Apache Kafka use the database again, once it has the segments of all topics."""
         if self._plan.topic is None and not self._is_restored:
-            await complete_segment_rebuild(self._metadata, self._plan.holdings.restored)
+            await complete_segment_rebuild(self._metadata, self._plan.holdings)
 
     async def rebuild_journal(self) -> None:
         """Rebuilds the journal, as a dry run unless the cluster has been restored. Brokers and coordinators wait for its last write."""
