@@ -246,8 +246,8 @@ async def test_damage_is_reported_until_a_repeat_finds_the_object_restored(
     for _ in range(2):
         journal = (await cluster.json(APPLY, exit_code=1))["journal"]
         assert named in journal["damage"][0]
-        assert "t-0: offsets 1-1 are missing" in journal["damage"]
-        assert await cluster.entries() == entries[::2]
+        assert journal["partitions"][0]["reordered_from"] == 1
+        assert await cluster.entries() == entries
     # A coordinator writes floors before any broker has started.
     shard = await cluster.own_shard()
     lost.head, lost.term, lost.wal_epoch = shard.head, shard.term, shard.floor + 2
