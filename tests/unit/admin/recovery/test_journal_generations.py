@@ -62,6 +62,20 @@ async def test_a_lost_round_is_damage_until_it_is_restored_and_its_batch_is_kept
     assert (lost.database.entries(), is_sealed(lost)) == (lost.entries, True)
 
 
+async def test_a_batch_that_an_earlier_attempt_placed_in_a_hole_is_not_doubled(lost):
+    bucket = lost.bucket
+    del bucket.files[next(iter(bucket.files))], bucket.stored[lost.objects[0]]
+    late = bucket.stored.pop(lost.objects[1])
+    for _ in range(2):
+        [log] = (await lost.rebuild()).journal.partitions
+        assert (log.reordered_from, log.gaps) == (0, [range(1, 2)])
+
+    bucket.stored[lost.objects[1]] = late
+    await lost.rebuild()
+
+    assert lost.database.entries() == lost.entries[1:]
+
+
 async def test_collected_rounds_and_files_are_no_damage(lost):
     lost.bucket.tier(0, 2)
     lost.bucket.stored.clear()

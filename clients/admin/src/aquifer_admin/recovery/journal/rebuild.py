@@ -30,7 +30,7 @@ from aquifer_admin.output.progress import Progress
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.file_listing import FileListing
-from aquifer_admin.recovery.journal.holes import find_passed
+from aquifer_admin.recovery.journal.holes import Passed, find_passed
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.shards import LogShards
@@ -399,6 +399,9 @@ class _Rebuild:
         stored = (RecordBatch(each.placeholder) for each in self._spool.undecided(key))
         return any(after_ms < batch.max_timestamp_ms <= until_ms for batch in stored)
 
+    def _passed(self, key: LogKey) -> list[Passed]:
+        return find_passed(self._spool.undecided(key), self._spool.entries(key))
+
     def _gaps(self, key: LogKey) -> list[range]:
         return self._spool.gaps(key, self._tiered(key).released_offset, self._logs[key].end_offset)
 
@@ -438,13 +441,23 @@ class _Rebuild:
         return tiered, ProducerState()
 
     async def _fill(self, database: JournalStore, key: LogKey, gap: range) -> None:
-        """Fills a gap from the database's journal chunks. They hold only mirrored entries, so even those of an old backup are valid."""
+        """Fills a gap from the database's journal chunks. Even those of an old backup are valid.
+
+        But an earlier attempt may have placed batches there itself, and an object that has arrived since may have their true offsets.
+        """
+        log, passed = self._logs[key], self._passed(key)
+        if log.uncertain_from is None and any(
+            each.start_offset <= gap.start < each.end_offset for each in passed
+        ):
+            log.uncertain_from = gap.start
         offset = gap.start
         while offset < gap.stop and (chunks := await database.chunks({key: offset})):
             for entry in split_entries(b"".join(chunk.entries for chunk in chunks)):
                 batch = batch_of(entry)
                 is_padding = entry[0] == Kind.MARKER and Marker.decode(entry).is_in_gap
-                if batch.last_offset in gap and not is_padding:
+                if batch.last_offset in gap and not (
+                    is_padding or self._spool.has_batch(key, entry)
+                ):
                     self._spool.add_entries(0, [(key, entry)])
             offset = chunks[-1].end_offset
 
@@ -458,9 +471,7 @@ class _Rebuild:
     ) -> None:
         log = LogReplay(self._logs[key], tiered, producers, self._files)
         now_ms = time.time_ns() // 1_000_000
-        passed = []
-        if self._spool.gaps(key, tiered.released_offset, 0):
-            passed = find_passed(self._spool.undecided(key), self._spool.entries(key))
+        passed = self._passed(key) if self._spool.gaps(key, tiered.released_offset, 0) else []
         entries = chain(
             log.mirrored(self._spool.entries(key, tiered.end_offset), passed),
             log.unmirrored(self._spool.undecided(key), now_ms, verdicts, self._spool.notices(key)),

@@ -44,6 +44,7 @@ class Evidence:
         displaced_aborts: By producer id, the offsets of abort markers that a later coordinator assigned again.
         decisions: The transaction outcomes in the manifest. Their markers, if any, are at or after `decided_from`.
         accepted: The offsets whose loss an operator has accepted.
+        uncertain_from: An earlier attempt may have assigned the offsets from this one on.
     """
 
     manifest_epoch: int = 0
@@ -57,6 +58,7 @@ class Evidence:
     decided_from: int = 0
     accepted: Sequence[range] = ()
     is_compacted: bool = False
+    uncertain_from: int | None = None
 
 
 class LogReplay:
@@ -126,6 +128,8 @@ class LogReplay:
             if batch.base_offset < self.end_offset:
                 continue  # The entry contradicts a segment. The rest of its offsets are a gap.
             yield from self._skip_to(batch.base_offset, passed)
+            if batch.base_offset == self._evidence.uncertain_from:
+                self._note_reordering(batch.base_offset)
             entry = self._safe_marker(stored) if stored[0] == Kind.MARKER else stored
             self._append(entry)
             if self.end_offset > self._tiered.released_offset:

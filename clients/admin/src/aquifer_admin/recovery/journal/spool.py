@@ -122,6 +122,13 @@ class Spool:
         query = "SELECT data FROM entry WHERE key = ? AND last_offset >= ? ORDER BY first_offset"
         return self._column(query, key, offset)
 
+    def has_batch(self, key: LogKey, entry: bytes) -> bool:
+        """Whether an entry is a batch that the log already has, at any offset."""
+        if entry[0] != Kind.BATCH:
+            return False
+        stored = _identity(encoded_coordinates(entry[1:]))
+        return any(self._column("SELECT data FROM entry WHERE key = ? AND stored = ?", key, stored))
+
     def gaps(self, key: LogKey, start: int, end: int) -> list[range]:
         """The offsets from `start` that no entry has, up to the last entry or `end`."""
         query = "SELECT first_offset, last_offset FROM entry WHERE key = ? AND last_offset >= ? ORDER BY 1"
