@@ -3,7 +3,6 @@
 import asyncio
 import json
 
-from aquifer_core.config.topic import is_coordinated
 from aquifer_core.health.findings import FindingCode
 from aquifer_core.ids import KafkaUuid
 
@@ -12,13 +11,9 @@ from simulation.checks import check_results
 from simulation.life import for_each
 from simulation.machine import disks
 from simulation.model import excuses, rules, statements
-from simulation.model.policy import HOUR_S
 from simulation.model.rules import Problem
 from simulation.operations import records, trash
 from simulation.users.client import failure_of
-
-_ERASURE_BOUND_S = 3 * HOUR_S + 12 * 60
-"""See "When an erased value has left the bucket". The last two minutes are the delay of a WAL file's deletion."""
 
 
 async def finish(site, restore):
@@ -30,7 +25,7 @@ async def finish(site, restore):
     # The bound counts from the deletions that this command, or one just before it, has resumed.
     await asyncio.sleep(6)
     await _await_retries(site)
-    disks.skip(_ERASURE_BOUND_S)
+    disks.skip(excuses.erasure_bound_s())
     await _await_erasure(site, [] if site.clock_lead_s else list(_erased_values(site)))
     await for_each(site.lives, checks.verify)
     await for_each(site.lives, restore)
@@ -40,7 +35,7 @@ async def finish(site, restore):
     if site.clock_lead_s:  # This wait would have emptied the trash before the restores.
         await site.insist("metadata", "confirm", "--apply", patience_s=10)
         await asyncio.sleep(6)
-        disks.skip(site.clock_lead_s + _ERASURE_BOUND_S)
+        disks.skip(excuses.erasure_bound_s(site.clock_lead_s))
         await _await_erasure(site, list(_erased_values(site)))
     for name, error in site.cluster.failures:
         if "database" not in str(error):  # A process exits rather than use an outdated one.
@@ -75,19 +70,7 @@ def _deleted(site):
 def _erased_values(site):
     """Yields the values whose time in the bucket is over, with their lives."""
     for life in (each for each in site.lives if not each.is_over):
-        log, copies = life.log, [each.found for each in life.logs if each.origin and each.topic]
-        values = [
-            record
-            for each in life.logs
-            for record in each.records
-            if excuses.is_erased(each, record) and not copies
-        ]
-        is_bound = (
-            "max.compaction.lag.ms" in log.configs and not log.excused.policies[0].compaction_s
-        )
-        if log.is_live and is_coordinated(log.configs) and is_bound:
-            values += rules.erased(log)
-        yield from ((life, e) for e in values if not any(e.token in each for each in copies))
+        yield from ((life, each) for each in rules.due_to_leave(life.logs))
 
 
 async def _await_erasure(site, values):
@@ -97,8 +80,7 @@ async def _await_erasure(site, values):
         values = [(life, value) for life, value in values if site.places.objects(value.token)]
         if turn > 2 and not values:
             break
-    # The trash owes a record that was deleted before its topic was compacted.
-    for life, value in (each for each in values if not excuses.is_kept(each[1])):
+    for life, value in values:
         keys = str(site.places.objects(value.token))
         life.report(Problem(rules.ERASURE, "an erased value stays in the bucket", (value,), keys))
 

@@ -24,7 +24,7 @@ KNOWN_FAULTS = (
         (
             {"deleted without a trash", "has a trash"},
             {"empty_trash", "disable_tiering"},
-            {"the database was rebuilt"},
+            {"the database was rebuilt", "day_passes"},
             {"erased in a live segment", "beside a rebuilt database"},
         ),
     ),

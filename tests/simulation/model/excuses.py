@@ -9,10 +9,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
+from aquifer_core.config.topic import is_coordinated
+
 from simulation.model.ledger import (
     Copy,
     Deletion,
     Fate,
+    Fetched,
     Group,
     Log,
     Medium,
@@ -21,7 +24,7 @@ from simulation.model.ledger import (
     Survey,
     calm,
 )
-from simulation.model.policy import Policy
+from simulation.model.policy import HOUR_S, Policy
 
 SETTLING_S = 10
 """Within this much calm time, a change has reached every process and the cluster manifest."""
@@ -30,6 +33,8 @@ _OFFSETS_LAG_S = 30
 """For this long, only the database may have a group's progress."""
 _MARGIN_S = 300
 """Nothing is demanded this close to the end of a grace period."""
+_ERASURE_BOUND_S = 3 * HOUR_S + 12 * 60
+"""See "When an erased value has left the bucket". The last two minutes are the delay of a WAL file's deletion."""
 _LATENESS = 25 / 24
 """Deletions that are close together share a grace period, which extends it by this factor."""
 
@@ -95,10 +100,30 @@ def is_final(record: Record) -> bool:
     return deletion is not None and deletion.final_s <= time.time()
 
 
-def is_erased(log: Log, record: Record) -> bool:
-    """Whether a record's bytes must leave the bucket."""
+def erasure_bound_s(clock_lead_s: float = 0) -> float:
+    """Returns how long an erased value may stay in the bucket. A clock that was ahead delays deletions by its lead."""
+    return _ERASURE_BOUND_S + clock_lead_s
+
+
+def is_erased(log: Log, record: Record, family: Sequence[Log]) -> bool:
+    """Whether `aquifer trash empty` must remove a record's bytes. A restored topic of its family may share its segment."""
     deletion = record.excused.deletion
-    return log.excused.is_erased or (deletion is not None and deletion.is_erased)
+    is_wanted = log.excused.is_erased or (deletion is not None and deletion.is_erased)
+    return is_wanted and not any(each.origin and each.topic for each in family)
+
+
+def may_outlast_tombstone(log: Log, value: Record, family: Sequence[Log]) -> bool:
+    """Whether a value may stay in the bucket: its topic sets no bound, or it was deleted first and is kept or restored."""
+    has_bound = "max.compaction.lag.ms" in log.configs and not log.excused.policies[0].compaction_s
+    if not (log.is_live and is_coordinated(log.configs) and has_bound):
+        return True
+    return is_kept(value) or any(value.token in each.found for each in family if each.origin)
+
+
+def is_held_at_replica(log: Log, fetched: Fetched, offset: int) -> bool:
+    """Whether a transaction whose marker is not tiered can hold back an offset at a read replica."""
+    is_unstable = fetched.end <= offset < fetched.high_watermark
+    return is_unstable and any(each.is_transactional for each in log.records)
 
 
 def is_in_trash(log: Log) -> bool:

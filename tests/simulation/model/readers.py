@@ -66,11 +66,5 @@ def judge_replica(log: Log, reading: Sequence[Fetched], survey: Survey) -> Itera
             is_tiered = any(each.medium is Medium.SEGMENT for each in copies)
             if fetched.records and fetched.records[0].offset < offset < fetched.end:
                 yield Problem(RECORDS, HOLE, (record,))
-            elif is_tiered and not _is_behind_transaction(log, fetched, offset):
+            elif is_tiered and not excuses.is_held_at_replica(log, fetched, offset):
                 yield Problem(RECORDS, BEHIND, (record,), patience_s=_REPLICA_LAG_S)
-
-
-def _is_behind_transaction(log: Log, fetched: Fetched, offset: int) -> bool:
-    """Whether a transaction whose marker is not tiered can hold back an offset."""
-    is_unstable = fetched.end <= offset < fetched.high_watermark
-    return is_unstable and any(each.is_transactional for each in log.records)

@@ -1,7 +1,7 @@
 """The rules, as functions of the ledger and of what users have just seen. `checks.py` applies them."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from aquifer_core.formats.batches.records import Record as Read
@@ -140,6 +140,15 @@ def erased(log: Log) -> Iterator[Record]:
                 yield record
         elif excuses.can_erase(record):
             keys.add((record.key, record.partition))
+
+
+def due_to_leave(logs: Sequence[Log]) -> Iterator[Record]:
+    """Yields the records whose bytes must leave the bucket, of a topic name and the topics that were restored from it."""
+    for log in logs:
+        yield from (each for each in log.records if excuses.is_erased(log, each, logs))
+        yield from (
+            each for each in erased(log) if not excuses.may_outlast_tombstone(log, each, logs)
+        )
 
 
 def judge_erasure(log: Log) -> Iterator[Problem]:
