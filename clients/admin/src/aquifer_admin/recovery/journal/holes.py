@@ -4,12 +4,12 @@ A later batch of an idempotent producer proves that its earlier ones were commit
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from aquifer_core.formats.batches.record_batch import RecordBatch
-from aquifer_core.journal.entries import Kind, batch_of
+from aquifer_core.journal.entries import Kind, Marker, batch_of
 
 from aquifer_admin.recovery.journal.spool import Undecided
 
@@ -51,3 +51,52 @@ def find_passed(undecided: Iterable[Undecided], entries: Iterable[bytes]) -> lis
                 passed.end_offset = mirrored.base_offset
         reached[producer] = mirrored.next_offset
     return [passed for passed in found if passed.end_offset]
+
+
+def entries_within(hole: range, entries: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the entries that end in a hole, without the markers that a rebuild has put there."""
+    for entry in entries:
+        is_padding = entry[0] == Kind.MARKER and Marker.decode(entry).is_in_gap
+        if batch_of(entry).last_offset in hole and not is_padding:
+            yield entry
+
+
+def fits(batch: RecordBatch, neighbours: Iterable[RecordBatch]) -> bool:
+    """Whether a batch overlaps none of its neighbours, and precedes none of an earlier leader epoch."""
+    return all(
+        other.next_offset <= batch.base_offset
+        or (
+            batch.next_offset <= other.base_offset
+            and batch.partition_leader_epoch <= other.partition_leader_epoch
+        )
+        for other in neighbours
+    )
+
+
+def review_attempt(
+    attempted: Sequence[bytes], passed: Sequence[Passed], mirrored: Iterable[bytes]
+) -> tuple[list[bytes], int | None]:
+    """Returns the entries of an earlier attempt that can stay in their holes, and the first offset that it may have chosen.
+
+    Its offsets may be the true ones, from a backup. The passed batches are therefore placed anew only if one has no valid place.
+    """
+    batches = {entry: batch_of(entry) for entry in attempted}
+    placed = {
+        _identity(batch): entry for entry, batch in batches.items() if batch.base_sequence >= 0
+    }
+    for batch in map(batch_of, mirrored):
+        if retry := placed.pop(_identity(batch), None):
+            del batches[retry]
+    chosen, is_valid = set(), True
+    for each in passed:
+        if entry := placed.get(_identity(each.batch)):
+            chosen.add(entry)
+        if not (entry and each.start_offset <= batches[entry].base_offset < each.end_offset):
+            is_valid = False
+    if is_valid:
+        return list(batches), min((batches[entry].base_offset for entry in chosen), default=None)
+    return [entry for entry in batches if entry not in chosen], None
+
+
+def _identity(batch: RecordBatch) -> tuple[int, int, int]:
+    return batch.producer_id, batch.producer_epoch, batch.base_sequence

@@ -30,7 +30,13 @@ from aquifer_admin.output.progress import Progress
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
 from aquifer_admin.recovery.journal.file_listing import FileListing
-from aquifer_admin.recovery.journal.holes import Passed, find_passed
+from aquifer_admin.recovery.journal.holes import (
+    Passed,
+    entries_within,
+    find_passed,
+    fits,
+    review_attempt,
+)
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.shards import LogShards
@@ -127,7 +133,7 @@ class _Rebuild:
         self._wal = clients.files_of(wal_namespace(self._cluster_id))
         self._database: JournalStore | None = None
         self._result = RebuiltJournal()
-        self._floor = 0
+        self._floor = self._mirrored_epoch = 0
         self._files = files
         self._logs: defaultdict[LogKey, Evidence] = defaultdict(Evidence)
         self._segments = SpooledLists[LogKey, Segment](
@@ -189,10 +195,10 @@ class _Rebuild:
         shards = LogShards(generations, self._known)
         async with aclosing(self._wal.stream()) as listing:
             await self._files.add(listing)
-        self._floor = max(stored.wal_floor, self._files.newest_epoch)
+        self._mirrored_epoch = max(generation.wal_epoch for generation in generations.values())
+        self._floor = max(stored.wal_floor, self._files.newest_epoch, self._mirrored_epoch)
         for generation in generations.values():
             self._result.damage += generation.damage
-            self._floor = max(self._floor, generation.wal_epoch)
             self._take_bounds(generation)
         recent = in_order_of_arrival(self._files.above(shards.lowest_floor))
         advance = self._progress("reading WAL files", len(recent))
@@ -420,9 +426,8 @@ class _Rebuild:
         return first if reached >= tiered.start_offset else None
 
     async def _read_tiered_state(self, key: LogKey) -> tuple[TieredPart, ProducerState]:
-        if self._database is not None:
-            for gap in self._gaps(key):
-                await self._fill(self._database, key, gap)
+        if self._database is not None and (gaps := self._gaps(key)):
+            await self._fill(self._database, key, gaps)
         tiered = self._tiered(key)
         if key not in self._with_start and tiered.last is not None:
             # The log's start is not recorded, so its first segment defines it.
@@ -440,26 +445,30 @@ class _Rebuild:
                 self._note_damage(key, f"its producers are unknown: {error.message}")
         return tiered, ProducerState()
 
-    async def _fill(self, database: JournalStore, key: LogKey, gap: range) -> None:
-        """Fills a gap from the database's journal chunks. Even those of an old backup are valid.
+    async def _fill(self, database: JournalStore, key: LogKey, gaps: Sequence[range]) -> None:
+        """Fills gaps from the database's journal chunks. Even those of an old backup are valid.
 
-        But an earlier attempt may have placed batches there itself, and an object that has arrived since may have their true offsets.
+        But a chunk that is newer than the mirror is from an earlier attempt, which may have chosen offsets itself.
         """
-        log, passed = self._logs[key], self._passed(key)
-        if log.uncertain_from is None and any(
-            each.start_offset <= gap.start < each.end_offset for each in passed
-        ):
-            log.uncertain_from = gap.start
-        offset = gap.start
-        while offset < gap.stop and (chunks := await database.chunks({key: offset})):
-            for entry in split_entries(b"".join(chunk.entries for chunk in chunks)):
-                batch = batch_of(entry)
-                is_padding = entry[0] == Kind.MARKER and Marker.decode(entry).is_in_gap
-                if batch.last_offset in gap and not (
-                    is_padding or self._spool.has_batch(key, entry)
-                ):
-                    self._spool.add_entries(0, [(key, entry)])
-            offset = chunks[-1].end_offset
+        attempted: list[bytes] = []
+        for gap in gaps:
+            offset = gap.start
+            neighbours = list(map(batch_of, islice(self._spool.entries(key, offset - 1), 2)))
+            while offset < gap.stop and (chunks := await database.chunks({key: offset})):
+                for chunk in chunks:
+                    entries = entries_within(gap, split_entries(chunk.entries))
+                    new = [entry for entry in entries if not self._spool.has_batch(key, entry)]
+                    if chunk.last_wal_epoch > self._mirrored_epoch:
+                        attempted += (entry for entry in new if fits(batch_of(entry), neighbours))
+                    else:
+                        self._spool.add_entries(0, ((key, entry) for entry in new))
+                offset = chunks[-1].end_offset
+        if attempted:
+            passed = [each for each in self._passed(key) if each.end_offset > gaps[0].start]
+            kept, self._logs[key].uncertain_from = review_attempt(
+                attempted, passed, self._spool.entries(key)
+            )
+            self._spool.add_entries(0, ((key, entry) for entry in kept))
 
     async def _replay(
         self,

@@ -18,7 +18,11 @@ from aquifer_core.formats.log_dir._producer_rows import with_timestamp
 from aquifer_core.journal.entries import Bounds, Kind, Marker, Notice, batch_of
 from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.producers.entry import ProducerEntry
-from aquifer_core.producers.errors import InvalidTxnStateError, ProducerError
+from aquifer_core.producers.errors import (
+    InvalidTxnStateError,
+    OutOfOrderSequenceError,
+    ProducerError,
+)
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 
@@ -159,7 +163,9 @@ class LogReplay:
             if (committed := self._outcome(producer)) is not None:
                 yield self._end(producer, epoch, now_ms, commit=committed)
         for stored in batches:
-            if stored.placeholder in self._filled or not self._is_admitted(stored):
+            if stored.placeholder in self._filled or not self._is_admitted(
+                stored, is_whole=is_whole
+            ):
                 continue
             where = coordinates_of(RecordBatch(stored.placeholder))
             verdict = verdicts.get(where) if verdicts else None
@@ -275,14 +281,15 @@ class LogReplay:
 
     def _fill(self, end_offset: int, passed: Sequence[Passed]) -> Iterator[bytes]:
         """Places the batches that can have been in a gap. The order among producers is unknown, so groups go back to its start."""
+        waiting = set()
         for each in passed:
             batch, first = each.batch, self.end_offset
-            last = first + batch.last_offset - batch.base_offset
-            if (
-                each.start_offset <= first
-                and last < end_offset <= each.end_offset
-                and self._is_new(batch)
-            ):
+            can_be_here = each.start_offset <= first and end_offset <= each.end_offset
+            if not (can_be_here and self._is_new(batch)) or batch.producer_id in waiting:
+                continue
+            if first + batch.last_offset - batch.base_offset >= end_offset:
+                waiting.add(batch.producer_id)  # Its later batches must not pass this one.
+            else:
                 self._note_reordering(first)
                 self._filled.add(each.stored.placeholder)
                 self._append(entry := self._placed(each.stored, self._last_epoch))
@@ -314,7 +321,7 @@ class LogReplay:
         )
         return marker._replace(commit=False).encode()
 
-    def _is_admitted(self, stored: Undecided) -> bool:
+    def _is_admitted(self, stored: Undecided, *, is_whole: bool) -> bool:
         batch = RecordBatch(stored.placeholder)
         try:
             is_admitted = self.producers.check(batch, AppendOrigin.CLIENT) is None
@@ -322,8 +329,13 @@ class LogReplay:
             # The marker between two transactions was not mirrored. They hang as one.
             is_admitted = batch.is_transactional
         except ProducerError as error:
-            is_admitted = False
-            if stored.was_accepted:
+            # The batches before it may have been in a gap. So may a transaction's marker.
+            is_admitted = (
+                isinstance(error, OutOfOrderSequenceError)
+                and not (is_whole or batch.is_transactional)
+                and self._is_new(batch)
+            )
+            if stored.was_accepted and not is_admitted:
                 self.damage.append(
                     f"the batch that had offset {batch.base_offset} before a database failover is"
                     f" left out: {error.message}"
