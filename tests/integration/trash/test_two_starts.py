@@ -63,7 +63,9 @@ async def test_erased_records_stay_erased_through_a_rebuild(cluster, topic):
     await cluster.tier(topic)
     await cluster.delete_records(topic, 4)
     await cluster.json(f"aquifer trash empty {topic} --yes")
-    await cluster.wait_for_manifest(lambda found: found["kept_starts"])
+    await cluster.wait_for_manifest(
+        lambda found: any(each["start_offset"] for each in found["kept_starts"])
+    )
     await cluster.delete_records(topic, 7)
 
     await cluster.stop_all()

@@ -32,3 +32,6 @@ def plans(_chance):
         yield Plan(layout="disks", scripts=scripts, events=rounds)
     scripts = [(e, "use_defaults") for e in ("single_replica", "tiered", "rolled", "in_wal_files")]
     yield Plan(layout="disks", scripts=scripts, events=[(), ("misconfigure_broker", "hours_pass")])
+    scripts = [(state, "delete_records") for state in OF_CLUSTERS["no_grace"].states]
+    rounds = [(), ("minutes_pass",) * 7, ("set_no_grace",), ("lose_database",)]
+    yield Plan(layout="disks", scripts=scripts, events=rounds)

@@ -94,6 +94,7 @@ async def test_the_cached_manifest_follows_every_table(database, cluster_stub, m
         f"INSERT INTO partition_bounds (topic_id, partition, end_offset) VALUES ({ONE}, 1, 12)",
         f"INSERT INTO kept_start VALUES ({ONE}, 0, 3, '[]')",
         "UPDATE kept_start SET start_offset = 4",
+        "UPDATE kept_start SET steps = '[[4, 6, 1, 1, 9], [6, 8, 2, 2, 10]]'",
         f"INSERT INTO offset_gap VALUES ({ONE}, 0, 1, 2, true)",
         f"INSERT INTO remote_log_partition (topic_id, partition, topic, highest_leader_epoch, version, earliest_log_offset) VALUES ({ONE}, 0, 't1', 0, 1, 4)",
         f"INSERT INTO deleted_topic VALUES (md5('x')::uuid, 'x', '{{}}', '[]', '[]', '[]', 1, {2**62})",

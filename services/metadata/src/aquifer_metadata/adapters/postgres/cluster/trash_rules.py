@@ -12,6 +12,8 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.domain.trash import TrashPolicy
 
 _INTERVAL_S: Final = 30.0
+_REBUILD_JUMP: Final = 100_000
+"""A rebuild raises the cluster's version by more than this."""
 # A step is stored as an array, in which 1 is its end offset and 4 the end of its grace period.
 _OWING_UNTIERED: Final = text(f"""
 SELECT DISTINCT p.topic FROM kept_start k JOIN remote_log_partition p USING (topic_id, partition)
@@ -29,14 +31,18 @@ class BrokerTrashRules:
         self._clock = clock
         self._is_owing = True
         self._read_s = -math.inf
+        self._version = 0
 
     def rules(self, *, by_default: bool) -> TrashRules:
         """Returns the rules. Brokers only ask whether a grace period is above 0."""
         rules = self._policy.rules(by_default=by_default)
         return TrashRules(grace_ms=max(rules.grace_ms, 1)) if self._is_owing else rules
 
-    async def refresh(self, *, by_default: bool) -> None:
-        """Looks whether such deletions are left. The settings change only with a restart, so it stops looking once none is."""
+    async def refresh(self, version: int, *, by_default: bool) -> None:
+        """Looks whether such deletions are left. Once none is, only a restart or a rebuild can bring more."""
+        if abs(version - self._version) > _REBUILD_JUMP:
+            self._is_owing, self._read_s = True, -math.inf
+        self._version = version
         if not self._is_owing or self._clock.monotonic_s() < self._read_s + _INTERVAL_S:
             return
         rules = self._policy.rules(by_default=by_default)

@@ -143,7 +143,7 @@ class SqlClusterWatch:
         async with self._database.deadline(statements=1):
             rows = await self._database.read(lambda connection: _HEAD.rows(connection, {}))
         version, server, has_trash = rows[0] if rows else (0, "", False)
-        await self._trash.refresh(by_default=has_trash)
+        await self._trash.refresh(version, by_default=has_trash)
         self._trash_rules = self._trash.rules(by_default=has_trash)
         origin = server, self._database.connections_opened
         is_continued = origin == self._origin and version >= self._version

@@ -72,6 +72,7 @@ class _KeptStart(BaseModel):
     topic_id: uuid.UUID
     partition: int
     start_offset: int
+    steps: list[list[int | None]] = []
 
 
 class _Bounds(BaseModel):
@@ -288,9 +289,12 @@ SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {saved_partitions("CA
 FROM deleted_topic t WHERE {{condition}} ORDER BY topic_id
 """
 # Without their steps, so a rebuild restarts the grace period of the records above them.
+# To bound the manifest, the last step stands for all. Its start offset then is unknown.
 _KEPT_STARTS: Final = f"""
-SELECT topic_id, partition, start_offset FROM kept_start JOIN {HOSTED} t USING (topic_id)
-WHERE start_offset > 0 AND {{condition}} ORDER BY topic_id, partition
+SELECT topic_id, partition, start_offset,
+  CASE WHEN steps = '[]' THEN steps ELSE jsonb_build_array(jsonb_set(steps -> -1, ARRAY['0'], 'null')) END AS steps
+FROM kept_start JOIN {HOSTED} t USING (topic_id)
+WHERE (start_offset > 0 OR steps <> '[]') AND {{condition}} ORDER BY topic_id, partition
 """
 _IS_NAMED: Final = "topic_id = ANY(CAST(:topic_ids AS uuid[]))"
 SOME_TOPICS: Final = text(_TOPICS.format(condition=_IS_NAMED))
