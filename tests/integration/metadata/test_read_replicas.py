@@ -2,16 +2,20 @@
 
 from dataclasses import replace
 
+import builders
 import psycopg
 import pytest
+from aquifer.metadata.v1 import database_service_pb2 as database_pb
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
 from aquifer.metadata.v1.read_replica_service_pb2_grpc import (
     ReadReplicaServiceStub,
     ReplicaSourceServiceStub,
 )
+from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
 from aquifer_core.cluster_metadata.topology import COORDINATED_FEATURE
 from aquifer_core.errors import (
@@ -25,6 +29,7 @@ from aquifer_rpc.channel import connect
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
+from contract.remote_log_metadata.steps import brought_to
 from fixtures.metadata.cluster_calls import create, register, snapshot
 from fixtures.polling import eventually
 
@@ -278,3 +283,27 @@ async def test_a_topic_that_is_created_again_has_a_higher_leader_epoch(metadata_
 
     former = await epoch_after(OLD, 50)
     assert await epoch_after(NEW, 0, [OLD]) > former > 50
+
+
+@pytest.mark.wide
+async def test_a_restored_segment_that_a_rebuild_lacks_is_awaited(
+    metadata_channel, metadata_server
+):
+    where = builders.topic_id_partition("restored")
+    topic = {"topic_id": str(where.topic_id), "name": where.topic, "cluster_id": "kafka"}
+    request = database_pb.CompleteSegmentRebuildRequest(
+        restored_topics=[topic | {"source_topic_id": OLD}]
+    )
+    segments = GrpcRemoteLogMetadataManager()
+    await segments.configure({"endpoints": f"127.0.0.1:{metadata_server.port}"})
+    try:
+        for arrived, awaited in (([0, 30], [(10, 30)]), ([10], [(20, 30)]), ([20], [])):
+            for start in arrived:
+                await brought_to(segments, builders.remote_segment(where, start, start + 9))
+            await call_unary(DatabaseServiceStub(metadata_channel).CompleteSegmentRebuild, request)
+            gaps = (await range_of(metadata_channel, topic["topic_id"], where.partition)).gaps
+            assert [
+                (gap.start_offset, gap.end_offset) for gap in gaps if not gap.accepted
+            ] == awaited
+    finally:
+        await segments.close()

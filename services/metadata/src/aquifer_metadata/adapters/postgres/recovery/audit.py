@@ -69,6 +69,7 @@ DELETE FROM offset_gap g WHERE NOT EXISTS (
     AND p.delete_state = {RemotePartitionDeleteState.DELETE_PARTITION_MARKED:d})
   AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = g.topic_id)
   AND NOT EXISTS (SELECT FROM deleted_topic d WHERE d.topic_id = g.topic_id)
+  AND NOT EXISTS (SELECT FROM kafka_topic k WHERE k.topic_id = g.topic_id AND restored_from IS NOT NULL)
 OR accepted AND end_offset <= (
   SELECT earliest_log_offset FROM remote_log_partition p WHERE (p.topic_id, p.partition) = (g.topic_id, g.partition))
 """)
