@@ -288,7 +288,6 @@ SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {saved_partitions("CA
   group_offsets, share_states, deleted_ms, kept_until_ms, restored_from
 FROM deleted_topic t WHERE {{condition}} ORDER BY topic_id
 """
-# Without their steps, so a rebuild restarts the grace period of the records above them.
 # To bound the manifest, the last step stands for all. Its start offset then is unknown.
 _KEPT_STARTS: Final = f"""
 SELECT topic_id, partition, start_offset,
