@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 from aquifer.common.v1.segment_pb2 import RemoteLogSegmentMetadata
-from aquifer_admin.recovery.journal.holes import find_passed
+from aquifer_admin.recovery.journal.holes import find_passed, split_at_log_start
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
 from aquifer_admin.recovery.journal.spool import Spool
 from aquifer_admin.recovery.journal.tiered import TieredPart, find_tiered_part
@@ -53,7 +53,8 @@ def replay(spool, entries=(), batches=(), *, start=0, files=(FILE,), **evidence)
         spool.add_batch(NO_LOG, each, 5000)
     log = LogReplay(Evidence(**evidence), TieredPart(start), ProducerState(), files)
     passed = find_passed(spool.undecided(NO_LOG), spool.entries(NO_LOG))
-    found = list(log.mirrored(spool.entries(NO_LOG), passed))
+    placement = split_at_log_start(passed, spool.gaps(NO_LOG, 0, 0), start)
+    found = list(log.mirrored(spool.entries(NO_LOG), placement))
     found += log.unmirrored(spool.undecided(NO_LOG), 0, notices=spool.notices(NO_LOG))
     return log, found
 

@@ -1,8 +1,10 @@
 """Batches whose WAL files have arrived are kept once and in order, whatever the mirror lacks and however often the rebuild runs."""
 
+import random
+
 import builders
 import pytest
-from aquifer_core.journal.entries import batch_of
+from aquifer_core.journal.entries import Bounds, batch_of
 from aquifer_core.journal.placeholder import coordinates_of
 from aquifer_core.journal.store import Chunk
 from fixtures.memory_recovery import KEY, MemoryRecovery
@@ -99,3 +101,57 @@ async def test_a_file_lost_with_its_segments_data_does_not_cost_the_later_batche
     for _ in range(2):
         await lost.rebuild()
         assert lost.sequences() == [0, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("batches", "rounds", "kept_from"),
+    [
+        ([(1, 1), (2, 1), (2, 1), (2, 1), (1, 1)], [0, 2], 1),
+        ([(1, 1), (1, 1), (1, 1)], [0, 1], 1),
+        ([(1, 3), (1, 1)], [0], 0),
+    ],
+    ids=["two holes", "a hole around it", "a batch around it"],
+)
+async def test_the_batches_above_the_log_start_get_their_offsets(lost, batches, rounds, kept_from):
+    entries, lost.database.log_start_offset = lost.write(*batches), 1
+    for _ in range(2):
+        log = await lost.rebuild_without(rounds)
+        assert (lost.database.entries(), log.gaps) == (entries[kept_from:], [])
+
+
+async def test_a_deleted_batch_does_not_stand_in_for_one_whose_file_is_lost(lost):
+    entries, lost.database.log_start_offset = lost.write((1, 1), (1, 1), (1, 1)), 1
+    log = await lost.rebuild_without([0, 1], files=[1])
+    assert (lost.database.entries(), log.gaps) == (entries[2:], [range(1, 2)])
+
+
+async def test_a_retry_does_not_push_a_live_batch_below_the_log_start(lost):
+    entries = lost.write((2, 1), (1, 1), (1, 1), (1, 1))
+    lost.bucket.upload(producer=1, sequence=1)
+    lost.database.log_start_offset = 1
+    await lost.rebuild_without([1, 2])
+    assert (lost.database.entries()[-3], lost.sequences()[-3:]) == (entries[1], [0, 1, 2])
+
+
+@pytest.mark.parametrize("seed", range(40))
+async def test_any_holes_are_filled_around_any_log_start(lost, seed):
+    chance = random.Random(seed)
+    batches = [(chance.randint(1, 3), chance.randint(1, 3)) for _ in range(8)]
+    entries = lost.write(*batches, (1, 1), (2, 1), (3, 1))
+    start = lost.database.log_start_offset = chance.randrange(sum(n for _, n in batches))
+    rounds = chance.sample(range(len(batches)), chance.randint(1, 6))
+
+    def live(some):
+        return [each for each in some if batch_of(each).next_offset > start]
+
+    for _ in range(2):
+        await lost.rebuild_without(rounds)
+        assert live(lost.database.entries()) == live(entries)
+
+
+async def test_a_record_with_an_old_timestamp_does_not_displace_a_late_segment(lost):
+    lost.bucket.tier(0, 9).missing_keys.append("late.log")
+    lost.bucket.mirror(Bounds(0, 0, 10, 0).encode())
+    lost.bucket.upload(time_ms=builders.BASE_TIMESTAMP_MS)
+    journal = (await lost.rebuild()).journal
+    assert (len(journal.awaited), journal.partitions[0].untiered_from) == (1, 10)

@@ -6,7 +6,7 @@ A later batch of an idempotent producer proves that its earlier ones were commit
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.journal.entries import Kind, Marker, batch_of
@@ -18,12 +18,31 @@ _SEQUENCES: Final = 1 << 31
 
 @dataclass(slots=True)
 class Passed:
-    """A batch that the mirror lacks. It was at `start_offset` or later, and before `end_offset`."""
+    """A batch that the mirror lacks.
+
+    Attributes:
+        start_offset, end_offset: It was at the first or later, and before the second.
+        successors: The number of its producer's records between it and `end_offset`.
+    """
 
     stored: Undecided
     batch: RecordBatch
     start_offset: int = 0
     end_offset: int = 0
+    successors: int = 0
+
+    @property
+    def size(self) -> int:
+        """The number of its offsets."""
+        return self.batch.next_offset - self.batch.base_offset
+
+
+class Placement(NamedTuple):
+    """The passed batches, split at the log start. The first that is not `deleted` begins `overhang` offsets below it."""
+
+    live: Sequence[Passed] = ()
+    deleted: Sequence[Passed] = ()
+    overhang: int = 0
 
 
 def follows(sequence: int, other: int) -> bool:
@@ -40,6 +59,8 @@ def find_passed(undecided: Iterable[Undecided], entries: Iterable[bytes]) -> lis
         if batch.producer_id >= 0 and not (batch.is_transactional or stored.was_accepted):
             found.append(passed := Passed(stored, batch))
             waiting[batch.producer_id, batch.producer_epoch].append(passed)
+    if not found:
+        return []
     reached: dict[tuple[int, int], int] = {}
     for mirrored in (batch_of(entry) for entry in entries if entry[0] == Kind.BATCH):
         if not (queue := waiting.get(producer := (mirrored.producer_id, mirrored.producer_epoch))):
@@ -49,8 +70,47 @@ def find_passed(undecided: Iterable[Undecided], entries: Iterable[bytes]) -> lis
             if follows(mirrored.base_sequence, passed.batch.last_sequence):  # Or it is a retry.
                 passed.start_offset = reached.get(producer, 0)
                 passed.end_offset = mirrored.base_offset
+                distance = mirrored.base_sequence - passed.batch.last_sequence
+                passed.successors = (distance - 1) % _SEQUENCES
         reached[producer] = mirrored.next_offset
     return [passed for passed in found if passed.end_offset]
+
+
+def split_at_log_start(
+    passed: Sequence[Passed], holes: Sequence[range], log_start: int
+) -> Placement:
+    """Finds the deleted batches, which must not take the offsets of live ones.
+
+    The holes above the log start are given to the newest batches first. A batch that finds no room there was below the log start.
+    """
+    room = {
+        hole: hole.stop - max(hole.start, log_start)
+        for hole in reversed(holes)
+        if hole.stop > log_start
+    }
+    limits: dict[int, int] = {}
+    deleted = set()
+    # A producer's retry can be in a second file.
+    for each in reversed({_identity(each.batch): each for each in passed}.values()):
+        limit = min(each.end_offset, limits.get(each.batch.producer_id, each.end_offset))
+        possible = (
+            hole
+            for hole, free in room.items()
+            if each.start_offset <= hole.start and hole.stop <= limit
+            if free > 0 and each.size <= free + max(0, log_start - hole.start)
+        )
+        has_live_end = each.end_offset - each.successors > log_start
+        if has_live_end and (hole := next(possible, None)):
+            room[hole] -= each.size
+            limits[each.batch.producer_id] = hole.stop
+        elif each.start_offset < log_start:
+            limits[each.batch.producer_id] = 0
+            deleted.add(_identity(each.batch))
+    return Placement(
+        live=[each for each in passed if _identity(each.batch) not in deleted],
+        deleted=[each for each in passed if _identity(each.batch) in deleted],
+        overhang=-min([0, *room.values()]),
+    )
 
 
 def entries_within(hole: range, entries: Iterable[bytes]) -> Iterator[bytes]:

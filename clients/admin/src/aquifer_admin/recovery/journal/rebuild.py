@@ -36,6 +36,7 @@ from aquifer_admin.recovery.journal.holes import (
     find_passed,
     fits,
     review_attempt,
+    split_at_log_start,
 )
 from aquifer_admin.recovery.journal.mirror_reader import Generation, read_journal
 from aquifer_admin.recovery.journal.replay import Evidence, LogReplay
@@ -140,6 +141,8 @@ class _Rebuild:
             Segment.SerializeToString, Segment.FromString
         )
         self._lacking: defaultdict[LogKey, list[PlannedSegment]] = defaultdict(list)
+        self._trimmed_offsets: dict[LogKey, int] = {}
+        """Below these offsets, a mirror without damage lacks only what it has let go of."""
         self._known = {
             _key_of(log.topic_id, log.partition): log.shard for log in restore.result.known_logs
         }
@@ -260,6 +263,8 @@ class _Rebuild:
             if _topic_of(key) not in self._ignored:
                 self._raise_bounds(key, bounds)
                 self._take_displaced(key)
+                if not generation.damage:
+                    self._trimmed_offsets[key] = bounds.released_offset
 
     def _raise_bounds(self, key: LogKey, bounds: Bounds) -> None:
         log = self._logs[key]
@@ -393,8 +398,9 @@ class _Rebuild:
         return with_awaited(segments, self._lacking[key], start_offset, has_journal, has_any)
 
     def _has_unmirrored(self, key: LogKey, offsets: range) -> bool:
-        """Whether the mirror lacks offsets of a segment without data, and a WAL file has an undecided batch from that segment's time."""
-        holes = self._spool.gaps(key, offsets.start, offsets.stop)
+        """Whether the mirror has lost offsets of a segment without data, and a WAL file has an undecided batch from that segment's time."""
+        first = max(offsets.start, self._trimmed_offsets.get(key, 0))
+        holes = self._spool.gaps(key, first, offsets.stop)
         if not holes or holes[0].start >= offsets.stop:
             return False
         known = [*self._segments.get(key, ()), *(each.metadata for each in self._lacking[key])]
@@ -480,9 +486,11 @@ class _Rebuild:
     ) -> None:
         log = LogReplay(self._logs[key], tiered, producers, self._files)
         now_ms = time.time_ns() // 1_000_000
-        passed = self._passed(key) if self._spool.gaps(key, tiered.released_offset, 0) else []
+        holes = self._spool.gaps(key, tiered.end_offset, 0)
+        passed = self._passed(key) if holes else []
+        placement = split_at_log_start(passed, holes, tiered.start_offset)
         entries = chain(
-            log.mirrored(self._spool.entries(key, tiered.end_offset), passed),
+            log.mirrored(self._spool.entries(key, tiered.end_offset), placement),
             log.unmirrored(self._spool.undecided(key), now_ms, verdicts, self._spool.notices(key)),
         )
         if writer is None:

@@ -26,7 +26,7 @@ from aquifer_core.producers.errors import (
 from aquifer_core.producers.state import ProducerState
 from aquifer_core.producers.values import AppendedBatch, AppendOrigin
 
-from aquifer_admin.recovery.journal.holes import Passed, follows
+from aquifer_admin.recovery.journal.holes import Placement, follows
 from aquifer_admin.recovery.journal.spool import Undecided
 from aquifer_admin.recovery.journal.stale import Verdict
 from aquifer_admin.recovery.journal.tiered import TieredPart
@@ -107,7 +107,8 @@ class LogReplay:
         self._has_append_time = False
         self._last_end, self._last_epoch = tiered.end_offset, max(tiered.released_epoch, 0)
         self._maybe_aborted: set[int] = set()
-        self._filled: set[bytes] = set()
+        self._placement = Placement()
+        self._settled: set[bytes] = set()
         # The producers reflect every marker from this offset on.
         self._known_from = 0 if len(producers) else tiered.end_offset
 
@@ -124,14 +125,19 @@ class LogReplay:
         """The number of transactions that are still open after the replay. An operator must end them."""
         return len(self._open_producers())
 
-    def mirrored(self, entries: Iterable[bytes], passed: Sequence[Passed] = ()) -> Iterator[bytes]:
-        """Replays the mirrored entries after the tiered part, in order. They keep their offsets, also after a gap, which `passed` may fill."""
+    def mirrored(
+        self, entries: Iterable[bytes], placement: Placement | None = None
+    ) -> Iterator[bytes]:
+        """Replays the mirrored entries after the tiered part, in order. They keep their offsets, also after a gap, which `placement` may fill."""
         start = self._tiered.start_offset
+        self._placement = placement or Placement()
+        self._settled.update(each.stored.placeholder for each in self._placement.deleted)
+        self.left_out += len(self._placement.deleted)
         for stored in entries:
             batch = batch_of(stored)
             if batch.base_offset < self.end_offset:
                 continue  # The entry contradicts a segment. The rest of its offsets are a gap.
-            yield from self._skip_to(batch.base_offset, passed)
+            yield from self._skip_to(batch.base_offset)
             if batch.base_offset == self._evidence.uncertain_from:
                 self._note_reordering(batch.base_offset)
             entry = self._safe_marker(stored) if stored[0] == Kind.MARKER else stored
@@ -163,7 +169,7 @@ class LogReplay:
             if (committed := self._outcome(producer)) is not None:
                 yield self._end(producer, epoch, now_ms, commit=committed)
         for stored in batches:
-            if stored.placeholder in self._filled or not self._is_admitted(
+            if stored.placeholder in self._settled or not self._is_admitted(
                 stored, is_whole=is_whole
             ):
                 continue
@@ -257,15 +263,16 @@ class LogReplay:
         )
         return entry
 
-    def _skip_to(self, offset: int, passed: Sequence[Passed] = ()) -> Iterator[bytes]:
+    def _skip_to(self, offset: int) -> Iterator[bytes]:
         """Records a gap up to the offset, and writes the known outcomes into it. The gap may hide the abort of any other open transaction."""
         start = self._tiered.start_offset
         if offset <= self.end_offset:
             return
         if self.end_offset < start:
             self.producers = ProducerState()
-        else:
-            yield from self._fill(offset, passed)
+        if offset > start:
+            self.end_offset = max(self.end_offset, start - self._placement.overhang)
+            yield from self._fill(offset)
         if gap := range(max(self.end_offset, start), offset):
             self.gaps.append(gap)
         for producer in self._open_producers():
@@ -279,19 +286,19 @@ class LogReplay:
                 yield self._end(producer, self._last_epoch, -1, commit=producer.txn_committed)
         self.end_offset = self._known_from = offset
 
-    def _fill(self, end_offset: int, passed: Sequence[Passed]) -> Iterator[bytes]:
+    def _fill(self, end_offset: int) -> Iterator[bytes]:
         """Places the batches that can have been in a gap. The order among producers is unknown, so groups go back to its start."""
         waiting = set()
-        for each in passed:
+        for each in self._placement.live:
             batch, first = each.batch, self.end_offset
             can_be_here = each.start_offset <= first and end_offset <= each.end_offset
             if not (can_be_here and self._is_new(batch)) or batch.producer_id in waiting:
                 continue
-            if first + batch.last_offset - batch.base_offset >= end_offset:
+            if first + each.size > end_offset:
                 waiting.add(batch.producer_id)  # Its later batches must not pass this one.
             else:
                 self._note_reordering(first)
-                self._filled.add(each.stored.placeholder)
+                self._settled.add(each.stored.placeholder)
                 self._append(entry := self._placed(each.stored, self._last_epoch))
                 self._check(entry, batch_of(entry))
                 yield entry
