@@ -5,9 +5,11 @@ from dataclasses import replace
 import builders
 import psycopg
 import pytest
+from aquifer.metadata.v1 import audit_service_pb2 as audit_pb
 from aquifer.metadata.v1 import database_service_pb2 as database_pb
 from aquifer.metadata.v1 import kafka_cluster_service_pb2 as kafka_pb
 from aquifer.metadata.v1 import read_replica_service_pb2 as pb
+from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer.metadata.v1.database_service_pb2_grpc import DatabaseServiceStub
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
@@ -286,7 +288,7 @@ async def test_a_topic_that_is_created_again_has_a_higher_leader_epoch(metadata_
 
 
 @pytest.mark.wide
-async def test_a_restored_segment_that_a_rebuild_lacks_is_awaited(
+async def test_a_hole_of_a_restored_topic_is_awaited_unless_it_is_accepted(
     metadata_channel, metadata_server
 ):
     where = builders.topic_id_partition("restored")
@@ -305,5 +307,12 @@ async def test_a_restored_segment_that_a_rebuild_lacks_is_awaited(
             assert [
                 (gap.start_offset, gap.end_offset) for gap in gaps if not gap.accepted
             ] == awaited
+        await brought_to(segments, builders.remote_segment(where, 50, 59))
+        await brought_to(segments, builders.remote_segment(where, 70, 79))
+        lacking = {"partition": where.partition, "start_offset": 40, "end_offset": 50}
+        accepting = audit_pb.AcceptGapsRequest(topic_id=topic["topic_id"], gaps=[lacking])
+        await call_unary(AuditServiceStub(metadata_channel).AcceptGaps, accepting)
+        gaps = (await range_of(metadata_channel, topic["topic_id"], where.partition)).gaps
+        assert [(gap.start_offset, gap.accepted) for gap in gaps] == [(40, True), (60, False)]
     finally:
         await segments.close()

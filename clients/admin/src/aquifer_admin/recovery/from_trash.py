@@ -1,6 +1,7 @@
 """Gives the deleted records of a topic to a new one."""
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -132,6 +133,9 @@ async def restore_segments(
     )
     if partitions and not target.kafka_cluster_id:
         await _create(session, new_name, target.topic_id, partitions)
+    elif not failures and (gaps := _gaps(partitions)):
+        with suppress(RemoteResourceNotFoundError):  # Release 0.6.0 accepts no gap of such a topic.
+            await metadata.accept_gaps(target.topic_id, gaps)
     if not (reasons and len(rows) < len(_choose(trash, name, target.source_topic_id, ()))):
         failures = failures or list(missing_offsets(partitions, starts, await metadata.snapshot()))
         await end_grace(metadata, handed_over(partitions, starts), starts)
@@ -233,12 +237,15 @@ async def _create(
         raise InvalidRequestError(
             f"{result.message}; the segments wait in the trash as topic {name!r}, for `aquifer trash restore {shell_arguments(name)}`"
         )
-    gaps = [
+    await session.metadata.accept_gaps(topic_id, _gaps(partitions))
+
+
+def _gaps(partitions: Sequence[RestoredPartition]) -> list[Gap]:
+    return [
         Gap(restored.partition, gap.start, gap.stop)
         for restored in partitions
         for gap in restored.gaps
     ]
-    await session.metadata.accept_gaps(topic_id, gaps)
 
 
 def _partitions(planned: PlannedSegments) -> list[RestoredPartition]:

@@ -100,7 +100,7 @@ class AuditServiceServicer:
         """Records gaps as accepted, so that consumers skip them. It hides no record that can be read. Idempotent.
 
         Errors:
-        * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic.
+        * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic, and it was not restored beside Apache Kafka.
         * `INVALID_ARGUMENT`: a gap is empty, or the topic lacks its partition.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -46,7 +46,7 @@ class AuditServiceStub:
     """Records gaps as accepted, so that consumers skip them. It hides no record that can be read. Idempotent.
 
     Errors:
-    * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic.
+    * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic, and it was not restored beside Apache Kafka.
     * `INVALID_ARGUMENT`: a gap is empty, or the topic lacks its partition.
     """
     ListKnownBounds: _grpc.UnaryStreamMultiCallable[_audit_service_pb2.ListKnownBoundsRequest, _audit_service_pb2.ListKnownBoundsResponse]
@@ -104,7 +104,7 @@ class AuditServiceAsyncStub(AuditServiceStub):
     """Records gaps as accepted, so that consumers skip them. It hides no record that can be read. Idempotent.
 
     Errors:
-    * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic.
+    * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic, and it was not restored beside Apache Kafka.
     * `INVALID_ARGUMENT`: a gap is empty, or the topic lacks its partition.
     """
     ListKnownBounds: _aio.UnaryStreamMultiCallable[_audit_service_pb2.ListKnownBoundsRequest, _audit_service_pb2.ListKnownBoundsResponse]  # type: ignore[assignment]
@@ -171,7 +171,7 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
         """Records gaps as accepted, so that consumers skip them. It hides no record that can be read. Idempotent.
 
         Errors:
-        * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic.
+        * `NOT_FOUND` (TOPIC_NOT_FOUND): the broker nodes have no such topic, and it was not restored beside Apache Kafka.
         * `INVALID_ARGUMENT`: a gap is empty, or the topic lacks its partition.
         """
 

@@ -56,15 +56,13 @@ WHERE name IS NOT NULL ORDER BY name, reported_at DESC, topic_id
 """)
 _OWN: Final = "(x.topic_id, x.partition) = (w.topic_id, w.partition)"
 _OF_EPOCH: Final = f"{_OWN} AND x.leader_epoch = h.leader_epoch AND x.referenced"
-# Between the segments of a restored topic lie the offsets that the trash lacked. The restore has named them, and consumers skip them.
-# Those that a rebuild has found may have been lost since, so consumers wait there.
-HOLES: Final = f"""(
+# A hole between the segments of a restored topic may be filled later, unless its restore has ended and has accepted it.
+_NOT_RESTORED: Final = f"""
+SELECT json_agg(json_build_array(w.partition, reached, start_offset, EXISTS (
+  SELECT FROM offset_gap x WHERE {_OWN} AND accepted AND x.start_offset <= reached AND s.start_offset <= x.end_offset)))
+FROM (
   SELECT start_offset, 1 + max(end_offset) OVER (ORDER BY start_offset ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS reached
   FROM remote_log_segment x WHERE {_OWN}) s WHERE reached < s.start_offset"""
-"""Ends a query with the holes of partition `w`, each from `reached` until `start_offset`."""
-_NOT_RESTORED: Final = f"""
-SELECT json_agg(json_build_array(w.partition, reached, start_offset, NOT EXISTS (
-  SELECT FROM offset_gap x WHERE {_OWN} AND NOT accepted AND x.start_offset < s.start_offset AND reached < x.end_offset))) FROM {HOLES}"""
 # The first segment shows an expiry sooner than Kafka's report does. A gap before it is a loss, which leaves the log start alone.
 _RANGES: Final = text(f"""
 SELECT greatest(0, r.earliest_log_offset, l.log_start_offset, k.log_start_offset, least(

@@ -73,6 +73,9 @@ DELETE FROM offset_gap g WHERE NOT EXISTS (
 OR accepted AND end_offset <= (
   SELECT earliest_log_offset FROM remote_log_partition p WHERE (p.topic_id, p.partition) = (g.topic_id, g.partition))
 """)
+_IS_RESTORED_FOR_KAFKA: Final = text(
+    "SELECT EXISTS (SELECT FROM kafka_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)"
+)
 _EARLY_DELETIONS: Final = text(f"""
 WITH clock AS (SELECT (extract(epoch FROM now()) * 1000)::bigint AS now_ms)
 SELECT topic_id, partition, min(s.start_offset), max(s.end_offset) + 1
@@ -128,11 +131,7 @@ class SqlAuditStore:
         self, topic_id: KafkaUuid, *, lost: Sequence[Gap], found: Sequence[Gap]
     ) -> None:
         key = to_uuid(topic_id)
-        for gap in (*lost, *found):
-            if gap.partition < 0 or not 0 <= gap.start_offset < gap.end_offset:
-                raise InvalidRequestError(
-                    f"no topic has offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
-                )
+        _check_offsets([*lost, *found])
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
@@ -176,12 +175,16 @@ class SqlAuditStore:
     async def accept(
         self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()
     ) -> None:
-        key = to_uuid(topic_id)
+        key, accepted = to_uuid(topic_id), [gap._replace(accepted=True) for gap in gaps]
 
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             await check_not_recovering(connection)
             if not (topics := await _hosted(connection, key)):
+                if await connection.scalar(_IS_RESTORED_FOR_KAFKA, {"topic_id": key}):
+                    _check_offsets(gaps)
+                    await record_gaps(connection, key, accepted)
+                    return
                 raise RemoteResourceNotFoundError(
                     f"no topic has the id {topic_id}", reason=ErrorReason.TOPIC_NOT_FOUND
                 )
@@ -193,13 +196,21 @@ class SqlAuditStore:
                         f"{topics[0].name} has no offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
                     )
             await connection.execute(_FORGET)
-            await record_gaps(connection, key, [gap._replace(accepted=True) for gap in gaps])
+            await record_gaps(connection, key, accepted)
             await log_bounds.accept_losses(connection, key, moved_partitions)
             changes.topic_ids.add(key)
             await changes.finish()
 
         await self._database.write(work)
         self._signal.changed(CLUSTER)
+
+
+def _check_offsets(gaps: Sequence[Gap]) -> None:
+    for gap in gaps:
+        if gap.partition < 0 or not 0 <= gap.start_offset < gap.end_offset:
+            raise InvalidRequestError(
+                f"no topic has offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
+            )
 
 
 async def _hosted(connection: AsyncConnection, topic_id: uuid.UUID) -> Sequence[TopicInfo]:

@@ -21,7 +21,6 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.durability import durability_warnings
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS
-from aquifer_metadata.adapters.postgres.read_replica.source import HOLES
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
 from aquifer_metadata.adapters.postgres.tables import broker, kafka_broker, kafka_partition, topic
 from aquifer_metadata.domain.kafka_clusters import RestoredTopic
@@ -83,13 +82,9 @@ SELECT number / 1000 + 1 FROM ONLY database_position WHERE writer = '{_REBUILD}'
   SELECT FROM topic WHERE trim(configs ->> '{DISKLESS_MODE}') = 'coordinator'
     AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true' AND NOT paused_by_restore)
 """)
-_ADD_RESTORED: Final = text(f"""
-WITH added AS (
-  INSERT INTO kafka_topic (topic_id, cluster_id, restored_from, restored_name) SELECT :id, :cluster_id, :source, :name
-  WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = :id) AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :id)
-  ON CONFLICT DO NOTHING RETURNING topic_id)
-INSERT INTO offset_gap (topic_id, partition, start_offset, end_offset, accepted)
-SELECT topic_id, partition, reached, s.start_offset, false FROM added JOIN remote_log_partition w USING (topic_id), LATERAL {HOLES}
+_ADD_RESTORED: Final = text("""
+INSERT INTO kafka_topic (topic_id, cluster_id, restored_from, restored_name) SELECT :id, :cluster_id, :source, :name
+WHERE NOT EXISTS (SELECT FROM topic WHERE topic_id = :id) AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :id)
 ON CONFLICT DO NOTHING
 """)
 _ADMIT: Final = text("UPDATE cluster SET admission = 'admitted'")
