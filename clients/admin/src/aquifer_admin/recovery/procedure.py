@@ -22,7 +22,7 @@ from aquifer_admin.output.errors import UsageError
 from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore, plan_own_restore
-from aquifer_admin.recovery.database import complete_segment_rebuild
+from aquifer_admin.recovery.database import complete_segment_rebuild, record_restored_topics
 from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, rebuild_journal
 from aquifer_admin.recovery.journal.tiered import Segment
 from aquifer_admin.recovery.ownership import Ownership
@@ -280,7 +280,10 @@ class _Run:
 
     async def complete_segments(self) -> None:
         """Lets Apache Kafka use the database again, once it has the segments of all topics."""
-        if self._plan.topic is None and not self._is_restored:
+        if self._restore is not None and self._is_restored:
+            cluster_id = self._restore.result.cluster_id
+            await record_restored_topics(self._metadata, self._plan.holdings, cluster_id)
+        elif self._plan.topic is None:
             await complete_segment_rebuild(self._metadata, self._plan.holdings)
 
     async def rebuild_journal(self) -> None:

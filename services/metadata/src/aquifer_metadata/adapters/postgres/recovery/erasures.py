@@ -7,7 +7,7 @@ because WAL files and a replica of the bucket may still have its records.
 
 import json
 import uuid
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final
 
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG, TopicState
@@ -79,13 +79,15 @@ async def start_erasures(connection: AsyncConnection, *, has_grace: bool) -> Non
 
 
 async def resume_erasures(
-    connection: AsyncConnection, erased: Sequence[ErasedTopic]
+    connection: AsyncConnection, erased: Sequence[ErasedTopic], *, spared: Container[uuid.UUID]
 ) -> set[uuid.UUID]:
     """Starts deletions again, and returns their topics. Call it once segments and topics are restored. Idempotent.
 
-    A topic with a later copy is left alone, because its id has been used again.
+    The topics of `spared` are left alone. So is one with a later copy, because its id has been used again.
     """
-    rows = json.dumps([topic.model_dump(mode="json") for topic in erased])
+    rows = json.dumps(
+        [topic.model_dump(mode="json") for topic in erased if topic.topic_id not in spared]
+    )
     return set(await connection.scalars(_RESUME, {"erased": rows}))
 
 

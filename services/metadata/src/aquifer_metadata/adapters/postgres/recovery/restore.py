@@ -131,7 +131,9 @@ async def restore(
     await hold_trash(connection, newest)
     await resume_deletions(connection, newest)
     await _restore_topics(connection, newest, sealed)
-    erased = await resume_erasures(connection, newest.erased_topics)
+    # Another owner's segments can have the id of a topic that was created here by mistake.
+    unproven = list(map(to_uuid, options.unproven_topic_ids))
+    erased = await resume_erasures(connection, newest.erased_topics, spared=set(unproven))
     await _restore_bounds(connection, newest)
     defaults = [
         asdict(ClusterDefault(key=key, value=value))
@@ -181,7 +183,7 @@ async def restore(
             cluster_id_unknown=unknown and not options.restores_journal,
             # These are never forgotten. An erased topic has rows that exclude it until nothing of it is left.
             excluded_topic_ids=[topic_id for topic_id in excluded if topic_id not in erased],
-            unproven_topic_ids=list(map(to_uuid, options.unproven_topic_ids)),
+            unproven_topic_ids=unproven,
             storage_claims=not options.caller_claims,
         ),
     )
