@@ -79,6 +79,8 @@ from aquifer_manager.settings import ENV_PREFIX, ManagerSettings, RoleSettings
 logger = structlog.get_logger(__name__)
 
 _BEFORE_PAUSES_AGE = 0.8
+_MAX_MANIFEST_BACKOFF_S = 4.0
+"""After an outage, a lost database would take its last changes with it until the next manifest is written."""
 _WATCH = "/aquifer.manager.v1.RemoteLogManagerService/WatchPartitions"
 
 
@@ -370,7 +372,12 @@ class Manager:
         writer = ManifestWriter(*channels, clock=self._clock, interval_s=interval_s)
         stack.push_async_callback(writer.write_last)
         await stack.enter_async_context(
-            self._loop("cluster manifest", writer.write_if_due, min(interval_s, 1.0))
+            SupervisedLoop(
+                "manager cluster manifest",
+                writer.write_if_due,
+                interval_s=min(interval_s, 1.0),
+                backoff_max_s=_MAX_MANIFEST_BACKOFF_S,
+            )
         )
         return writer
 
