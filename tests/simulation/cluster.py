@@ -28,7 +28,12 @@ from simulation.machine.database import Server
 from simulation.machine.world import Process, world
 
 # An idle second costs CPU time, so due work is noticed sooner and polls are rarer. Leases and deadlines have their defaults.
-_MANAGER_TIMERS = {"task_interval_ms": 4000, "observe_interval_ms": 1000, "wal_interval_ms": 3000}
+_MANAGER_TIMERS = {
+    "task_interval_ms": 4000,
+    "observe_interval_ms": 1000,
+    "wal_interval_ms": 3000,
+    "wal_scan_interval_ms": 20_000,
+}
 METADATA_TIMERS = {"watch_poll_s": 2.0, "lease_check_interval_s": 1.0}
 ownership._CHECKPOINT_S, runner._ROUND_S = 5.0, 4.0
 _SWEEPING = {"sweep_objects_interval_s": 15}

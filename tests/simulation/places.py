@@ -1,9 +1,11 @@
 """Finds the copies of records in the bucket and on the brokers' disks."""
 
 import functools
+import gzip
 import json
 import re
 from contextlib import suppress
+from uuid import UUID
 
 from aquifer_core.errors import CorruptRecordError
 from aquifer_core.formats.batches.record_batch import iter_batches
@@ -11,10 +13,11 @@ from aquifer_core.ids import KafkaUuid
 from aquifer_core.journal.placeholder import is_placeholder
 from aquifer_core.state import RemoteLogSegmentState
 
-from simulation.model.ledger import TOKEN, Copy, Medium
+from simulation.model.ledger import TOKEN, Copy, Manifest, Medium
 
 _REWRITTEN = re.compile(rb'"generation": [1-9]')
 _TRASH = "_aquifer/trash/"
+_CLUSTER_MANIFEST = re.compile(r"_aquifer/clusters/[^/]+/(\d+)\.json\.gz")
 _FINISHED = "SELECT segment_id FROM remote_log_segment WHERE topic_id = %s AND state = %s"
 _ID_LENGTH = 22
 
@@ -45,6 +48,18 @@ class Places:
         folders = map(self._cluster.folder, self._cluster.disks)
         files = (file for each in folders for file in each.glob(f"{log.name}-*/*.log"))
         return any(token in file.read_bytes() for file in files)
+
+    def cluster_manifest(self):
+        """Returns what the newest cluster manifest says of topics."""
+        found = filter(None, map(_CLUSTER_MANIFEST.fullmatch, self._objects))
+        if not (newest := max(found, key=lambda match: int(match[1]), default=None)):
+            return Manifest()
+        document = json.loads(gzip.decompress(self._objects[newest[0]][0]))
+        live, trashed, erased = (
+            {UUID(each["topic_id"]) for each in document.get(name, ())}
+            for name in ("topics", "deleted_topics", "erased_topics")
+        )
+        return Manifest(live, (trashed | erased) - live, erased)
 
     def survey(self, log):
         """Returns the copies of each record of a log. This is the model's `Survey`."""

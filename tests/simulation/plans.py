@@ -6,7 +6,7 @@ import random
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
-from simulation.families import clocks, kafka, limits, readers
+from simulation.families import clocks, kafka, limits, local_copies, readers
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
@@ -278,6 +278,7 @@ _ENUMERATION = {
     "limits": limits.plans,
     "readers": readers.plans,
     "clocks": clocks.plans,
+    "local-copies": local_copies.plans,
     "rare-events": _rare_events,
     "kafka": kafka.plans,
     "cuts": _cuts,

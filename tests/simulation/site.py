@@ -94,6 +94,9 @@ class Site:
         if words[:2] == ("metadata", "confirm") and "--apply" in words:
             for log in life.logs if life else self.logs:
                 excuses.ask_to_expire(log)
+        if words[:2] == ("trash", "restore") and "--as" not in words:
+            for log in (each for each in self.logs if each.name in words):
+                excuses.ask_to_restore(log)
         outcome = await run_command(words, options, library, kind, is_chosen)
         if words[0] != "status":
             world.note(str(outcome))
@@ -169,10 +172,12 @@ class Site:
         await ending.finish(self, ending.restore_all)
 
     @contextmanager
-    def harming_disks(self):
+    def harming_disks(self, *, is_power_cut=False):
         """Tells the model what the block, which must not wait, destroys on the brokers' disks."""
-        with excuses.disaster(self.logs, self.places.survey) as harmed:
+        with excuses.disaster(self.logs, self.places.survey, is_power_cut=is_power_cut) as harmed:
             yield
+        if not is_power_cut:
+            excuses.disk_replaced(self.logs)
         for life in self.lives:
             for log in (each for each in life.logs if each in harmed):
                 excuses.log_start_lost(log)
@@ -194,8 +199,13 @@ class Site:
         self.damaged |= dict.fromkeys([RESULTS, *(log.name for log in self.logs)])
         with excuses.disaster(self.logs, self.places.survey, is_rebuilt=True):
             yield
-        for log in self.logs:
-            excuses.region_lost(log, self.places.survey)
+        excuses.disk_replaced(self.logs)
+
+    def database_lost(self, lost_s, manifest):
+        """Tells the model of a rebuild, which has found that cluster manifest."""
+        for life in self.lives:
+            life.claims = []
+            excuses.database_lost(life.logs, life.groups, lost_s, manifest, self.places.survey)
 
     def report(self, problem, subject="the cluster", facts=()):
         detail = f"{subject} {problem.detail}"

@@ -145,6 +145,7 @@ async def _delete_topic(life):
     excuses.ask_to_delete_topic(life.log)
     topics = [{"name": life.name, "topic_id": None}]
     await life.site.client.to_any(ApiKey.DELETE_TOPICS, 6, topics=topics, timeout=TIMEOUT)
+    excuses.topic_deletion_confirmed(life.log)
     await _until(life, lambda: not life.log.is_live)
     await life.work()
 

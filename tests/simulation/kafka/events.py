@@ -69,8 +69,6 @@ async def _rebuild_segments(site, replace_database):
     await cluster.start("storage")
     await site.insist("metadata", "rebuild", "--segments-only", "--apply", patience_s=120)
     site.circumstances.add(REBUILT)
-    for life in site.lives:
-        life.claims = []
-        excuses.database_lost(life.logs, life.groups, lost_s)
+    site.database_lost(lost_s, site.places.cluster_manifest())
     await cluster.start(*cluster.names)
     await site.recover()

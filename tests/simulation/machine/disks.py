@@ -22,6 +22,11 @@ def skip(seconds):
     world.skipped_s += seconds
 
 
+def write_back():
+    """Flushes every disk, as the kernel does within a minute."""
+    _sync(world.root / "disks")
+
+
 def cut_power(folder):
     """Leaves what has been synced, and some of the rest."""
     left = _syncs.leave(folder, folder.with_suffix(".left"), world.chance)

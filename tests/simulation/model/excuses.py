@@ -18,6 +18,7 @@ from simulation.model.ledger import (
     Fetched,
     Group,
     Log,
+    Manifest,
     Medium,
     Record,
     RecordExcuses,
@@ -261,6 +262,14 @@ def ask_to_delete_topic(log: Log) -> None:
         log.excused.keep_s = min(each.grace_s for each in log.excused.policies)
 
 
+def topic_deletion_confirmed(log: Log) -> None:
+    log.excused.deleted_s = calm.now_s
+
+
+def ask_to_restore(log: Log) -> None:
+    log.excused.deleted_s = None
+
+
 def ask_to_erase(log: Log) -> None:
     """Notes `aquifer trash empty`."""
     if log.excused.may_be_deleted:
@@ -308,7 +317,7 @@ def group_rewound(group: Group, log: Log) -> None:
 
 @contextmanager
 def disaster(
-    logs: Sequence[Log], survey: Survey, *, is_rebuilt: bool = False
+    logs: Sequence[Log], survey: Survey, *, is_rebuilt: bool = False, is_power_cut: bool = False
 ) -> Iterator[list[Log]]:
     """Excuses the records whose last copies are destroyed within the block. Afterwards, the list has the logs of those.
 
@@ -321,10 +330,22 @@ def disaster(
         for record, left in survey(log).items():
             needed = had[record] if is_rebuilt else _in_use(had[record])
             is_left = bool(left) if is_rebuilt else not needed.isdisjoint(left)
-            if needed and not is_left:
+            if needed and not is_left and not (is_power_cut and record.excused.is_flushed):
                 record.excused.lost_copies, record.excused.lost_s = needed, time.monotonic()
                 if log not in harmed:
                     harmed.append(log)
+
+
+def disks_flushed(logs: Iterable[Log]) -> None:
+    """Notes that minutes have passed, in which the kernel has written its page cache back."""
+    for record in (each for log in logs for each in log.stored):
+        record.excused.is_flushed = True
+
+
+def disk_replaced(logs: Iterable[Log]) -> None:
+    """The replicas on a new disk begin in its page cache."""
+    for record in (each for log in logs for each in log.records):
+        record.excused.is_flushed = False
 
 
 def _in_use(copies: frozenset[Copy]) -> frozenset[Copy]:
@@ -345,31 +366,42 @@ def log_start_lost(log: Log) -> None:
             record.excused.deletion.is_confirmed = False
 
 
-def database_lost(logs: Iterable[Log], groups: Iterable[Group], lost_s: float) -> None:
+def database_lost(
+    logs: Iterable[Log], groups: Iterable[Group], lost_s: float, manifest: Manifest, survey: Survey
+) -> None:
     """Excuses what only the database had: the last changes of topics and groups, and the order of the last records."""
     unmirrored_s = lost_s - _MIRROR_LAG_S
     for group in groups:
         group.excused.skipped |= group.once_passed
         group.excused.run += 1
     for log in logs:
-        log.excused.may_be_deleted |= log.appeared_s > calm.now_s - SETTLING_S
-        if (log.excused.final_s or 0) > unmirrored_s:
-            log.excused.final_s, log.excused.is_erased = None, False
+        _forget_last_change(log, unmirrored_s, manifest, survey)
         for record in log.records:
             record.excused.may_move |= record.written_s > unmirrored_s
             record.excused.is_unaudited = True
             if record.accepted_s is not None and record.accepted_s > calm.now_s - _OFFSETS_LAG_S:
                 record.excused.may_be_redelivered = True
             if deletion := record.excused.deletion:
-                deletion.is_confirmed &= deletion.asked_s < calm.now_s - SETTLING_S
+                deletion.is_confirmed &= deletion.is_in_bucket or not _is_recent(deletion.asked_s)
                 if deletion.final_s > unmirrored_s:
                     deletion.final_s, deletion.is_erased = math.inf, False
 
 
-def region_lost(log: Log, survey: Survey) -> None:
-    """A new topic may have left nothing in the bucket."""
-    if log.appeared_s > calm.now_s - SETTLING_S and not any(survey(log).values()):
-        log.excused.keep_s = log.promised_s = 0
+def _forget_last_change(log: Log, unmirrored_s: float, manifest: Manifest, survey: Survey) -> None:
+    """A topic's creation, restore, deletion or erasure may be lost if it is recent, and the manifest lacks it."""
+    excused, topic_id = log.excused, log.topic and log.topic.topic_id
+    if _is_recent(log.appeared_s) and topic_id not in manifest.live:
+        excused.may_be_deleted = True
+        if topic_id not in manifest.deleted and not any(survey(log).values()):
+            excused.keep_s = log.promised_s = 0  # Nothing is left of it.
+    if excused.deleted_s and _is_recent(excused.deleted_s) and topic_id not in manifest.deleted:
+        excused.deleted_s = None
+    if (excused.final_s or 0) > unmirrored_s and topic_id not in manifest.erased:
+        excused.final_s, excused.is_erased = None, False
+
+
+def _is_recent(calm_s: float) -> bool:
+    return calm_s > calm.now_s - SETTLING_S
 
 
 # Apache Kafka
@@ -401,10 +433,13 @@ def leave_untiered(view: Log, survey: Survey) -> None:
 
 
 def kafka_lost(log: Log, survey: Survey) -> None:
-    """Only Kafka knew its log starts, and its topics without a segment."""
-    log_start_lost(log)
-    apply_policies(log, survey)
+    """Only Kafka knew its log starts within segments, and its topics without a segment."""
     copies = survey(log)
+    for record in log.records:
+        if deletion := record.excused.deletion:
+            deletion.is_in_bucket = any(each.is_trashed for each in copies[record])
+            deletion.is_confirmed &= deletion.is_in_bucket
+    apply_policies(log, survey)
     log.excused.may_be_deleted |= not any(copies[e] for e in log.records if not is_given_up(e))
 
 
@@ -479,6 +514,15 @@ def take_over(copy: Log, origin: Log) -> list[Record]:
 def acceptance_confirmed(records: Iterable[Record]) -> None:
     for record in records:
         record.accepted_s, record.excused.may_be_redelivered = calm.now_s, False
+
+
+def loss_accepted(log: Log, survey: Survey) -> None:
+    """Notes `aquifer scrub --accept-loss`, which must not give up a record that is still on the disks of all its replicas."""
+    partitions = log.topic.partitions if log.topic and log.is_live else ()
+    replicas = {each.partition_index: len(each.replica_nodes) for each in partitions}
+    for record, copies in survey(log).items():
+        if sum(each.medium is Medium.DISK for each in copies) == replicas.get(record.partition):
+            record.excused.lost_copies = frozenset()
 
 
 def audited(records: Iterable[Record]) -> None:

@@ -3,10 +3,11 @@
 import math
 import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple, TypeAlias
+from uuid import UUID
 
 from aquifer_core.formats.batches.records import Record as Read
 from kio.schema.metadata.v12.response import MetadataResponseTopic
@@ -84,6 +85,7 @@ class Deletion:
         gone_s: When it was first missed, by the calm clock.
         final_s: From then on it must not return.
         is_confirmed: DeleteRecords has succeeded, so its topic must not serve it again.
+        is_in_bucket: The bucket shows that it was deleted, so no rebuild may undo that.
         is_erased: Its segments were erased from the trash, so its bytes must go.
     """
 
@@ -94,6 +96,7 @@ class Deletion:
     gone_s: float | None = None
     final_s: float = math.inf
     is_confirmed: bool = False
+    is_in_bucket: bool = False
     is_erased: bool = False
 
 
@@ -103,6 +106,7 @@ class RecordExcuses:
 
     Attributes:
         lost_copies: Its last copies, if a disaster has destroyed them. That was at `lost_s`.
+        is_flushed: Its disks have had the time to store it, so a power cut is no excuse.
         may_move: A rebuild may give it another offset.
         may_be_redelivered: A rebuild may have lost its acceptance by the share group.
         was_compacted: One replica has compacted it away. Another may still serve it.
@@ -113,6 +117,7 @@ class RecordExcuses:
     deletion: Deletion | None = None
     lost_copies: frozenset[Copy] = frozenset()
     lost_s: float = 0
+    is_flushed: bool = False
     may_move: bool = False
     may_be_redelivered: bool = False
     was_compacted: bool = False
@@ -160,6 +165,7 @@ class LogExcuses:
         compacted_s: What was written until then may have been compacted.
         tombstones_s: The tombstones that were written until then may have been removed.
         may_be_deleted: If it is, it must be restorable for `keep_s` from when it was last seen.
+        deleted_s: When its deletion was confirmed, by the calm clock. Only a restore may bring it back.
         final_s: When its deletion became final. It must not return, and if it `is_erased`, its bytes must go.
     """
 
@@ -169,6 +175,7 @@ class LogExcuses:
     tombstones_s: float = 0
     may_be_deleted: bool = False
     keep_s: float = GRACE_S
+    deleted_s: float | None = None
     final_s: float | None = None
     is_erased: bool = False
 
@@ -214,6 +221,14 @@ class Log:
     def readable(self) -> list[Record]:
         found = self.found
         return [each for each in self.records if each.token in found]
+
+
+class Manifest(NamedTuple):
+    """The ids of the topics in the bucket's newest cluster manifest. `deleted` includes those that are `erased`."""
+
+    live: Container[UUID] = ()
+    deleted: Container[UUID] = ()
+    erased: Container[UUID] = ()
 
 
 Survey: TypeAlias = Callable[[Log], dict[Record, frozenset[Copy]]]

@@ -39,6 +39,8 @@ def judge_topic(log: Log, survey: Survey) -> Iterator[Problem]:
         return
     if log.excused.final_s:
         yield Problem(ERASURE, "a topic whose deletion was final has returned", patience_s=_LAG_S)
+    elif log.excused.deleted_s:
+        yield Problem(ERASURE, "a deleted topic has returned unasked", patience_s=_LAG_S)
     if log.origin:
         for record in filter(excuses.is_final, excuses.take_over(log, log.origin)):
             yield Problem(ERASURE, RETURNED, (record,), f"in {log.name}")
@@ -169,6 +171,11 @@ def damaged_partitions(findings: Iterable[Mapping[str, Any]]) -> Iterator[tuple[
     for finding in findings:
         if finding["severity"] == "error" and finding["code"] in _LOSSES:
             yield from ((each["topic"], each["partition"]) for each in finding["partitions"])
+
+
+def knows_of_rollback(findings: Iterable[Mapping[str, Any]]) -> bool:
+    """Whether `aquifer status --json` fails because the database has lost commits."""
+    return any((e["code"], e["severity"]) == ("database_outdated", "error") for e in findings)
 
 
 def unnoticed(

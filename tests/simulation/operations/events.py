@@ -1,6 +1,7 @@
 """What happens to the whole cluster. A process that an event leaves down or stalled returns after the round's operations."""
 
 import asyncio
+import json
 import time
 
 from simulation.machine import disks, limits
@@ -31,8 +32,15 @@ async def stop_broker(site):
 
 @event
 async def cut_power(site):
-    with site.harming_disks():
+    with site.harming_disks(is_power_cut=True):
         site.cluster.cut_power(victim(site))
+
+
+@side_event
+async def cut_all_power(site):
+    with site.harming_disks(is_power_cut=True):
+        for name in site.cluster.brokers:
+            site.cluster.cut_power(name)
 
 
 @event
@@ -117,22 +125,26 @@ async def lose_wal_file(site):
         site.lose_object(world.chance.choice(keys))
 
 
+async def _let_pass(site, seconds):
+    disks.write_back()
+    excuses.disks_flushed(site.logs)
+    disks.skip(seconds)
+    await asyncio.sleep(6)
+
+
 @side_event
-async def minutes_pass(_site):
-    disks.skip(120)
-    await asyncio.sleep(6)
+async def minutes_pass(site):
+    await _let_pass(site, 120)
 
 
 @event
-async def hours_pass(_site):
-    disks.skip(4 * HOUR_S)
-    await asyncio.sleep(6)
+async def hours_pass(site):
+    await _let_pass(site, 4 * HOUR_S)
 
 
 @event
-async def day_passes(_site):
-    disks.skip(GRACE_S + HOUR_S)
-    await asyncio.sleep(6)
+async def day_passes(site):
+    await _let_pass(site, GRACE_S + HOUR_S)
 
 
 @event
@@ -146,7 +158,19 @@ async def lose_database(site):
 @event
 async def roll_back_database(site):
     """The database returns to the backup from before the first round, under the running cluster."""
-    await rebuild(site, lambda: site.cluster.database.restore(site.backup))
+    await rebuild(site, lambda: site.cluster.database.restore(site.backup), then=_await_alarm)
+
+
+async def _await_alarm(site):
+    """If nothing else is wrong, `aquifer status` must tell the operator to rebuild."""
+    if site.events != ["roll_back_database"] or site.is_random:
+        return
+    for _ in range(5):
+        outcome = await site.aquifer("status", "--json")
+        if rules.knows_of_rollback(json.loads(outcome.out)["findings"]):
+            return
+        await asyncio.sleep(2)
+    site.report(rules.Problem(rules.STATUS, "status misses a rollback", detail=str(outcome)))
 
 
 @event
@@ -168,7 +192,7 @@ async def lose_region(site):
     await rebuild(site, cluster.empty_database)
 
 
-async def rebuild(site, replace_database, *options):
+async def rebuild(site, replace_database, *options, then=None):
     """Follows "Restore a lost or outdated database", up to the step that resumes expiration."""
     cluster, lost_s = site.cluster, min(site.impaired_s, time.time())
     site.is_rebuilding = True
@@ -176,15 +200,16 @@ async def rebuild(site, replace_database, *options):
     replace_database()
     await asyncio.sleep(2)
     await site.operations_done()
+    if then:
+        await then(site)
     await site.repair()
     await cluster.stop("manager", *cluster.brokers)
     cluster.kill("metadata", "storage")
     await cluster.start("metadata")
     await cluster.start("storage")
+    manifest = site.places.cluster_manifest()
     await site.insist("metadata", "rebuild", "--apply", *options, patience_s=120)
-    for life in site.lives:
-        life.claims = []
-        excuses.database_lost(life.logs, life.groups, lost_s)
+    site.database_lost(lost_s, manifest)
     await cluster.start(*cluster.names)
     await site.aquifer("access", "confirm", "--apply")
     site.is_rebuilding = False

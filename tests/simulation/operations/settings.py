@@ -1,11 +1,14 @@
 """Operations on a topic's settings, replicas and segments."""
 
+import asyncio
+
 from aquifer_broker.protocol.versions import ApiKey
 from aquifer_core.config.declared import declared_configs
 
+from simulation import checks
 from simulation.machine.world import world
 from simulation.model import excuses, rules
-from simulation.operations.registry import operation
+from simulation.operations.registry import operation, side_operation
 from simulation.users.client import failure_of
 
 COORDINATED = {"diskless.enable": "true", "diskless.mode": "coordinator"}
@@ -94,6 +97,19 @@ async def disable_tiering(life):
     return await alter(life, configs)
 
 
+@side_operation
+async def switch_tiering_twice(life):
+    """Switches tiering off and on within one round, so that a broker that is away misses both."""
+    if not await disable_tiering(life):
+        return False
+    for _ in range(4):  # It is refused until the segments are deleted.
+        await asyncio.sleep(2)
+        await checks.verify(life)
+        if await enable_tiering(life):
+            return True
+    return False
+
+
 @operation("replicas", is_interrupted=False)
 async def make_leader_based(life):
     return await alter(life, {"diskless.enable": "true"}, is_final=True)
@@ -151,6 +167,13 @@ async def heal(life):
     task = world.chance.choice(["copy", "expiration", "rewrite"])
     await life.command("partitions", "run-task", life.name, "0", task)
     return outcome.code == 0
+
+
+@side_operation
+async def accept_loss(life):
+    """The operator gives up what is lost, without trying to heal it first."""
+    await life.site.operator.run([["scrub", "--accept-loss", life.name, "0"]])
+    return True
 
 
 @operation("segments", is_interrupted=False)

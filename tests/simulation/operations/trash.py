@@ -16,10 +16,13 @@ def by_id(log):
 
 def _deletion_of(life, log):
     """Returns the options of a command that deletes a topic."""
-    return {
-        "first": lambda: excuses.ask_to_delete_topic(log),
-        "then": lambda outcome: life.hold_to_promise(outcome, [log] if log.is_live else []),
-    }
+
+    def note(outcome):
+        life.hold_to_promise(outcome, [log] if log.is_live else [])
+        if outcome.code == 0 and log.is_live and not life.has_link:
+            excuses.topic_deletion_confirmed(log)
+
+    return {"first": lambda: excuses.ask_to_delete_topic(log), "then": note}
 
 
 @operation()

@@ -5,6 +5,7 @@ from simulation.planted.planting import Bug
 _LOST_DISKS = (
     "disks/single_replica+single_replica/produce,replace_disk,replace_disk,replace_disk,-,produce"
 )
+_LOST_LOCAL_SEGMENT = "disks/tiered+tiered+tiered+tiered/use_defaults,hours_pass,produce,hours_pass,produce,lose_segment,accept_loss,set_local_limits"
 _CUT_OFF_BROKER = "stateless+zones/cuts/broker.to.all-storage"
 
 BUGS = (
@@ -154,12 +155,12 @@ BUGS = (
     ),
     Bug(
         name="rebuild-revives-deleted-topic",
-        description="A rebuild revives an erased topic from old disks, without the records that it had tiered.",
+        description="A rebuild brings back a deleted topic whose records it finds.",
         module="aquifer_metadata.domain.recovery.reconciliation",
         old="not (foreign or is_deleted)",
         new="not foreign",
-        rule=1,
-        scenario="disks/classic+single_replica+tiered/roll_back_disks,-,delete_topic,empty_trash,roll_back_disks,lose_database",
+        rule=4,
+        scenario="disks/deleted_classic+deleted_tiered+deleted_in_wal_files/-,minutes_pass,-,lose_database",
     ),
     Bug(
         name="stale-leader-hides-tiered-records",
@@ -208,12 +209,12 @@ BUGS = (
     ),
     Bug(
         name="trashed-segment-keeps-manifest",
-        description="A segment that Apache Kafka deletes keeps its manifest, so it cannot be restored from the trash.",
+        description="A segment that Apache Kafka deletes keeps its manifest, so a rebuild brings it back.",
         module="aquifer_storage.domain.trash.intake",
         old="self._on_added(entry)",
         new="self._on_added(entry); return Intake.KEPT",
-        rule=1,
-        scenario="kafka/kafka_deleted/kafka_loses_database",
+        rule=4,
+        scenario="kafka/kafka_trimmed/kafka_loses_region",
     ),
     Bug(
         name="restored-gap-stops-consumers",
@@ -394,5 +395,41 @@ BUGS = (
         new="if name in effects: yield replace(finding, severity=Severity.ERROR)",
         rule=6,
         scenario="stateless+zones/cuts/broker.to.storage",
+    ),
+    Bug(
+        name="moved-replica-is-not-flushed",
+        description="A move deletes the old replica while the new one is only in the page cache.",
+        module="aquifer_broker.replication.follower",
+        old="node_id in self.partition.info.adding_replicas",
+        new="False",
+        rule=1,
+        scenario="disks/single_replica+single_replica+single_replica+single_replica/minutes_pass,move_replicas,cut_all_power",
+    ),
+    Bug(
+        name="accept-loss-ignores-brokers",
+        description="Accepting the loss of a segment gives up records that a broker still has.",
+        module="aquifer_manager.domain.scrub.repair",
+        old="if not (sources.is_whole or parts):",
+        new="if parts or not sources.is_whole:",
+        rule=1,
+        scenario=_LOST_LOCAL_SEGMENT,
+    ),
+    Bug(
+        name="scrub-overlooks-local-copies",
+        description="A scrub overlooks the leader's copy of a lost segment, and has the operator give up its records.",
+        module="aquifer_manager.domain.scrub.local_copies",
+        old="if segment.is_compacted:",
+        new="if not segment.is_compacted:",
+        rule=1,
+        scenario=_LOST_LOCAL_SEGMENT,
+    ),
+    Bug(
+        name="rollback-goes-unnoticed",
+        description="The metadata service serves a database that has lost commits.",
+        module="aquifer_metadata.domain.rollback",
+        old="return position.number <= max(",
+        new="return 0 <= max(",
+        rule=5,
+        scenario="disks/classic+in_wal_files/produce,roll_back_database",
     ),
 )

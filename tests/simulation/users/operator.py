@@ -135,8 +135,10 @@ class Operator:
     def _note_acceptance(self, words):
         """The operator accepts only a loss that `status` or a scrub has shown, and no finding remains of it."""
         name, *named = (each for each in words[1:] if not each.startswith("-"))
-        logs = (log for log in self._site.logs if log.name == name)
+        logs = [log for log in self._site.logs if log.name == name]
         numbers = [int(each) for each in named if each.isdigit()]
+        for log in logs:
+            excuses.loss_accepted(log, self._site.places.survey)
         for number in numbers or {each.partition for log in logs for each in log.records}:
             self.noticed_s[name, number] = world.now_s
 

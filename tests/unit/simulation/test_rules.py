@@ -4,11 +4,12 @@ import ast
 import math
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from aquifer_core.formats.batches.records import Record as Read
 from simulation.model import excuses, rules, statements
-from simulation.model.ledger import Copy, Fate, Fetched, Group, Log, Medium, Record
+from simulation.model.ledger import Copy, Fate, Fetched, Group, Log, Manifest, Medium, Record
 from simulation.model.policy import GRACE, GRACE_S, Policy, policy_of
 
 A, B = b"<t0#0>", b"<t0#1>"
@@ -108,7 +109,7 @@ def test_a_failed_write_does_not_excuse_the_latest_value_of_its_key(failed):
 def test_a_lost_region_does_not_excuse_a_record_whose_wal_file_survived(had, lost, symptom):
     log = log_with([(1, B)])
     left = destroy(log, had, lost, is_rebuilt=True)
-    excuses.database_lost([log], [], time.time())
+    excuses.database_lost([log], [], time.time(), Manifest(), survey_of(left))
     assert symptoms(log, left) == [symptom]
 
 
@@ -161,7 +162,7 @@ def test_a_loss_needs_a_finding_about_its_partition(code, severity, partitions, 
 @pytest.mark.parametrize(("age_s", "found"), [(0, []), (60, ["a record has moved"])])
 def test_a_rebuild_may_move_only_the_last_records(age_s, found):
     log = log_with([(0, A), (2, B)])
-    excuses.database_lost([log], [], log.records[1].written_s + age_s)
+    excuses.database_lost([log], [], log.records[1].written_s + age_s, Manifest(), survey_of())
     assert symptoms(log) == found
 
 
@@ -245,6 +246,69 @@ def test_a_group_may_pass_only_what_it_has_got(offset, skipped):
 def test_an_erased_value_may_not_outlast_its_tombstone(read, count):
     log = log_with(read, second={"is_tombstone": True}, policy=COMPACTED)
     assert len(list(rules.judge_erasure(log))) == count
+
+
+def with_topic(log):
+    partition = SimpleNamespace(partition_index=0, replica_nodes=[1, 2])
+    log.topic = SimpleNamespace(topic_id="id", partitions=[partition])
+    return log
+
+
+@pytest.mark.parametrize(
+    ("age_s", "manifest", "may_return"),
+    [(0, Manifest(), True), (0, Manifest(deleted={"id"}), False), (60, Manifest(), False)],
+)
+def test_a_rebuild_may_undo_only_a_deletion_that_the_manifest_lacks(
+    wait, age_s, manifest, may_return
+):
+    log = with_topic(log_with([(0, A), (1, B)]))
+    excuses.topic_deletion_confirmed(log)
+    wait(age_s)
+    excuses.database_lost([log], [], time.time(), manifest, survey_of([DISK]))
+    assert bool(symptoms(log)) is not may_return
+    excuses.ask_to_restore(log)
+    assert not symptoms(log)
+
+
+@pytest.mark.parametrize(
+    ("manifest", "copies", "must_exist", "is_in_trash"),
+    [
+        (Manifest(live={"id"}), [], True, True),
+        (Manifest(deleted={"id"}), [], False, True),
+        (Manifest(), [DISK], False, True),
+        (Manifest(), [], False, False),
+    ],
+)
+def test_a_new_topic_is_owed_if_anything_is_left_of_it(manifest, copies, must_exist, is_in_trash):
+    log = with_topic(log_with([]))
+    excuses.database_lost([log], [], time.time(), manifest, survey_of(copies))
+    log.is_live, log.seen_s = False, time.time()
+    assert (bool(symptoms(log)), excuses.is_in_trash(log)) == (must_exist, is_in_trash)
+
+
+@pytest.mark.parametrize(
+    ("history", "symptom"),
+    [
+        ([], rules.DESTROYED),
+        ([excuses.disks_flushed], rules.LOST),
+        ([excuses.disks_flushed, excuses.disk_replaced], rules.DESTROYED),
+    ],
+)
+def test_a_power_cut_excuses_only_recent_writes(history, symptom):
+    log = log_with([(1, B)])
+    for note in history:
+        note([log])
+    assert symptoms(log, destroy(log, [DISK], [DISK], is_power_cut=True)) == [symptom]
+
+
+@pytest.mark.parametrize(
+    ("left", "symptom"), [([DISK, OTHER_DISK], rules.LOST), ([], rules.DESTROYED)]
+)
+def test_accepting_a_loss_excuses_nothing_that_the_replicas_had(left, symptom):
+    log = with_topic(log_with([(1, B)]))
+    destroy(log, [SEGMENT, *left], [SEGMENT])
+    excuses.loss_accepted(log, survey_of(left))
+    assert symptoms(log) == [symptom]
 
 
 def _changes_an_excuse(node):
