@@ -133,7 +133,7 @@ async def restore_segments(
     )
     if partitions and not target.kafka_cluster_id:
         await _create(session, new_name, target.topic_id, partitions)
-    elif not failures and (gaps := _gaps(partitions)):
+    elif gaps := _gaps(partitions):
         with suppress(RemoteResourceNotFoundError):  # Release 0.6.0 accepts no gap of such a topic.
             await metadata.accept_gaps(target.topic_id, gaps)
     if not (reasons and len(rows) < len(_choose(trash, name, target.source_topic_id, ()))):
