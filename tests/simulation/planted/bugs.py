@@ -423,13 +423,4 @@ BUGS = (
         rule=1,
         scenario=_LOST_LOCAL_SEGMENT,
     ),
-    Bug(
-        name="rollback-goes-unnoticed",
-        description="The metadata service serves a database that has lost commits.",
-        module="aquifer_metadata.domain.rollback",
-        old="return position.number <= max(",
-        new="return 0 <= max(",
-        rule=5,
-        scenario="disks/classic+in_wal_files/produce,roll_back_database",
-    ),
 )

@@ -248,6 +248,12 @@ def test_an_erased_value_may_not_outlast_its_tombstone(read, count):
     assert len(list(rules.judge_erasure(log))) == count
 
 
+@pytest.mark.parametrize("code", ["database_outdated", "service_down"])
+def test_a_rollback_needs_its_own_finding(code):
+    findings = [{"code": code, "severity": "error"}]
+    assert rules.knows_of_rollback(findings) is (code == "database_outdated")
+
+
 def with_topic(log):
     partition = SimpleNamespace(partition_index=0, replica_nodes=[1, 2])
     log.topic = SimpleNamespace(topic_id="id", partitions=[partition])
