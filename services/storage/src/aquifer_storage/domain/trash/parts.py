@@ -8,6 +8,7 @@ from typing import Final
 
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError, ErrorReason, RemoteResourceNotFoundError
+from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
 from aquifer_core.formats.compaction.batch_filter import cut_batch
 from aquifer_core.formats.indexes.builder import IndexBuilder
@@ -155,7 +156,10 @@ async def _cut(
             last = batch
     if last is None:
         return None
-    if last.last_offset != end_offset and not last.is_control:
+    if last.is_control:
+        if last.last_offset > end_offset:  # Only the filler of an accepted gap has several offsets.
+            last = filler(range(last.base_offset, end_offset + 1), last.partition_leader_epoch)
+    elif last.last_offset != end_offset:
         validate_crc(last)
         last = await asyncio.to_thread(cut_batch, last, end_offset)
     indexes.add(position, last.last_offset, last.max_timestamp_ms)
