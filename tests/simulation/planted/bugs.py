@@ -219,9 +219,9 @@ BUGS = (
     Bug(
         name="restored-gap-stops-consumers",
         description="Consumers of a topic that was restored beside Apache Kafka stop at offsets that the trash lacked.",
-        module="aquifer_metadata.adapters.postgres.read_replica.source",
-        old="execute(_RANGES,",
-        new='execute(text(_RANGES.text.replace("WHEN t.restored_from IS NOT NULL", "WHEN false")),',
+        module="aquifer_admin.recovery.from_trash",
+        old="elif gaps := _gaps(partitions):",
+        new="elif not failures and (gaps := _gaps(partitions)):",
         rule=1,
         scenario="kafka/kafka_tiered+kafka_tiered+kafka_tiered+kafka_tiered/kafka_lose_segment,kafka_delete_all_records,kafka_restore",
     ),
