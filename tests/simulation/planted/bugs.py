@@ -201,7 +201,7 @@ BUGS = (
     Bug(
         name="rebuild-drops-kafka-segments",
         description="A rebuild beside Apache Kafka takes a segment for redundant if a later one has its leader epoch.",
-        module="aquifer_admin.recovery.rebuild_plan",
+        module="aquifer_rpc.rebuild.plan",
         old="without([epochs[epoch]], later[epoch])",
         new="not later[epoch]",
         rule=1,

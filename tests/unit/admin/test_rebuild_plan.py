@@ -3,15 +3,9 @@
 from __future__ import annotations
 
 from aquifer.common.v1 import partition_pb2, segment_pb2
-from aquifer_admin.recovery import rebuild_plan
-from aquifer_admin.recovery.rebuild_plan import (
-    ABANDONED_AFTER_MS,
-    FINISHED,
-    STARTED,
-    Action,
-    plan_partition,
-    stored_key,
-)
+from aquifer_admin.recovery.rebuild_plan import stored_key
+from aquifer_rpc.rebuild import plan as rebuild_plan
+from aquifer_rpc.rebuild.plan import ABANDONED_AFTER_MS, FINISHED, STARTED, Action, plan_partition
 
 NOW_MS = 10 * ABANDONED_AFTER_MS
 

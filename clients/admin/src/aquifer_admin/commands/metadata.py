@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.text.amounts import as_bytes
+from aquifer_rpc.rebuild.plan import Action, PlannedSegment, find_gaps
 
 from aquifer_admin.commands import metadata_topic
 from aquifer_admin.commands.metadata_topic import REFUSED_COLUMNS
@@ -17,7 +18,7 @@ from aquifer_admin.output.values import as_time
 from aquifer_admin.recovery import expiration, procedure
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore
-from aquifer_admin.recovery.rebuild_plan import Action, PartitionKey, PlannedSegment, find_gaps
+from aquifer_admin.recovery.rebuild_plan import PartitionKey
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.columns import END, ERROR, PARTITION, START, TOPIC, TOPIC_ID

@@ -12,9 +12,10 @@ from aquifer_core.cluster_metadata._hand_over import HandOver
 from aquifer_core.cluster_metadata.recovery import join_manifest, split_manifest
 from aquifer_core.errors import AquiferError, CorruptDataError, InvalidRequestError
 from aquifer_core.journal.logs import wal_namespace
+from aquifer_rpc.rebuild.plan import PlannedSegment
 
 from aquifer_admin.recovery.ownership import Ownership, choose_cluster, classify
-from aquifer_admin.recovery.rebuild_plan import PlannedSegment, StoredSegments
+from aquifer_admin.recovery.rebuild_plan import StoredSegments
 from aquifer_admin.recovery.rebuilding import Holdings
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata

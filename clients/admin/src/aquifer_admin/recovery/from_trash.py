@@ -20,6 +20,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.text.escaping import shell_arguments
+from aquifer_rpc.rebuild.plan import Action, PlannedSegment
 
 from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel
 from aquifer_admin.output.progress import Advance, Progress, unobserved
@@ -30,13 +31,7 @@ from aquifer_admin.recovery.between_starts import (
     handed_over,
     missing_offsets,
 )
-from aquifer_admin.recovery.rebuild_plan import (
-    Action,
-    PlannedSegment,
-    PlannedSegments,
-    spooled_stored,
-    stored_key,
-)
+from aquifer_admin.recovery.rebuild_plan import PlannedSegments, spooled_stored, stored_key
 from aquifer_admin.recovery.rebuilding import plan_segments
 from aquifer_admin.recovery.segment_writer import write_segments
 from aquifer_admin.services.connection import Session

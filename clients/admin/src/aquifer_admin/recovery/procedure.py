@@ -14,6 +14,7 @@ from aquifer_core.cluster_metadata.metadata_topic import TopicState, state_of
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.health.findings import Finding
 from aquifer_rpc.convert.health import gap_from_pb
+from aquifer_rpc.rebuild.plan import Action, PlannedSegment, find_losses
 from aquifer_rpc.request_context import despite_outdated_database
 
 from aquifer_admin.health.audit import audit_database, gaps_by_partition
@@ -28,12 +29,9 @@ from aquifer_admin.recovery.journal.tiered import Segment
 from aquifer_admin.recovery.ownership import Ownership
 from aquifer_admin.recovery.reach import Reach, Settled, find_reach
 from aquifer_admin.recovery.rebuild_plan import (
-    Action,
     PartitionKey,
-    PlannedSegment,
     PlannedSegments,
     StoredSegments,
-    find_losses,
     spooled_plans,
 )
 from aquifer_admin.recovery.rebuilding import AcceptedGaps, Holdings, plan_segments, read_holdings

@@ -4,14 +4,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from aquifer_core.cluster_metadata.gaps import without
+from aquifer_rpc.rebuild.plan import PlannedSegment, find_gaps
 
 from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, RebuiltLog
-from aquifer_admin.recovery.rebuild_plan import (
-    PartitionKey,
-    PlannedSegment,
-    PlannedSegments,
-    find_gaps,
-)
+from aquifer_admin.recovery.rebuild_plan import PartitionKey, PlannedSegments
 
 Settled = Mapping[tuple[str, int], Sequence[range]]
 """By topic id and partition, the offsets that are known to be deleted or were given up."""

@@ -18,14 +18,13 @@ from aquifer_core.errors import (
 )
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.convert import tip_to_pb
+from aquifer_rpc.rebuild.plan import PlannedSegment, plan_partition
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.recovery.rebuild_plan import (
     PartitionKey,
-    PlannedSegment,
     StoredSegments,
-    plan_partition,
     spooled_plans,
     spooled_stored,
     stored_key,

@@ -11,17 +11,11 @@ from aquifer.metadata.v1.cluster_recovery_service_pb2 import SegmentRun
 from aquifer_core._concurrency.fan_out import in_order
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+from aquifer_rpc.rebuild.plan import DELETING, FINISHED, STARTED, Action, PlannedSegment
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Advance, Progress
-from aquifer_admin.recovery.rebuild_plan import (
-    DELETING,
-    FINISHED,
-    STARTED,
-    Action,
-    PlannedSegment,
-    PlannedSegments,
-)
+from aquifer_admin.recovery.rebuild_plan import PlannedSegments
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.peer import if_supported
 

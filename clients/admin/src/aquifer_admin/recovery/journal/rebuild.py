@@ -24,6 +24,7 @@ from aquifer_core.journal.placeholder import Coordinates, coordinates_of
 from aquifer_core.journal.store import JournalStore, StoredLog
 from aquifer_core.producers.state import ProducerState
 from aquifer_rpc.convert.health import gap_from_pb
+from aquifer_rpc.rebuild.plan import PlannedSegment
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Progress
@@ -46,7 +47,7 @@ from aquifer_admin.recovery.journal.stale import StaleBatches, Verdict
 from aquifer_admin.recovery.journal.tiered import Segment, TieredPart, read_producers, with_awaited
 from aquifer_admin.recovery.journal.wal_reader import in_order_of_arrival, read_sections
 from aquifer_admin.recovery.journal.writer import GenerationWriter
-from aquifer_admin.recovery.rebuild_plan import PlannedSegment, partition_key
+from aquifer_admin.recovery.rebuild_plan import partition_key
 from aquifer_admin.recovery.spooled_lists import SpooledLists
 
 _AT_ONCE: Final = 16

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from aquifer.common.v1 import segment_pb2
 from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.producers.state import ProducerState
+from aquifer_rpc.rebuild.plan import Action, PlannedSegment
 
-from aquifer_admin.recovery.rebuild_plan import Action, PlannedSegment
 from aquifer_admin.services.storage import Storage
 
 Segment = segment_pb2.RemoteLogSegmentMetadata
