@@ -44,16 +44,6 @@ KNOWN_FAULTS = (
         ({"given up for space"},),
     ),
     KnownFault(
-        "Beside Apache Kafka, a second restore under one name hides the records of the first.",
-        (rules.LOST, f"status misses that {rules.LOST}"),
-        ({"restored before under that name"},),
-    ),
-    KnownFault(
-        "`trash empty` does not wait for the deletions that Apache Kafka has begun.",
-        (rules.RETURNED, "an erased value stays in the bucket"),
-        ({"erased while Kafka was deleting"},),
-    ),
-    KnownFault(
         "Beside Apache Kafka, the grace period of records inside a segment never ends.",
         (rules.RETURNED,),
         ({"deleted inside a segment", "day_passes"},),

@@ -5,7 +5,10 @@ import dataclasses
 
 import pytest
 from aquifer_admin.commands import trash as commands
-from aquifer_admin.trash import arriving, contents, emptying, in_place
+from aquifer_admin.trash import contents, in_place, requests
+from aquifer_core.runtime import _patience
+from aquifer_storage.adapters.trash import work
+from aquifer_storage.adapters.trash.requests import Attempt
 from aquifer_storage.domain.trash.intake import TrashIntake
 from fixtures.polling import eventually
 from fixtures.stack.trash_cluster import KINDS
@@ -79,7 +82,7 @@ async def test_a_listing_has_them(cluster, end, move_before, module, name):
     assert listed == set(range(end))
 
 
-@pytest.mark.parametrize(("module", "name"), [*READS, (commands, "erase")])
+@pytest.mark.parametrize(("module", "name"), [*READS, (requests, "erase_records")])
 async def test_erasing_leaves_none(cluster, move_before, module, name):
     calls = move_before(module, name, 1)
 
@@ -94,21 +97,21 @@ def during_question(monkeypatch):
     """Confirms the next erasure, after something else has happened."""
 
     def arrange(event):
-        erase = commands.erase
+        erase = requests.erase_records
 
         async def delayed(*args, **options):
-            monkeypatch.setattr(commands, "erase", erase)
+            monkeypatch.setattr(requests, "erase_records", erase)
             await event()
             return await erase(*args, **options)
 
         monkeypatch.setattr(commands, "confirm", lambda *_: None)
-        monkeypatch.setattr(commands, "erase", delayed)
+        monkeypatch.setattr(requests, "erase_records", delayed)
 
     return arrange
 
 
 @pytest.mark.parametrize("arguments", [TOPIC, "", "--yes"])
-async def test_erasing_spares_a_newer_deletion_and_fails_if_that_leaves_any(
+async def test_erasing_spares_a_newer_deletion_in_the_same_segment(
     cluster, during_question, arguments
 ):
     await cluster.create(TOPIC)
@@ -123,7 +126,7 @@ async def test_erasing_spares_a_newer_deletion_and_fails_if_that_leaves_any(
 
     during_question(delete_more)
 
-    await cluster.json(f"aquifer trash empty {arguments}", exit_code=1)
+    await cluster.json(f"aquifer trash empty {arguments}")
 
     await cluster.json(f"aquifer trash restore {TOPIC} --as back")
     await cluster.assert_serves("back", range(5, 20))
@@ -259,7 +262,7 @@ async def test_erasing_waits_for_a_segment_that_the_store_is_about_to_keep(
     cluster, monkeypatch, name, failures
 ):
     asked, released = asyncio.Event(), asyncio.Event()
-    disposal, await_moves = TrashIntake._disposal, emptying.await_moves
+    disposal, count = TrashIntake._disposal, requests.await_arrivals
 
     async def slow_disposal(*args):
         answer = await disposal(*args)
@@ -269,7 +272,7 @@ async def test_erasing_waits_for_a_segment_that_the_store_is_about_to_keep(
 
     async def releasing(*args):
         asyncio.get_running_loop().call_later(0.5, released.set)
-        return await await_moves(*args)
+        return await count(*args)
 
     await cluster.create(TOPIC)
     await cluster.tier(TOPIC)
@@ -277,10 +280,11 @@ async def test_erasing_waits_for_a_segment_that_the_store_is_about_to_keep(
     await cluster.delete_records(TOPIC, 10)
     await asked.wait()
     with monkeypatch.context() as impatient:
-        impatient.setattr(arriving, "_PATIENCE_S", 0.1)
+        impatient.setattr(_patience, "_PATIENCE_S", 0.1)
+        impatient.setattr(requests, "follow", _patient_follow)
         for _ in range(failures):
             await cluster.json(f"aquifer trash empty {name} --yes", exit_code=1)
-    monkeypatch.setattr(emptying, "await_moves", releasing)
+    monkeypatch.setattr(requests, "await_arrivals", releasing)
 
     erased = await cluster.json(f"aquifer trash empty {name} --yes")
 
@@ -288,11 +292,56 @@ async def test_erasing_waits_for_a_segment_that_the_store_is_about_to_keep(
     assert not await trash_rows(cluster)
 
 
-@pytest.mark.parametrize("number", [1, 2])
-async def test_a_restore_returns_them(cluster, end, move_before, number):
-    calls = move_before(in_place, "describe_leaders", number)
+async def _patient_follow(session, submitted, follow=requests.follow):
+    async def finished():
+        await session.storage.check_trash_requests()
+        return not await requests.list_requests(session.metadata)
+
+    await eventually(finished)
+    return await follow(session, submitted)
+
+
+async def test_erasing_waits_for_a_segment_that_begins_to_move_during_the_question(
+    cluster, monkeypatch, during_question
+):
+    asked, released = asyncio.Event(), asyncio.Event()
+    disposal, await_arrivals = TrashIntake._disposal, Attempt.await_arrivals
+
+    async def slow_disposal(*args):
+        answer = await disposal(*args)
+        asked.set()
+        await released.wait()
+        return answer
+
+    async def releasing(attempt):
+        asyncio.get_running_loop().call_later(0.5, released.set)
+        return await await_arrivals(attempt)
+
+    async def resume():
+        await cluster.json(f"aquifer partitions resume {TOPIC}")
+        await asked.wait()
+
+    await cluster.create(TOPIC)
+    await cluster.tier(TOPIC)
+    await cluster.json(f"aquifer partitions pause {TOPIC} --reason test")
+    await cluster.delete_records(TOPIC, 10)
+    await cluster.until_trashed(TOPIC, 10)
+    monkeypatch.setattr(TrashIntake, "_disposal", slow_disposal)
+    monkeypatch.setattr(Attempt, "await_arrivals", releasing)
+    during_question(resume)
+
+    assert (await cluster.json(f"aquifer trash empty {TOPIC}"))["segments"] == 1
+
+    assert not cluster.stored(TOPIC)
+
+
+@pytest.mark.parametrize(
+    ("module", "name"), [(in_place, "describe_leaders"), (work._Restoring, "_restoration")]
+)
+async def test_a_restore_returns_them(cluster, end, move_before, module, name):
+    calls = move_before(module, name, 1)
 
     await cluster.json(f"aquifer trash restore {TOPIC} --as back")
 
-    assert len(calls) >= number
+    assert calls
     await cluster.assert_serves("back", range(end))

@@ -7,7 +7,6 @@ import shutil
 from collections import namedtuple
 
 import pytest
-from aquifer_admin.recovery import from_trash
 from aquifer_broker.log import trash_keeper
 from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
@@ -118,52 +117,6 @@ async def test_a_restored_topic_skips_what_the_trash_lacks(cluster):
     values = await cluster.read("back", 20)
     assert values == [b"%d" % each for each in (*range(10), *range(20, 30))]
     await cluster.until_errors()
-
-
-@pytest.mark.wide
-@pytest.mark.parametrize("has_expired", [False, True])
-async def test_what_an_interrupted_restore_has_taken_can_be_erased(
-    cluster, monkeypatch, has_expired
-):
-    await cluster.create("tiered")
-    await cluster.tier("tiered")
-    await cluster.delete_records("tiered", 10)
-    await cluster.until_trashed("tiered", 10)
-
-    async def interrupted(*_, **__):
-        raise InvalidRequestError("interrupted")
-
-    monkeypatch.setattr(from_trash, "plan_segments", interrupted)
-    with pytest.raises(InvalidRequestError, match="interrupted"):
-        await cluster.json("aquifer trash restore tiered --as back")
-    assert cluster.stored("back")
-
-    if has_expired:
-        [back] = (await cluster.json("aquifer trash list back"))["topics"]
-        async with cluster.session() as session:
-            await session.metadata.release_deleted_topics(topic_ids=[back["topic_id"]])
-    else:
-        await cluster.json("aquifer trash empty --yes")
-
-    await eventually(lambda: not cluster.stored("back") and not cluster.stored("tiered"))
-
-
-@pytest.mark.wide
-async def test_a_restore_says_that_its_topic_was_erased_meanwhile(cluster, monkeypatch):
-    await cluster.create("tiered")
-    await cluster.tier("tiered")
-    await cluster.delete_records("tiered", 10)
-    await cluster.until_trashed("tiered", 10)
-    create = from_trash._create
-
-    async def erase_and_create(*arguments):
-        await cluster.json("aquifer trash empty back --yes")
-        await eventually(lambda: not cluster.stored("back"))
-        await create(*arguments)
-
-    monkeypatch.setattr(from_trash, "_create", erase_and_create)
-    with pytest.raises(InvalidRequestError, match="erased from the trash during its restore"):
-        await cluster.json("aquifer trash restore tiered --as back")
 
 
 async def _store_unlisted(cluster, topic):

@@ -219,9 +219,9 @@ BUGS = (
     Bug(
         name="restored-gap-stops-consumers",
         description="Consumers of a topic that was restored beside Apache Kafka stop at offsets that the trash lacked.",
-        module="aquifer_admin.recovery.from_trash",
-        old="elif gaps := _gaps(partitions):",
-        new="elif not failures and (gaps := _gaps(partitions)):",
+        module="aquifer_metadata.adapters.postgres.trash.requests",
+        old="for e in restore.gaps]",
+        new="for e in restore.gaps if not request.failures]",
         rule=1,
         scenario="kafka/kafka_tiered+kafka_tiered+kafka_tiered+kafka_tiered/kafka_lose_segment,kafka_delete_all_records,kafka_restore",
     ),

@@ -104,6 +104,7 @@ from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemote
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 from aquifer_metadata.adapters.postgres.trash.forgetting import TopicForgetting
 from aquifer_metadata.adapters.postgres.trash.kept_starts import SqlKeptStarts
+from aquifer_metadata.adapters.postgres.trash.requests import SqlTrashRequests
 from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
 from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
@@ -337,7 +338,8 @@ def _serve_trash(
         trace_id=current_trace_id,
         defaults=_topic_defaults(settings),
     )
-    servicer = TrashServicer(store, _kept_starts(settings, database))
+    requests = SqlTrashRequests(database, signal, store, _topic_store(settings, database, signal))
+    servicer = TrashServicer(store, _kept_starts(settings, database), requests, SystemClock())
     server.add(add_TrashServiceServicer_to_server, servicer)
 
     async def tend() -> None:

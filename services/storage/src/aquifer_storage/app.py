@@ -49,6 +49,8 @@ from aquifer_storage.adapters.s3.client import S3Options
 from aquifer_storage.adapters.s3.endpoint import is_of_provider
 from aquifer_storage.adapters.s3.store import S3ObjectStore
 from aquifer_storage.adapters.sweep_record import recorded
+from aquifer_storage.adapters.trash.requests import TrashRequests
+from aquifer_storage.adapters.trash.work import TrashWork
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from aquifer_storage.domain.journal_mirror import JournalMirrors
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
@@ -230,7 +232,6 @@ async def running_server(
                 ),
             ),
         )
-        manifests = ClusterManifests(objects, settings.key_prefix, storage.require_identity)
         takeover = Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only)
         writer = HedgedWrites(objects, hedge_ratio)
         stack.push_async_callback(writer.close)
@@ -245,7 +246,11 @@ async def running_server(
         )
         server.add(
             add_ClusterManifestServiceServicer_to_server,
-            ClusterManifestServicer(manifests, takeover, mirrors),
+            ClusterManifestServicer(
+                ClusterManifests(objects, settings.key_prefix, storage.require_identity),
+                takeover,
+                mirrors,
+            ),
         )
         server.add(add_SecretServiceServicer_to_server, _secrets(settings, ring))
         wal = WalFiles(
@@ -264,17 +269,14 @@ async def running_server(
         storage.key_sources += (wal.key_references, mirrors.key_references)
         server.add(add_WalStorageServiceServicer_to_server, WalStorageServicer(wal, mirrors))
         server.add(add_JournalMirrorServiceServicer_to_server, JournalMirrorServicer(mirrors, wal))
-        server.add(
-            add_SegmentTrashServiceServicer_to_server,
-            SegmentTrashServicer(
-                TrashEntries(objects, keys),
-                purge,
-                TrashRestore(objects, keys, deleter, SystemClock()),
-                storage.trash_keys,
-                storage.require_identity,
-                storage=storage,
-            ),
+        work = TrashWork(
+            storage,
+            TrashEntries(objects, keys),
+            purge,
+            TrashRestore(objects, keys, deleter, SystemClock()),
+            partial(asyncio.sleep, 0),
         )
+        await _serve_trash(settings, stack, server, work, source)
         if not settings.read_only:
             for loop in (
                 trash_purging(purge, identity),
@@ -286,6 +288,22 @@ async def running_server(
         yield await stack.enter_async_context(
             serving(server, "storage", None if settings.read_only else source, cluster.peers)
         )
+
+
+async def _serve_trash(
+    settings: StorageSettings,
+    stack: AsyncExitStack,
+    server: GrpcServer,
+    work: TrashWork,
+    source: Channel | None,
+) -> None:
+    wake = None
+    if source is not None and not settings.read_only:
+        requests = TrashRequests(source, work.carry_out, settings.metadata.interval_s)
+        stack.push_async_callback(requests.close)
+        wake = (await stack.enter_async_context(requests.loop)).wake
+    servicer = SegmentTrashServicer(work.storage, work.entries, work.purge, work.restore, wake)
+    server.add(add_SegmentTrashServiceServicer_to_server, servicer)
 
 
 def _secrets(settings: StorageSettings, ring: KeyRing | None) -> SecretServicer:

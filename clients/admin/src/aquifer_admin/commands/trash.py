@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import typer
 from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import offsets_text
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
@@ -24,7 +24,6 @@ from aquifer_admin.recovery.deleted_topic import (
     restore_topic,
     resume_notice,
 )
-from aquifer_admin.recovery.from_trash import restore_segments
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.terminal.columns import END, PARTITION, START, TOPIC, TOPIC_ID
@@ -41,9 +40,9 @@ from aquifer_admin.terminal.render import (
     table,
     with_notices,
 )
-from aquifer_admin.trash.arriving import await_deletions
+from aquifer_admin.trash import requests
 from aquifer_admin.trash.contents import DeletedTopic, Trash, grace_text, read_trash
-from aquifer_admin.trash.emptying import erase, kept_by_store, nothing_to_erase, to_erase
+from aquifer_admin.trash.emptying import kept_by_store
 from aquifer_admin.trash.losses import loss_by_deletion
 
 app = typer.Typer(help="List, restore and erase deleted topics and segments.", no_args_is_help=True)
@@ -132,20 +131,15 @@ async def restore(
         raise typer.BadParameter("--reason needs --as, and --replace cannot be used with it")
     snapshot = await session.metadata.snapshot()
     if new_name is not None:
-        arriving = await await_deletions(session.metadata, snapshot, topic, topic_id)
-        trash = dataclasses.replace(await read_trash(session, topic), arriving=arriving)
-        return await _restore_segments(
-            session, trash, topic, topic_id, new_name=new_name, reasons=reasons or []
-        )
+        return await _restore_records(session, topic, topic_id, new_name, reasons or [])
     trash = await read_trash(session, topic)
     deleted = choose_topic(trash, topic, topic_id)
     if deleted.restored_from:
-        # An interrupted restore of another topic's segments.
-        whole = await read_trash(session)
-        source = (row.topic for row in whole.segments if row.topic_id == deleted.restored_from)
-        return await _restore_segments(
-            session, whole, next(source, topic), deleted.restored_from, new_name=topic, reasons=[]
-        )
+        # An unfinished restore of another topic's records.
+        names = {row.topic_id: row.topic for row in (await read_trash(session)).segments}
+        earlier = await requests.list_requests(session.metadata, with_finished=True)
+        source = (names | {e.topic_id: e.topic for e in earlier}).get(deleted.restored_from, topic)
+        return await _restore_records(session, source, deleted.restored_from, topic, [])
     newer = [live for live in snapshot.topics if live.name == topic]
     for live in newer if replace else ():
         confirm_loss((await loss_by_deletion(session, snapshot, live)).text, yes=yes)
@@ -167,47 +161,59 @@ async def empty(
 ) -> Report:
     """Erase deleted topics and segments now. That cannot be undone."""
     await session.metadata.snapshot()  # refuses a read replica
-    chosen = to_erase(await read_trash(session, topic or ""), topic_id)
-    is_leaving = any(each.is_leaving for each in chosen.starts)
-    if not (chosen.topics or chosen.segments or is_leaving) and (topic or topic_id):
-        raise nothing_to_erase(topic, topic_id)
+    late = await requests.await_arrivals(session.metadata, topic or "", topic_id)
+    unfinished = [
+        each
+        for each in await requests.list_requests(session.metadata, topic or "")
+        if each.HasField("erasure") and topic_id in (None, each.topic_id)
+    ]
+    chosen = requests.to_erase(await read_trash(session, topic or ""), topic_id)
+    if not (chosen.topics or chosen.segments or unfinished or late) and (topic or topic_id):
+        named = filter(None, [topic and f"the name {topic!r}", topic_id and f"the id {topic_id}"])
+        raise RemoteResourceNotFoundError(
+            f"nothing of this cluster in the trash has {' and '.join(named)}, so nothing was erased; see `aquifer trash list`"
+        )
     if (chosen.topics or chosen.segments) and not yes:
         offsets = sum(row.offsets for row in chosen.segments)
         confirm(
             f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'deleted record')}, for good?",
             _tables(chosen, by_partition=False),
         )
-    erased = await erase(session, chosen, topic or "", topic_id)
+    submitted = await requests.erase_records(session, chosen, is_by_id=bool(topic_id))
+    topics = await requests.erase_topics(session.metadata, chosen.topics, topic or "")
+    done = await requests.follow(session, [*unfinished, *submitted])
+    segments = sum(each.erasure.segments for each in done)
+    stored_bytes = sum(each.erasure.stored_bytes for each in done)
+    errors = (
+        [f"the erasure lacks {late}, and repeat"]
+        if late
+        else [e for each in done for e in each.failures]
+    )
     texts = (
-        [f"Erased {counted(erased.segments, 'segment')} with {as_bytes(erased.stored_bytes)}."]
-        if erased.segments
+        [f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}."]
+        if segments
         else []
     )
-    if erased.topics:
+    if topics:
         texts.append(
-            f"Managers and brokers now erase the records of {counted(len(erased.topics), 'deleted topic')}."
+            f"Managers and brokers now erase the records of {counted(len(topics), 'deleted topic')}."
         )
-    in_place = sum(row.offsets for row in chosen.segments if not row.segments)
-    if in_place and erased.is_complete:
+    if in_place := sum(row.offsets for row in chosen.segments if not row.segments):
         texts.append(
             f"{counted(in_place, 'deleted record')} in segments that topics still have can no longer be restored."
             " They leave the bucket when those segments are rewritten or deleted."
         )
     kept = await kept_by_store(session) if texts else None
-    left = "some deleted records were on their way to the store's trash, and may still be there; see `aquifer trash list`, and repeat the command"
-    errors = [] if erased.is_complete else [left]
-    if spared := set(chosen.topics).difference(erased.topics):
+    if spared := set(chosen.topics).difference(topics):
         errors.append(
             f"{counted(len(spared), 'topic')}, such as {min(each.topic for each in spared)}, had been restored since the listing,"
             " and stayed whole; see `aquifer trash list`"
         )
     return Report(
         document={
-            "topics": [
-                {"topic": topic.topic, "topic_id": topic.topic_id} for topic in erased.topics
-            ],
-            "segments": erased.segments,
-            "stored_bytes": erased.stored_bytes,
+            "topics": [{"topic": topic.topic, "topic_id": topic.topic_id} for topic in topics],
+            "segments": segments,
+            "stored_bytes": stored_bytes,
             "offsets_in_place": in_place,
             "kept_by_store": kept,
         },
@@ -295,31 +301,33 @@ async def _checked(session: Session, report: Report, topic: str, topic_id: str) 
     return with_audit(report, findings)
 
 
-async def _restore_segments(
-    session: Session,
-    trash: Trash,
-    topic: str,
-    topic_id: str | None,
-    *,
-    new_name: str,
-    reasons: list[TrashReason],
+async def _restore_records(
+    session: Session, topic: str, topic_id: str | None, new_name: str, reasons: list[TrashReason]
 ) -> Report:
     with stages() as progress:
-        done = await restore_segments(
-            session, trash, topic, topic_id, new_name=new_name, reasons=reasons, progress=progress
+        request = await requests.restore_records(
+            session, topic, topic_id, new_name=new_name, reasons=reasons, progress=progress
         )
+    done, failures = request.restore.target, list(request.failures)
     rows = [
-        asdict(partition) | {"gaps": list(map(offsets_text, partition.gaps))}
-        for partition in done.partitions
+        {column.key: getattr(each, column.key) for column in _RESTORED[:-1]}
+        | {
+            "gaps": [
+                offsets_text(range(gap.start_offset, gap.end_offset))
+                for gap in request.restore.gaps
+                if gap.partition == each.partition
+            ]
+        }
+        for each in request.restore.partitions
     ]
-    errors = [f"not restored: {failure}" for failure in done.failures[:_MAX_FAILURES]]
+    errors = [f"not restored: {failure}" for failure in failures[:_MAX_FAILURES]]
     report = Report(
         document={
             "topic": new_name,
             "topic_id": done.topic_id,
             "kafka_cluster_id": done.kafka_cluster_id or None,
             "partitions": rows,
-            "failures": list(done.failures),
+            "failures": failures,
         },
         body=table(f"Restored as {new_name}", _RESTORED, rows),
         exit_code=int(bool(errors) or not rows),

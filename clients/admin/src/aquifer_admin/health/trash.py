@@ -7,6 +7,7 @@ from aquifer_core.errors import AquiferError
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.trash.contents import grace_text
+from aquifer_admin.trash.requests import list_requests
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,10 +24,15 @@ async def read_trash_summary(metadata: Metadata) -> TrashSummary | None:
     try:
         state = await metadata.describe_trash()
         count = sum(len(page.topics) for page in await metadata.list_trashed_topics())
+        failing = [each for each in await list_requests(metadata) if each.error or each.is_due]
     except AquiferError:
         return None
     notice = None
-    if count:
+    if failing:
+        kind = "A restore" if failing[0].HasField("restore") else "An erasure"
+        cause = failing[0].error or "no storage service is working on it"
+        notice = f"{kind} of the deleted records of {failing[0].topic} has not finished: {cause}."
+    elif count:
         notice = f"The trash has {counted(count, 'deleted topic')}; see `aquifer trash list`."
     elif not (state.grace_ms or state.is_chosen):
         notice = grace_text(state)

@@ -10,8 +10,7 @@ from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import SegmentRun
 from aquifer_core._concurrency.fan_out import in_order
 from aquifer_core.errors import InvalidRequestError, PreconditionError
-from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
-from aquifer_rpc.rebuild.plan import DELETING, FINISHED, STARTED, Action, PlannedSegment
+from aquifer_rpc.rebuild.plan import DELETING, FINISHED, Action, PlannedSegment
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.output.progress import Advance, Progress
@@ -105,7 +104,9 @@ class _Writer:
         response = None
         with suppress(PreconditionError, InvalidRequestError):
             response = await if_supported(
-                append(runs=[SegmentRun(segments=map(_finished, run)) for _, run in runs])
+                append(
+                    runs=[SegmentRun(segments=map(PlannedSegment.finished, run)) for _, run in runs]
+                )
             )
         appended = set(response.appended_runs if response else ())
         for number, (queue, run) in enumerate(runs):
@@ -132,17 +133,6 @@ class _Writer:
             self._advance(1)
 
 
-def _finished(segment: PlannedSegment) -> segment_pb2.RemoteLogSegmentMetadata:
-    """Returns a segment's metadata as adding and finishing it would leave it."""
-    metadata = segment_pb2.RemoteLogSegmentMetadata()
-    metadata.CopyFrom(segment.metadata)
-    metadata.state = FINISHED
-    metadata.ClearField("custom_metadata")
-    if segment.stored.HasField("custom_metadata"):
-        metadata.custom_metadata = segment.stored.custom_metadata
-    return metadata
-
-
 def _missing(segments: Sequence[PlannedSegment]) -> Iterator[PlannedSegment]:
     """Yields the segments to write. Retirements come last, so that their replacements are recorded first."""
     yield from (segment for segment in segments if segment.action in (Action.ADD, Action.FINISH))
@@ -152,22 +142,7 @@ def _missing(segments: Sequence[PlannedSegment]) -> Iterator[PlannedSegment]:
 async def _write(
     peer: Metadata, segment: PlannedSegment, state: segment_pb2.RemoteLogSegmentState.ValueType
 ) -> None:
-    """Adds a segment if necessary and sets its state. No leader epoch is sent, since a rebuild has no leader."""
-    metadata = segment.metadata
+    """Adds a segment if necessary and sets its state."""
     if not segment.is_known:
-        started = segment_pb2.RemoteLogSegmentMetadata()
-        started.CopyFrom(metadata)
-        started.state = STARTED
-        started.ClearField("custom_metadata")
-        await peer.add_remote_log_segment_metadata(metadata=started)
-    stored = segment.stored
-    update = segment_pb2.RemoteLogSegmentMetadataUpdate(
-        segment_id=metadata.segment_id,
-        event_timestamp_ms=metadata.event_timestamp_ms,
-        custom_metadata=stored.custom_metadata if stored.HasField("custom_metadata") else None,
-        state=state,
-        # Expiration looks for the successors of a replaced segment before it deletes it.
-        broker_id=REPLACED_BROKER_ID if state == DELETING else metadata.broker_id,
-        reason=_REASON,
-    )
-    await peer.update_remote_log_segment_metadata(update=update)
+        await peer.add_remote_log_segment_metadata(metadata=segment.started())
+    await peer.update_remote_log_segment_metadata(update=segment.update(state, _REASON))

@@ -270,18 +270,18 @@ class Metadata(Peer):
         self.list_kept_records = Stream(
             self, trash.ListKeptRecords, trash_pb.ListKeptRecordsRequest
         )
-        self.raise_kept_starts = Unary(self, trash.RaiseKeptStarts, trash_pb.RaiseKeptStartsRequest)
         self.list_trashed_topics = Stream(
             self, trash.ListTrashedTopics, trash_pb.ListTrashedTopicsRequest
         )
         self.release_deleted_topics = Unary(
             self, trash.ReleaseDeletedTopics, trash_pb.ReleaseDeletedTopicsRequest
         )
-        self.reserve_restored_topic = Unary(
-            self, trash.ReserveRestoredTopic, trash_pb.ReserveRestoredTopicRequest
+        self.count_arrivals = Unary(self, trash.CountArrivals, trash_pb.CountArrivalsRequest)
+        self.submit_trash_request = Unary(
+            self, trash.SubmitTrashRequest, trash_pb.SubmitTrashRequestRequest
         )
-        self.record_restored_segments = Unary(
-            self, trash.RecordRestoredSegments, trash_pb.RecordRestoredSegmentsRequest
+        self.list_trash_requests = Stream(
+            self, trash.ListTrashRequests, trash_pb.ListTrashRequestsRequest
         )
 
         wal = WalMetadataServiceStub(self.channel)

@@ -62,8 +62,9 @@ class Storage(Peer):
 
         trash = SegmentTrashServiceStub(self.channel)
         self.list_trash = Stream(self, trash.ListTrash, trash_pb.ListTrashRequest)
-        self.restore_segments = Stream(self, trash.RestoreSegments, trash_pb.RestoreSegmentsRequest)
-        self.empty_trash = Unary(self, trash.EmptyTrash, trash_pb.EmptyTrashRequest)
+        self.check_trash_requests = Unary(
+            self, trash.CheckTrashRequests, trash_pb.CheckTrashRequestsRequest
+        )
         self.rewrap_trash = Unary(self, trash.RewrapTrash, trash_pb.RewrapTrashRequest)
 
         wal = WalStorageServiceStub(self.channel)

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer.metadata.v1 import trash_service_pb2 as topics_pb2
@@ -75,17 +75,12 @@ class DeletedSegments:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Trash:
-    """The trash, or its part under one topic name. `segments` has a row for each partition.
-
-    Attributes:
-        arriving: The result of `await_deletions`, if a restore has waited for them.
-    """
+    """The trash, or its part under one topic name. `segments` has a row for each partition."""
 
     state: topics_pb2.DescribeTrashResponse
     topics: Sequence[DeletedTopic]
     segments: Sequence[DeletedSegments]
     starts: Sequence[Starts] = ()
-    arriving: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def segments_by_topic(self) -> list[DeletedSegments]:

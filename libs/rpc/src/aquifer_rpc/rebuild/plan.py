@@ -10,6 +10,7 @@ from typing import Final
 from aquifer.common.v1 import segment_pb2
 from aquifer_core.cluster_metadata.gaps import merged, without
 from aquifer_core.leader_epoch import LeaderEpochEntry
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 
 from aquifer_rpc.rebuild.late_segments import late_segments
 from aquifer_rpc.rebuild.segment_choice import Choice, choose_segments
@@ -80,6 +81,37 @@ class PlannedSegment:
         """Whether its data is in the store, and metadata serves it or will."""
         is_served = self.is_finished or self.action in (Action.ADD, Action.FINISH)
         return is_served and not self.stored.missing_keys
+
+    def started(self) -> segment_pb2.RemoteLogSegmentMetadata:
+        """Returns the metadata with which it is added."""
+        metadata = segment_pb2.RemoteLogSegmentMetadata()
+        metadata.CopyFrom(self.metadata)
+        metadata.state = STARTED
+        metadata.ClearField("custom_metadata")
+        return metadata
+
+    def finished(self) -> segment_pb2.RemoteLogSegmentMetadata:
+        """Returns its metadata as adding and finishing it would leave it."""
+        metadata = self.started()
+        metadata.state = FINISHED
+        if self.stored.HasField("custom_metadata"):
+            metadata.custom_metadata = self.stored.custom_metadata
+        return metadata
+
+    def update(
+        self, state: segment_pb2.RemoteLogSegmentState.ValueType, reason: str
+    ) -> segment_pb2.RemoteLogSegmentMetadataUpdate:
+        """Returns the update that finishes or retires it. It has no leader epoch, since no leader is involved."""
+        stored = self.stored
+        return segment_pb2.RemoteLogSegmentMetadataUpdate(
+            segment_id=self.metadata.segment_id,
+            event_timestamp_ms=self.metadata.event_timestamp_ms,
+            custom_metadata=stored.custom_metadata if stored.HasField("custom_metadata") else None,
+            state=state,
+            # Expiration looks for the successors of a replaced segment before it deletes it.
+            broker_id=REPLACED_BROKER_ID if state == DELETING else self.metadata.broker_id,
+            reason=reason,
+        )
 
 
 def plan_partition(

@@ -42,7 +42,7 @@ from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.broker_logs import GrpcBrokerConnections
 from aquifer_manager.adapters.failure_topic import KafkaFailureTopic
 from aquifer_manager.adapters.index_cache import DiskIndexCache
-from aquifer_manager.adapters.kept_starts import find_kept_start
+from aquifer_manager.adapters.kept_starts import AwaitedRolls, find_kept_start
 from aquifer_manager.adapters.links.leases import CLAIM_INTERVAL_S, Links
 from aquifer_manager.adapters.links.parts import LinkParts
 from aquifer_manager.adapters.manifest_writer import ManifestWriter
@@ -148,7 +148,7 @@ class Manager:
         return self._remote_indexes.behind
 
     async def _start(self, stack: AsyncExitStack) -> None:
-        settings = self._settings
+        settings, clock = self._settings, self._clock
         roles = {"STORAGE": self._storage, "METADATA": self._metadata}
         _require_endpoints(settings, [name for name, given in roles.items() if given is None])
         storage = self._storage or await _storage(settings, stack)
@@ -156,7 +156,6 @@ class Manager:
         with witness.for_plugins():
             metadata = self._metadata or await _metadata(settings, stack)
         await self._check_clock(stack)
-        clock = self._clock
         brokers = GrpcBrokerConnections(
             settings.broker_client,
             plaintext_ports=settings.broker_plaintext_ports,
@@ -188,8 +187,7 @@ class Manager:
             clock=clock,
             unused_for_s=settings.remote_index_unused_ms / 1000,
         )
-        topic = await _failure_topic(settings, stack)
-        failures = DeletionFailures(storage, topic, clock=clock)
+        failures = DeletionFailures(storage, await _failure_topic(settings, stack), clock=clock)
         channels = self._service_channels(stack, witness)
         require_store = StoreGuard(*channels).require if channels else None
         factory = PartsFactory(
@@ -281,6 +279,10 @@ class Manager:
                 ),
             )
             await self._start_wal(stack, wal, epochs)
+            roll = partial(
+                _if_supported, AwaitedRolls(metadata_channel, parts.registry, brokers).roll
+            )
+            await stack.enter_async_context(self._loop("rolls for restores", roll, 2.0))
             assert require_store is not None
             link_parts = LinkParts(
                 channels=(metadata_channel, storage_channel),

@@ -1,39 +1,53 @@
 """gRPC front end of `TrashStore`."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import asdict
-from typing import Final
+from typing import Final, Protocol
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceServicer
 from aquifer_core.bounds.services import DELETED_SEGMENTS
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ports import Clock
 from aquifer_rpc import convert
 
 from aquifer_metadata.domain.topic_names import check_topic_name
-from aquifer_metadata.domain.trash import KEEPING_CONFIGS, KeptStartStore, TrashStore
+from aquifer_metadata.domain.trash import KEEPING_CONFIGS, KeptRecords, KeptStartStore, TrashStore
 
 _MAX_SEGMENTS: Final = 500
 _MAX_PARTITIONS: Final = 500
 
 
+class TrashRequests(Protocol):
+    """Keeps restores and erasures. Its methods are those of `TrashService`."""
+
+    async def arrivals(
+        self, name: str, until_ms: int, *, for_restore: bool
+    ) -> Mapping[str, int]: ...
+    def listed(self, name: str, *, with_finished: bool) -> AsyncIterator[pb.TrashRequest]: ...
+    async def submit(self, given: pb.TrashRequest) -> pb.TrashRequest: ...
+    async def update(self, given: pb.TrashRequest) -> pb.TrashRequest: ...
+
+
 class TrashServicer(TrashServiceServicer):
     """Serves `TrashService`."""
 
-    def __init__(self, store: TrashStore, kept_starts: KeptStartStore) -> None:
+    def __init__(
+        self, store: TrashStore, kept_starts: KeptStartStore, requests: TrashRequests, clock: Clock
+    ) -> None:
+        self._requests = requests
+        self._clock = clock
         self._store = store
         self._kept_starts = kept_starts
 
     async def DescribeTrash(
         self, request: pb.DescribeTrashRequest, context: object
     ) -> pb.DescribeTrashResponse:
-        if request.topic:
-            check_topic_name(request.topic)
         topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
         configs = {key: request.configs[key] for key in KEEPING_CONFIGS if key in request.configs}
         if any("\0" in value for value in configs.values()):
             raise InvalidRequestError("a config's value cannot contain NUL")
-        state = await self._store.describe(request.topic, topic_id, configs)
+        state = await self._store.describe(_name(request.topic), topic_id, configs)
         return pb.DescribeTrashResponse(**state._asdict())
 
     async def GetDisposals(
@@ -49,9 +63,9 @@ class TrashServicer(TrashServiceServicer):
     async def ListTrashedTopics(
         self, request: pb.ListTrashedTopicsRequest, context: object
     ) -> AsyncIterator[pb.ListTrashedTopicsResponse]:
-        if request.topic:
-            check_topic_name(request.topic)
-        async for page in self._store.deleted_topics(request.topic, with_sizes=request.with_sizes):
+        async for page in self._store.deleted_topics(
+            _name(request.topic), with_sizes=request.with_sizes
+        ):
             yield pb.ListTrashedTopicsResponse(
                 topics=(pb.DeletedTopic(**topic._asdict()) for topic in page)
             )
@@ -88,17 +102,8 @@ class TrashServicer(TrashServiceServicer):
     async def ListKeptRecords(
         self, request: pb.ListKeptRecordsRequest, context: object
     ) -> AsyncIterator[pb.ListKeptRecordsResponse]:
-        if request.topic:
-            check_topic_name(request.topic)
-        async for page in self._kept_starts.kept_records(request.topic):
-            yield pb.ListKeptRecordsResponse(
-                partitions=(
-                    pb.KeptRecords(
-                        **row._asdict() | {"partition": convert.tip_to_pb(row.partition)}
-                    )
-                    for row in page
-                )
-            )
+        async for page in self._kept_starts.kept_records(_name(request.topic)):
+            yield pb.ListKeptRecordsResponse(partitions=map(_records_to_pb, page))
 
     async def RaiseKeptStarts(
         self, request: pb.RaiseKeptStartsRequest, context: object
@@ -107,9 +112,7 @@ class TrashServicer(TrashServiceServicer):
             raise InvalidRequestError(
                 f"a request raises at most {_MAX_PARTITIONS} starts; send them in parts"
             )
-        await self._kept_starts.raise_to(
-            {convert.tip_from_pb(start.partition): start.offset for start in request.starts}
-        )
+        await self._raise(request.starts)
         return pb.RaiseKeptStartsResponse()
 
     async def ReserveRestoredTopic(
@@ -132,3 +135,70 @@ class TrashServicer(TrashServiceServicer):
             check_topic_name(segment.topic_id_partition.topic)
         is_recorded = await self._store.record_restored(segments)
         return pb.RecordRestoredSegmentsResponse(is_recorded=is_recorded)
+
+    async def CountArrivals(
+        self, request: pb.CountArrivalsRequest, context: object
+    ) -> pb.CountArrivalsResponse:
+        until_ms = request.begun_until_ms or self._clock.now_ms()
+        segments = await self._requests.arrivals(
+            _name(request.topic), until_ms, for_restore=request.for_restore
+        )
+        return pb.CountArrivalsResponse(segments=segments, begun_until_ms=until_ms)
+
+    async def SubmitTrashRequest(
+        self, request: pb.SubmitTrashRequestRequest, context: object
+    ) -> pb.SubmitTrashRequestResponse:
+        given = request.request
+        check_topic_name(given.topic)
+        topic_id = convert.uuid_from_pb(given.topic_id, "topic_id")
+        new = pb.TrashRequest(
+            topic=given.topic, topic_id=str(topic_id), requested_ms=self._clock.now_ms()
+        )
+        if given.HasField("erasure"):
+            if any(
+                convert.tip_from_pb(e.partition).topic_id != topic_id for e in given.kept_starts
+            ):
+                raise InvalidRequestError("an erasure raises only the kept starts of its own topic")
+            new.MergeFrom(pb.TrashRequest(erasure=given.erasure, kept_starts=given.kept_starts))
+        else:
+            check_topic_name(given.restore.name)
+            for field in ("name", "reasons", "is_partial", "min_partitions"):
+                new.restore.MergeFrom(pb.Restore(**{field: getattr(given.restore, field)}))
+            new.restore.cluster_id = (await self._store.describe()).cluster_id
+            async for page in self._kept_starts.kept_records(given.topic):
+                own = (row for row in page if row.partition.topic_id == topic_id)
+                new.restore.starts.extend(map(_records_to_pb, own))
+        recorded = await self._requests.submit(new)
+        await self._raise(recorded.kept_starts)
+        return pb.SubmitTrashRequestResponse(request=recorded)
+
+    async def ListTrashRequests(
+        self, request: pb.ListTrashRequestsRequest, context: object
+    ) -> AsyncIterator[pb.ListTrashRequestsResponse]:
+        name, with_finished = _name(request.topic), request.with_finished
+        async for each in self._requests.listed(name, with_finished=with_finished):
+            yield pb.ListTrashRequestsResponse(requests=[each])
+
+    async def UpdateTrashRequest(
+        self, request: pb.UpdateTrashRequestRequest, context: object
+    ) -> pb.UpdateTrashRequestResponse:
+        convert.uuid_from_pb(request.request.topic_id, "topic_id")
+        check_topic_name(request.request.topic)
+        _name(request.request.restore.name)
+        return pb.UpdateTrashRequestResponse(request=await self._requests.update(request.request))
+
+    async def _raise(self, starts: Iterable[pb.KeptStart]) -> None:
+        await self._kept_starts.raise_to(
+            {convert.tip_from_pb(e.partition): e.offset for e in starts}
+        )
+
+
+def _name(topic: str) -> str:
+    """Checks a topic name that may be empty."""
+    if topic:
+        check_topic_name(topic)
+    return topic
+
+
+def _records_to_pb(row: KeptRecords) -> pb.KeptRecords:
+    return pb.KeptRecords(**row._asdict() | {"partition": convert.tip_to_pb(row.partition)})

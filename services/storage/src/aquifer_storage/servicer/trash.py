@@ -1,6 +1,6 @@
 """gRPC servicer of SegmentTrashService."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import fields
 from typing import Final
@@ -8,12 +8,11 @@ from typing import Final
 from aquifer.storage.v1 import segment_trash_service_pb2 as pb
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceServicer
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
-from aquifer_core.errors import InvalidRequestError
+from aquifer_core.errors import ErrorReason, InvalidRequestError, PreconditionError
 from aquifer_rpc import convert
 
 from aquifer_storage.domain.object_key import check_topic_name
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from aquifer_storage.domain.trash.data_keys import TrashKeys
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 from aquifer_storage.domain.trash.parts import Part, copy_parts
 from aquifer_storage.domain.trash.purge import TrashPurge
@@ -24,24 +23,21 @@ _PAGE: Final = 1000
 
 
 class SegmentTrashServicer(SegmentTrashServiceServicer):
-    """Serves the trash. `require_identity` raises unless the store may be changed."""
+    """Serves the trash. `wake` starts the requests that are due, if this service can carry them out."""
 
     def __init__(
         self,
+        storage: RemoteStorage,
         entries: TrashEntries,
         purge: TrashPurge,
         restore: TrashRestore,
-        keys: TrashKeys,
-        require_identity: Callable[[], Awaitable[None]],
-        *,
-        storage: RemoteStorage,
+        wake: Callable[[], None] | None = None,
     ) -> None:
         self._storage = storage
         self._entries = entries
         self._purge = purge
         self._restore = restore
-        self._keys = keys
-        self._require_identity = require_identity
+        self._wake = wake
 
     async def ListTrash(
         self, request: pb.ListTrashRequest, context: object
@@ -77,7 +73,7 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
         if wanted.topic_id == wanted.target_topic_id or not request.cluster_id:
             raise InvalidRequestError("give a cluster_id, and a target with an id of its own")
         parts = [_part_from_pb(part, wanted) for part in request.parts]
-        await self._require_identity()
+        await self._storage.require_identity()
         results = (
             copy_parts(self._storage, wanted, parts) if parts else self._restore.restore(wanted)
         )
@@ -112,7 +108,7 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
                     return False
             return entry.deleted_ms <= request.deleted_until_ms
 
-        await self._require_identity()
+        await self._storage.require_identity()
         segments, stored_bytes = await self._purge.erase(
             entry
             async for entry in self._entries.of_topic(request.topic, topic_id)
@@ -123,8 +119,22 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
     async def RewrapTrash(
         self, request: pb.RewrapTrashRequest, context: object
     ) -> pb.RewrapTrashResponse:
-        await self._require_identity()
-        return pb.RewrapTrashResponse(rewrapped=await self._keys.rewrap(request.key_id))
+        await self._storage.require_identity()
+        return pb.RewrapTrashResponse(
+            rewrapped=await self._storage.trash_keys.rewrap(request.key_id)
+        )
+
+    async def CheckTrashRequests(
+        self, request: pb.CheckTrashRequestsRequest, context: object
+    ) -> pb.CheckTrashRequestsResponse:
+        if self._wake is None:
+            raise PreconditionError(
+                "it can neither restore nor erase records; use one that may write, and has AQUIFER_STORAGE_METADATA__ENDPOINTS",
+                reason=ErrorReason.INVALID_CONFIGURATION,
+            )
+        await self._storage.require_identity()
+        self._wake()
+        return pb.CheckTrashRequestsResponse()
 
 
 def _totals_to_pb(totals: TrashedSegments) -> pb.TrashedSegments:

@@ -780,3 +780,507 @@ class RecordRestoredSegmentsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RecordRestoredSegmentsResponse: _TypeAlias = RecordRestoredSegmentsResponse  # noqa: Y015
+
+@_typing.final
+class CountArrivalsRequest(_message.Message):
+    """Asks for the deletions that are under way."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    BEGUN_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    FOR_RESTORE_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Topic name; empty for all topics."""
+    begun_until_ms: _builtins.int
+    """Only deletions that had begun by this time; 0 for the present."""
+    for_restore: _builtins.bool
+    """Leave out what broker nodes are deleting below a log start, because a restore copies that from where it is."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        begun_until_ms: _builtins.int = ...,
+        for_restore: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begun_until_ms", b"begun_until_ms", "for_restore", b"for_restore", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CountArrivalsRequest: _TypeAlias = CountArrivalsRequest  # noqa: Y015
+
+@_typing.final
+class CountArrivalsResponse(_message.Message):
+    """The deletions that are under way."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class SegmentsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    BEGUN_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    begun_until_ms: _builtins.int
+    """The time that was used, to ask about the same deletions again."""
+    @_builtins.property
+    def segments(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The number of segments, by topic id."""
+
+    def __init__(
+        self,
+        *,
+        segments: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        begun_until_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begun_until_ms", b"begun_until_ms", "segments", b"segments"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CountArrivalsResponse: _TypeAlias = CountArrivalsResponse  # noqa: Y015
+
+@_typing.final
+class TrashRequest(_message.Message):
+    """A restore or an erasure of one topic's deleted records."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    RESTORE_FIELD_NUMBER: _builtins.int
+    ERASURE_FIELD_NUMBER: _builtins.int
+    KEPT_STARTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    REQUESTED_MS_FIELD_NUMBER: _builtins.int
+    IS_DUE_FIELD_NUMBER: _builtins.int
+    IS_FINISHED_FIELD_NUMBER: _builtins.int
+    STAGE_FIELD_NUMBER: _builtins.int
+    DONE_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Name of the topic that had them."""
+    topic_id: _builtins.str
+    """Its id."""
+    revision: _builtins.int
+    """Rises with each change. The services set this field and all later ones."""
+    requested_ms: _builtins.int
+    """When it was submitted."""
+    is_due: _builtins.bool
+    """No storage service is working on it."""
+    is_finished: _builtins.bool
+    """It has ended, with or without failures."""
+    stage: _builtins.str
+    """What the storage service is doing."""
+    done: _builtins.int
+    """The number of segments that it has handled in that stage."""
+    error: _builtins.str
+    """Why the last attempt failed. Another one follows."""
+    @_builtins.property
+    def restore(self) -> Global___Restore:
+        """Give them to a new topic."""
+
+    @_builtins.property
+    def erasure(self) -> Global___Erasure:
+        """Erase them."""
+
+    @_builtins.property
+    def kept_starts(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptStart]:
+        """The kept starts that it raises. An erasure names them beforehand, and a restore when it has its records."""
+
+    @_builtins.property
+    def failures(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """A clause for each thing that was not restored or erased; at most about 1,000."""
+
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        topic_id: _builtins.str = ...,
+        restore: Global___Restore | None = ...,
+        erasure: Global___Erasure | None = ...,
+        kept_starts: _abc.Iterable[Global___KeptStart] | None = ...,
+        revision: _builtins.int = ...,
+        requested_ms: _builtins.int = ...,
+        is_due: _builtins.bool = ...,
+        is_finished: _builtins.bool = ...,
+        stage: _builtins.str = ...,
+        done: _builtins.int = ...,
+        error: _builtins.str = ...,
+        failures: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["erasure", b"erasure", "kind", b"kind", "restore", b"restore"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "erasure", b"erasure", "error", b"error", "failures", b"failures", "is_due", b"is_due", "is_finished", b"is_finished", "kept_starts", b"kept_starts", "kind", b"kind", "requested_ms", b"requested_ms", "restore", b"restore", "revision", b"revision", "stage", b"stage", "topic", b"topic", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["restore", "erasure"]  # noqa: Y015
+    _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
+
+Global___TrashRequest: _TypeAlias = TrashRequest  # noqa: Y015
+
+@_typing.final
+class Restore(_message.Message):
+    """The part of a request that only a restore has."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    REASONS_FIELD_NUMBER: _builtins.int
+    IS_PARTIAL_FIELD_NUMBER: _builtins.int
+    MIN_PARTITIONS_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    STARTS_FIELD_NUMBER: _builtins.int
+    ACCEPTED_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    IS_SERVED_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Name of the new topic."""
+    is_partial: _builtins.bool
+    """The reasons leave other deleted records of the topic behind, which keep their grace period."""
+    min_partitions: _builtins.int
+    """The new topic's minimum number of partitions."""
+    cluster_id: _builtins.str
+    """Cluster id."""
+    is_served: _builtins.bool
+    """Brokers or read replicas serve the new topic."""
+    @_builtins.property
+    def reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only segments that were deleted for one of these reasons; empty for all."""
+
+    @_builtins.property
+    def target(self) -> Global___ReserveRestoredTopicResponse:
+        """The new topic. The services set this field and all later ones."""
+
+    @_builtins.property
+    def starts(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptRecords]:
+        """The source's partitions when the request was submitted."""
+
+    @_builtins.property
+    def accepted(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingOffsets]:
+        """The source's lost offsets whose loss was accepted."""
+
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredPartition]:
+        """What the new topic has got."""
+
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingOffsets]:
+        """Its offsets that the trash lacked. Consumers skip them."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        reasons: _abc.Iterable[_builtins.str] | None = ...,
+        is_partial: _builtins.bool = ...,
+        min_partitions: _builtins.int = ...,
+        target: Global___ReserveRestoredTopicResponse | None = ...,
+        cluster_id: _builtins.str = ...,
+        starts: _abc.Iterable[Global___KeptRecords] | None = ...,
+        accepted: _abc.Iterable[Global___MissingOffsets] | None = ...,
+        partitions: _abc.Iterable[Global___RestoredPartition] | None = ...,
+        gaps: _abc.Iterable[Global___MissingOffsets] | None = ...,
+        is_served: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["target", b"target"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "cluster_id", b"cluster_id", "gaps", b"gaps", "is_partial", b"is_partial", "is_served", b"is_served", "min_partitions", b"min_partitions", "name", b"name", "partitions", b"partitions", "reasons", b"reasons", "starts", b"starts", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Restore: _TypeAlias = Restore  # noqa: Y015
+
+@_typing.final
+class MissingOffsets(_message.Message):
+    """Offsets of a partition."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    """Partition number."""
+    start_offset: _builtins.int
+    """First offset."""
+    end_offset: _builtins.int
+    """The offset after the last one."""
+    def __init__(
+        self,
+        *,
+        partition: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "partition", b"partition", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MissingOffsets: _TypeAlias = MissingOffsets  # noqa: Y015
+
+@_typing.final
+class RestoredPartition(_message.Message):
+    """What a partition has got from the trash."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    partition: _builtins.int
+    """Partition number."""
+    segments: _builtins.int
+    """Number of segments."""
+    start_offset: _builtins.int
+    """First offset."""
+    end_offset: _builtins.int
+    """Last offset, inclusive."""
+    def __init__(
+        self,
+        *,
+        partition: _builtins.int = ...,
+        segments: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "partition", b"partition", "segments", b"segments", "start_offset", b"start_offset"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoredPartition: _TypeAlias = RestoredPartition  # noqa: Y015
+
+@_typing.final
+class Erasure(_message.Message):
+    """The part of a request that only an erasure has. It takes the segments that these bounds choose, as in `EmptyTrashRequest`, and all
+    that end below their partition's kept start.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class BelowOffsetsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    CLUSTER_DIGEST_FIELD_NUMBER: _builtins.int
+    DELETED_UNTIL_MS_FIELD_NUMBER: _builtins.int
+    BELOW_OFFSETS_FIELD_NUMBER: _builtins.int
+    SEGMENTS_FIELD_NUMBER: _builtins.int
+    STORED_BYTES_FIELD_NUMBER: _builtins.int
+    cluster_digest: _builtins.str
+    """Only what this cluster has deleted; empty for any."""
+    deleted_until_ms: _builtins.int
+    """The time of the last deletion that the operator has seen."""
+    segments: _builtins.int
+    """Number of segments that it has erased."""
+    stored_bytes: _builtins.int
+    """Bytes of their data objects."""
+    @_builtins.property
+    def below_offsets(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """By partition, the offset after the last one that the operator has seen."""
+
+    def __init__(
+        self,
+        *,
+        cluster_digest: _builtins.str = ...,
+        deleted_until_ms: _builtins.int = ...,
+        below_offsets: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        segments: _builtins.int = ...,
+        stored_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["below_offsets", b"below_offsets", "cluster_digest", b"cluster_digest", "deleted_until_ms", b"deleted_until_ms", "segments", b"segments", "stored_bytes", b"stored_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Erasure: _TypeAlias = Erasure  # noqa: Y015
+
+@_typing.final
+class SubmitTrashRequestRequest(_message.Message):
+    """Submits a request."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def request(self) -> Global___TrashRequest:
+        """The request."""
+
+    def __init__(
+        self,
+        *,
+        request: Global___TrashRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubmitTrashRequestRequest: _TypeAlias = SubmitTrashRequestRequest  # noqa: Y015
+
+@_typing.final
+class SubmitTrashRequestResponse(_message.Message):
+    """It is recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def request(self) -> Global___TrashRequest:
+        """The request as it is recorded."""
+
+    def __init__(
+        self,
+        *,
+        request: Global___TrashRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubmitTrashRequestResponse: _TypeAlias = SubmitTrashRequestResponse  # noqa: Y015
+
+@_typing.final
+class ListTrashRequestsRequest(_message.Message):
+    """Asks for requests."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    WITH_FINISHED_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """Name of the topic that had the records; empty for all topics."""
+    with_finished: _builtins.bool
+    """Also list the finished ones."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        with_finished: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["topic", b"topic", "with_finished", b"with_finished"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListTrashRequestsRequest: _TypeAlias = ListTrashRequestsRequest  # noqa: Y015
+
+@_typing.final
+class ListTrashRequestsResponse(_message.Message):
+    """A page of requests."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUESTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___TrashRequest]:
+        """The requests."""
+
+    def __init__(
+        self,
+        *,
+        requests: _abc.Iterable[Global___TrashRequest] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["requests", b"requests"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListTrashRequestsResponse: _TypeAlias = ListTrashRequestsResponse  # noqa: Y015
+
+@_typing.final
+class UpdateTrashRequestRequest(_message.Message):
+    """Saves progress."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def request(self) -> Global___TrashRequest:
+        """The request, with the revision that the caller last saw."""
+
+    def __init__(
+        self,
+        *,
+        request: Global___TrashRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateTrashRequestRequest: _TypeAlias = UpdateTrashRequestRequest  # noqa: Y015
+
+@_typing.final
+class UpdateTrashRequestResponse(_message.Message):
+    """It is saved."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def request(self) -> Global___TrashRequest:
+        """The request as it is recorded. It is finished if its new topic was erased meanwhile."""
+
+    def __init__(
+        self,
+        *,
+        request: Global___TrashRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpdateTrashRequestResponse: _TypeAlias = UpdateTrashRequestResponse  # noqa: Y015

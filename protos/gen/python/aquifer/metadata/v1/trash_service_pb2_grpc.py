@@ -91,6 +91,26 @@ class TrashServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsResponse.FromString,
                 _registered_method=True)
+        self.CountArrivals = channel.unary_unary(
+                '/aquifer.metadata.v1.TrashService/CountArrivals',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.CountArrivalsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.CountArrivalsResponse.FromString,
+                _registered_method=True)
+        self.SubmitTrashRequest = channel.unary_unary(
+                '/aquifer.metadata.v1.TrashService/SubmitTrashRequest',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.SubmitTrashRequestRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.SubmitTrashRequestResponse.FromString,
+                _registered_method=True)
+        self.ListTrashRequests = channel.unary_stream(
+                '/aquifer.metadata.v1.TrashService/ListTrashRequests',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashRequestsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashRequestsResponse.FromString,
+                _registered_method=True)
+        self.UpdateTrashRequest = channel.unary_unary(
+                '/aquifer.metadata.v1.TrashService/UpdateTrashRequest',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.UpdateTrashRequestRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.UpdateTrashRequestResponse.FromString,
+                _registered_method=True)
 
 
 class TrashServiceServicer:
@@ -184,7 +204,7 @@ class TrashServiceServicer:
         For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
 
         Errors:
-        * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): broker nodes have a topic with the name.
+        * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve it has a topic with the name.
         * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
         * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
         * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
@@ -199,6 +219,47 @@ class TrashServiceServicer:
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CountArrivals(self, request, context):
+        """Counts the deleted segments that have yet to reach the store's trash.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SubmitTrashRequest(self, request, context):
+        """Records a restore or an erasure, which the storage services then carry out. An erasure replaces an unfinished one of its topic,
+        and a restore joins an unfinished one with the same new name.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_READY): another restore of the topic, or to the new name, has not finished.
+        * For a restore, those of `ReserveRestoredTopic`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListTrashRequests(self, request, context):
+        """Lists restores and erasures. Finished ones are kept for at least a day.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateTrashRequest(self, request, context):
+        """Saves a storage service's progress, and reserves the request for it for ten seconds. When a restore first has `partitions`,
+        its topic is served from the same transaction on.
+
+        Errors:
+        * `ABORTED` (CONCURRENT_UPDATE): the request has another revision, so the caller must stop working on it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -256,6 +317,26 @@ def add_TrashServiceServicer_to_server(servicer, server):
                     servicer.RecordRestoredSegments,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsResponse.SerializeToString,
+            ),
+            'CountArrivals': grpc.unary_unary_rpc_method_handler(
+                    servicer.CountArrivals,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.CountArrivalsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.CountArrivalsResponse.SerializeToString,
+            ),
+            'SubmitTrashRequest': grpc.unary_unary_rpc_method_handler(
+                    servicer.SubmitTrashRequest,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.SubmitTrashRequestRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.SubmitTrashRequestResponse.SerializeToString,
+            ),
+            'ListTrashRequests': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListTrashRequests,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashRequestsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashRequestsResponse.SerializeToString,
+            ),
+            'UpdateTrashRequest': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateTrashRequest,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.UpdateTrashRequestRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.UpdateTrashRequestResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -535,6 +616,114 @@ class TrashService:
             '/aquifer.metadata.v1.TrashService/RecordRestoredSegments',
             aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.RecordRestoredSegmentsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CountArrivals(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.TrashService/CountArrivals',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.CountArrivalsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.CountArrivalsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SubmitTrashRequest(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.TrashService/SubmitTrashRequest',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.SubmitTrashRequestRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.SubmitTrashRequestResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTrashRequests(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.TrashService/ListTrashRequests',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashRequestsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.ListTrashRequestsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateTrashRequest(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.TrashService/UpdateTrashRequest',
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.UpdateTrashRequestRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_trash__service__pb2.UpdateTrashRequestResponse.FromString,
             options,
             channel_credentials,
             insecure,

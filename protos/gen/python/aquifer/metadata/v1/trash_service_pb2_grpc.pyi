@@ -89,7 +89,7 @@ class TrashServiceStub:
     For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
 
     Errors:
-    * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): broker nodes have a topic with the name.
+    * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve it has a topic with the name.
     * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
     * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
     * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
@@ -100,6 +100,31 @@ class TrashServiceStub:
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
+    """
+    CountArrivals: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.CountArrivalsRequest, _trash_service_pb2.CountArrivalsResponse]
+    """Counts the deleted segments that have yet to reach the store's trash.
+
+    Errors: none beyond the service's.
+    """
+    SubmitTrashRequest: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.SubmitTrashRequestRequest, _trash_service_pb2.SubmitTrashRequestResponse]
+    """Records a restore or an erasure, which the storage services then carry out. An erasure replaces an unfinished one of its topic,
+    and a restore joins an unfinished one with the same new name.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_READY): another restore of the topic, or to the new name, has not finished.
+    * For a restore, those of `ReserveRestoredTopic`.
+    """
+    ListTrashRequests: _grpc.UnaryStreamMultiCallable[_trash_service_pb2.ListTrashRequestsRequest, _trash_service_pb2.ListTrashRequestsResponse]
+    """Lists restores and erasures. Finished ones are kept for at least a day.
+
+    Errors: none beyond the service's.
+    """
+    UpdateTrashRequest: _grpc.UnaryUnaryMultiCallable[_trash_service_pb2.UpdateTrashRequestRequest, _trash_service_pb2.UpdateTrashRequestResponse]
+    """Saves a storage service's progress, and reserves the request for it for ten seconds. When a restore first has `partitions`,
+    its topic is served from the same transaction on.
+
+    Errors:
+    * `ABORTED` (CONCURRENT_UPDATE): the request has another revision, so the caller must stop working on it.
     """
 
 @_typing.type_check_only
@@ -163,7 +188,7 @@ class TrashServiceAsyncStub(TrashServiceStub):
     For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
 
     Errors:
-    * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): broker nodes have a topic with the name.
+    * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve it has a topic with the name.
     * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
     * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
     * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
@@ -174,6 +199,31 @@ class TrashServiceAsyncStub(TrashServiceStub):
 
     Errors:
     * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
+    """
+    CountArrivals: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.CountArrivalsRequest, _trash_service_pb2.CountArrivalsResponse]  # type: ignore[assignment]
+    """Counts the deleted segments that have yet to reach the store's trash.
+
+    Errors: none beyond the service's.
+    """
+    SubmitTrashRequest: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.SubmitTrashRequestRequest, _trash_service_pb2.SubmitTrashRequestResponse]  # type: ignore[assignment]
+    """Records a restore or an erasure, which the storage services then carry out. An erasure replaces an unfinished one of its topic,
+    and a restore joins an unfinished one with the same new name.
+
+    Errors:
+    * `FAILED_PRECONDITION` (NOT_READY): another restore of the topic, or to the new name, has not finished.
+    * For a restore, those of `ReserveRestoredTopic`.
+    """
+    ListTrashRequests: _aio.UnaryStreamMultiCallable[_trash_service_pb2.ListTrashRequestsRequest, _trash_service_pb2.ListTrashRequestsResponse]  # type: ignore[assignment]
+    """Lists restores and erasures. Finished ones are kept for at least a day.
+
+    Errors: none beyond the service's.
+    """
+    UpdateTrashRequest: _aio.UnaryUnaryMultiCallable[_trash_service_pb2.UpdateTrashRequestRequest, _trash_service_pb2.UpdateTrashRequestResponse]  # type: ignore[assignment]
+    """Saves a storage service's progress, and reserves the request for it for ten seconds. When a restore first has `partitions`,
+    its topic is served from the same transaction on.
+
+    Errors:
+    * `ABORTED` (CONCURRENT_UPDATE): the request has another revision, so the caller must stop working on it.
     """
 
 class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -288,7 +338,7 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         For broker nodes it enters the trash as a deleted topic, so that no broker sees it before it has all its segments.
 
         Errors:
-        * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): broker nodes have a topic with the name.
+        * `ALREADY_EXISTS` (TOPIC_ALREADY_EXISTS): the cluster that would serve it has a topic with the name.
         * `NOT_FOUND` (TOPIC_NOT_FOUND): there is no restore to continue.
         * `INVALID_ARGUMENT` (INVALID_TOPIC): the name is not legal.
         * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): segment metadata is in the metadata topic.
@@ -305,6 +355,55 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `INVALID_ARGUMENT` (INVALID_REQUEST): there are more than 500.
+        """
+
+    @_abc_1.abstractmethod
+    def CountArrivals(
+        self,
+        request: _trash_service_pb2.CountArrivalsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_service_pb2.CountArrivalsResponse, _abc.Awaitable[_trash_service_pb2.CountArrivalsResponse]]:
+        """Counts the deleted segments that have yet to reach the store's trash.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def SubmitTrashRequest(
+        self,
+        request: _trash_service_pb2.SubmitTrashRequestRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_service_pb2.SubmitTrashRequestResponse, _abc.Awaitable[_trash_service_pb2.SubmitTrashRequestResponse]]:
+        """Records a restore or an erasure, which the storage services then carry out. An erasure replaces an unfinished one of its topic,
+        and a restore joins an unfinished one with the same new name.
+
+        Errors:
+        * `FAILED_PRECONDITION` (NOT_READY): another restore of the topic, or to the new name, has not finished.
+        * For a restore, those of `ReserveRestoredTopic`.
+        """
+
+    @_abc_1.abstractmethod
+    def ListTrashRequests(
+        self,
+        request: _trash_service_pb2.ListTrashRequestsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_trash_service_pb2.ListTrashRequestsResponse], _abc.AsyncIterator[_trash_service_pb2.ListTrashRequestsResponse]]:
+        """Lists restores and erasures. Finished ones are kept for at least a day.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def UpdateTrashRequest(
+        self,
+        request: _trash_service_pb2.UpdateTrashRequestRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_trash_service_pb2.UpdateTrashRequestResponse, _abc.Awaitable[_trash_service_pb2.UpdateTrashRequestResponse]]:
+        """Saves a storage service's progress, and reserves the request for it for ten seconds. When a restore first has `partitions`,
+        its topic is served from the same transaction on.
+
+        Errors:
+        * `ABORTED` (CONCURRENT_UPDATE): the request has another revision, so the caller must stop working on it.
         """
 
 def add_TrashServiceServicer_to_server(servicer: TrashServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -58,6 +58,11 @@ class SegmentTrashServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RewrapTrashRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RewrapTrashResponse.FromString,
                 _registered_method=True)
+        self.CheckTrashRequests = channel.unary_unary(
+                '/aquifer.storage.v1.SegmentTrashService/CheckTrashRequests',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.CheckTrashRequestsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.CheckTrashRequestsResponse.FromString,
+                _registered_method=True)
 
 
 class SegmentTrashServiceServicer:
@@ -105,6 +110,16 @@ class SegmentTrashServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckTrashRequests(self, request, context):
+        """Looks for submitted restores and erasures now, instead of within a few seconds; see `aquifer.metadata.v1.TrashRequest`.
+
+        Errors:
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the service only reads, or has no metadata service.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_SegmentTrashServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -127,6 +142,11 @@ def add_SegmentTrashServiceServicer_to_server(servicer, server):
                     servicer.RewrapTrash,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RewrapTrashRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RewrapTrashResponse.SerializeToString,
+            ),
+            'CheckTrashRequests': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckTrashRequests,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.CheckTrashRequestsRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.CheckTrashRequestsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -241,6 +261,33 @@ class SegmentTrashService:
             '/aquifer.storage.v1.SegmentTrashService/RewrapTrash',
             aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RewrapTrashRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.RewrapTrashResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckTrashRequests(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.storage.v1.SegmentTrashService/CheckTrashRequests',
+            aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.CheckTrashRequestsRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_segment__trash__service__pb2.CheckTrashRequestsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -59,6 +59,12 @@ class SegmentTrashServiceStub:
     Errors:
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks one of the two keys.
     """
+    CheckTrashRequests: _grpc.UnaryUnaryMultiCallable[_segment_trash_service_pb2.CheckTrashRequestsRequest, _segment_trash_service_pb2.CheckTrashRequestsResponse]
+    """Looks for submitted restores and erasures now, instead of within a few seconds; see `aquifer.metadata.v1.TrashRequest`.
+
+    Errors:
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the service only reads, or has no metadata service.
+    """
 
 @_typing.type_check_only
 class SegmentTrashServiceAsyncStub(SegmentTrashServiceStub):
@@ -90,6 +96,12 @@ class SegmentTrashServiceAsyncStub(SegmentTrashServiceStub):
 
     Errors:
     * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks one of the two keys.
+    """
+    CheckTrashRequests: _aio.UnaryUnaryMultiCallable[_segment_trash_service_pb2.CheckTrashRequestsRequest, _segment_trash_service_pb2.CheckTrashRequestsResponse]  # type: ignore[assignment]
+    """Looks for submitted restores and erasures now, instead of within a few seconds; see `aquifer.metadata.v1.TrashRequest`.
+
+    Errors:
+    * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the service only reads, or has no metadata service.
     """
 
 class SegmentTrashServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -143,6 +155,18 @@ class SegmentTrashServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `FAILED_PRECONDITION` (ENCRYPTION_KEY_UNAVAILABLE): the key ring lacks one of the two keys.
+        """
+
+    @_abc_1.abstractmethod
+    def CheckTrashRequests(
+        self,
+        request: _segment_trash_service_pb2.CheckTrashRequestsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_segment_trash_service_pb2.CheckTrashRequestsResponse, _abc.Awaitable[_segment_trash_service_pb2.CheckTrashRequestsResponse]]:
+        """Looks for submitted restores and erasures now, instead of within a few seconds; see `aquifer.metadata.v1.TrashRequest`.
+
+        Errors:
+        * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the service only reads, or has no metadata service.
         """
 
 def add_SegmentTrashServiceServicer_to_server(servicer: SegmentTrashServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

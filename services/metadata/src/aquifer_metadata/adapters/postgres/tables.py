@@ -344,6 +344,20 @@ kept_start = Table(
     Column("steps", JSONB, nullable=False),
 )
 
+# The last restore of a topic to each name, and its last erasure, whose name is empty. `request` is a `TrashRequest`.
+trash_request = Table(
+    "trash_request",
+    metadata,
+    Column("topic_id", Uuid, primary_key=True),
+    Column("new_name", Text, primary_key=True),
+    Column("topic", Text, nullable=False),
+    Column("request", LargeBinary, nullable=False),
+    Column("is_open", Boolean, nullable=False),
+    Column("updated_ms", BigInteger, nullable=False),
+    # The id of the new topic, until it has all its segments.
+    Column("unserved_id", Uuid),
+)
+
 conversion_report = Table(
     "conversion_report",
     metadata,

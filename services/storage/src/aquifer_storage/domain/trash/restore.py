@@ -5,7 +5,7 @@ the purge and the sweep away from the data, which goes when the new segment does
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
@@ -36,7 +36,7 @@ _CLOCK_MARGIN_MS: Final = 600_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restoration:
-    """A request to restore segments; see `RestoreSegmentsRequest`."""
+    """A request to restore segments; see `RestoreSegmentsRequest`. It leaves the entries for which `is_spared` is true."""
 
     topic: str
     topic_id: KafkaUuid
@@ -44,6 +44,7 @@ class Restoration:
     target_topic: str
     target_topic_id: KafkaUuid
     owner: SegmentOwner
+    is_spared: Callable[[TrashEntry], bool] = lambda _: False
 
 
 class TrashRestore:
@@ -92,7 +93,8 @@ class TrashRestore:
         entries = (
             entry
             async for entry in self._entries.of_topic(wanted.topic, wanted.topic_id)
-            if not wanted.reasons or entry.reason in wanted.reasons
+            if (not wanted.reasons or entry.reason in wanted.reasons)
+            and not wanted.is_spared(entry)
         )
         attempts = in_order(entries, partial(self._attempt, wanted, sizes), _AHEAD)
         async with aclosing(attempts):

@@ -7,6 +7,7 @@ import asyncio
 import uuid
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from aquifer_core.cluster_metadata._trash import TRASH_ENABLE
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
@@ -138,37 +139,43 @@ class SqlTopicStore:
         return {key: str(agreed.value) for key, agreed in counts.items() if agreed.is_certain}
 
     async def create(self, topics: Sequence[NewTopic], *, validate_only: bool) -> TopicResults:
+        return await self._write(
+            partial(self.create_within, topics=topics, validate_only=validate_only)
+        )
 
-        async def work(connection: AsyncConnection) -> TopicResults:
-            creation = _Creation(
-                changes=await cluster_log.begin(connection),
-                defaults=await load_broker_defaults(connection),
-                factory=PartitionFactory(self._defaults),
-                space=ConfigSpace(connection),
-                validate_only=validate_only,
-                taken=await _taken_names(connection, topics),
-            )
-            counts = [await creation.factory.count_of(connection, new) for new in topics]
-            creation.factory.check_total((0, count) for count in counts)
-            results = []
-            for new in topics:
-                # The checks of a given id read the tables.
-                if new.topic_id is not None or len(creation.unwritten) >= _TOPICS_PER_INSERT:
-                    await creation.flush()
-                results.append(await self._created(creation, new))
-                await asyncio.sleep(0)
-            await creation.flush()
-            # A topic that is created under its id may continue a log.
-            made = (
-                result.topic
-                for result, new in zip(results, topics, strict=True)
-                if not new.topic_id
-            )
-            await begin_bounds(connection, [to_uuid(topic.topic_id) for topic in made if topic])
-            await known_topics.note_given_ids(connection, creation.given_ids)
-            return TopicResults(results=tuple(results), version=await creation.changes.finish())
-
-        return await self._write(work)
+    async def create_within(
+        self,
+        connection: AsyncConnection,
+        topics: Sequence[NewTopic],
+        *,
+        validate_only: bool = False,
+    ) -> TopicResults:
+        """Creates topics as part of a larger transaction."""
+        creation = _Creation(
+            changes=await cluster_log.begin(connection),
+            defaults=await load_broker_defaults(connection),
+            factory=PartitionFactory(self._defaults),
+            space=ConfigSpace(connection),
+            validate_only=validate_only,
+            taken=await _taken_names(connection, topics),
+        )
+        counts = [await creation.factory.count_of(connection, new) for new in topics]
+        creation.factory.check_total((0, count) for count in counts)
+        results = []
+        for new in topics:
+            # The checks of a given id read the tables.
+            if new.topic_id is not None or len(creation.unwritten) >= _TOPICS_PER_INSERT:
+                await creation.flush()
+            results.append(await self._created(creation, new))
+            await asyncio.sleep(0)
+        await creation.flush()
+        # A topic that is created under its id may continue a log.
+        made = (
+            result.topic for result, new in zip(results, topics, strict=True) if not new.topic_id
+        )
+        await begin_bounds(connection, [to_uuid(topic.topic_id) for topic in made if topic])
+        await known_topics.note_given_ids(connection, creation.given_ids)
+        return TopicResults(results=tuple(results), version=await creation.changes.finish())
 
     async def delete(self, names: Sequence[str], topic_ids: Sequence[KafkaUuid]) -> TopicResults:
 

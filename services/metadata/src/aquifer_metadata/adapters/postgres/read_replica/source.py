@@ -40,14 +40,15 @@ SELECT topic_id, name, (SELECT max(partition) + 1 FROM topic_partition p WHERE p
 FROM topic t WHERE lower(trim(configs ->> '{REMOTE_STORAGE_ENABLE}')) = 'true' ORDER BY name
 """)
 # The last report of a stopped broker counts, unless a later report has another topic of that name.
-# A topic that was restored from the trash counts while it has segments, and yields its name to any that Kafka has.
-_KAFKA_TOPICS: Final = text(f"""
+# A topic that was restored from the trash counts once it has all its segments, and yields its name to any that Kafka has.
+KAFKA_TOPICS: Final = text(f"""
 SELECT DISTINCT ON (name) topic_id, name, partitions, {_NEWEST_EPOCH}
 FROM (
   SELECT unnest(topic_ids) AS topic_id, max(reported_at) AS reported_at FROM kafka_broker WHERE cluster_id = :cluster_id GROUP BY 1
   UNION ALL
   SELECT topic_id, '-infinity' FROM kafka_topic k WHERE cluster_id = :cluster_id AND restored_from IS NOT NULL
-    AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = k.topic_id)) t,
+    AND EXISTS (SELECT FROM remote_log_segment s WHERE s.topic_id = k.topic_id)
+    AND NOT EXISTS (SELECT FROM trash_request WHERE unserved_id = k.topic_id)) t,
 LATERAL (
   SELECT min(topic) AS name, max(partition) + 1 AS partitions FROM (
     (SELECT topic, partition FROM kafka_partition p WHERE p.topic_id = t.topic_id ORDER BY partition DESC LIMIT 1) UNION ALL
@@ -116,7 +117,7 @@ class SqlReadReplicaSource:
                     " metadata topic; move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
                 )
             rows = await connection.execute(
-                _KAFKA_TOPICS if chosen.is_kafka else _NODE_TOPICS,
+                KAFKA_TOPICS if chosen.is_kafka else _NODE_TOPICS,
                 {"cluster_id": chosen.cluster_id},
             )
             topics = tuple(SourceTopic(from_uuid(topic_id), *rest) for topic_id, *rest in rows)

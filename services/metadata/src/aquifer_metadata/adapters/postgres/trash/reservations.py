@@ -13,6 +13,7 @@ from aquifer_core.errors import (
     AlreadyExistsError,
     ErrorReason,
     InvalidRequestError,
+    PreconditionError,
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import KafkaUuid
@@ -22,6 +23,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_brokers, to_uuid
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
+from aquifer_metadata.adapters.postgres.read_replica.source import KAFKA_TOPICS
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import topic
 from aquifer_metadata.domain import stateless
@@ -43,8 +45,11 @@ SELECT coalesce((SELECT cluster_id FROM kafka_topic WHERE topic_id = :source), (
   SELECT min(cluster_id) FROM kafka_broker WHERE NOT EXISTS (SELECT FROM broker) AND NOT EXISTS (SELECT FROM topic)
   HAVING count(DISTINCT cluster_id) = 1))
 """)
+# A topic that has been served is never used again, because that could move its log start.
 _FOR_KAFKA: Final = text("""
-WITH known AS (SELECT topic_id FROM kafka_topic WHERE restored_from = :source AND restored_name = :name),
+WITH known AS (
+  SELECT topic_id FROM kafka_topic k WHERE restored_from = :source AND restored_name = :name
+    AND (topic_id IN (SELECT unserved_id FROM trash_request) OR NOT EXISTS (SELECT FROM remote_log_partition WHERE topic_id = k.topic_id))),
 added AS (
   INSERT INTO kafka_topic (topic_id, cluster_id, restored_from, restored_name)
   SELECT :topic_id, :cluster_id, :source, :name WHERE NOT EXISTS (SELECT FROM known) RETURNING topic_id)
@@ -66,6 +71,13 @@ _RESERVED_FOR: Final = text("""
 SELECT restored_from FROM deleted_topic WHERE name = :name AND restored_from IS NOT NULL
 UNION ALL SELECT restored_from FROM kafka_topic WHERE restored_name = :name LIMIT 1
 """)
+IS_RESERVED: Final = text("""
+SELECT EXISTS (SELECT FROM deleted_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)
+  OR EXISTS (SELECT FROM kafka_topic WHERE topic_id = :topic_id AND restored_from IS NOT NULL)
+""")
+_HAS_NODES: Final = text(
+    "SELECT removed_broker_epoch > 0 OR EXISTS (SELECT FROM broker) OR EXISTS (SELECT FROM topic) FROM cluster"
+)
 _SOURCE_PARTITIONS: Final = text("""
 SELECT greatest(0, (SELECT max(partition) + 1 FROM topic_partition WHERE topic_id = :source),
   (SELECT max(partition) + 1 FROM remote_log_partition WHERE topic_id = :source))
@@ -92,6 +104,8 @@ async def reserve(
     source_id = str(from_uuid(source))
     values = {"name": name, "source": source, "topic_id": to_uuid(KafkaUuid.random())}
     if cluster_id := await connection.scalar(_KAFKA_CLUSTER, values):
+        served = await connection.execute(KAFKA_TOPICS, {"cluster_id": cluster_id})
+        _refuse_taken(next((row.name for row in served if row.name == name), None))
         topic_id = await connection.scalar(_FOR_KAFKA, values | {"cluster_id": cluster_id})
         return Reservation(str(from_uuid(topic_id)), source_id, cluster_id)
     if await connection.scalar(STATE_IN_USE):
@@ -100,9 +114,11 @@ async def reserve(
             " move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
         )
     query = select(topic.c.name).where(topic.c.collision_name == collision_name(name))
-    if taken := await connection.scalar(query):
-        raise AlreadyExistsError(
-            f"topic {taken!r} exists; choose another name", metadata={"topic": taken}
+    _refuse_taken(await connection.scalar(query))
+    if not await connection.scalar(_HAS_NODES):
+        raise PreconditionError(
+            "nothing could serve the segments, so they stay in the trash: no broker node has registered, and no Apache Kafka"
+            " cluster is known to own them. If Kafka keeps its segment metadata itself, start a broker node and repeat"
         )
     count = max(partitions, await connection.scalar(_SOURCE_PARTITIONS, values))
     if not 0 < count <= max_partitions:
@@ -124,3 +140,10 @@ async def reserve(
         },
     )
     return Reservation(str(from_uuid(topic_id)), source_id)
+
+
+def _refuse_taken(name: str | None) -> None:
+    if name:
+        raise AlreadyExistsError(
+            f"topic {name!r} exists; choose another name", metadata={"topic": name}
+        )

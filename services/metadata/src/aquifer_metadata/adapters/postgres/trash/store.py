@@ -36,6 +36,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import (
 )
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, IS_HIDDEN
+from aquifer_metadata.adapters.postgres.recovery.appended_segments import append_finished
 from aquifer_metadata.adapters.postgres.recovery.state import (
     check_not_recovering,
     load_state,
@@ -51,8 +52,7 @@ from aquifer_metadata.adapters.postgres.tables import (
 )
 from aquifer_metadata.adapters.postgres.trash import restoring
 from aquifer_metadata.adapters.postgres.trash.kept_starts import kept_start_of, uncompacted_for_ms
-from aquifer_metadata.adapters.postgres.trash.reservations import reserve
-from aquifer_metadata.adapters.postgres.trash.restored_segments import append_finished
+from aquifer_metadata.adapters.postgres.trash.reservations import IS_RESERVED, reserve
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain import trash
 from aquifer_metadata.domain.trash import (
@@ -248,33 +248,40 @@ class SqlTrashStore:
             await changes.finish()
 
     async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
-
-        async def work(connection: AsyncConnection) -> Reservation:
-            changes = await change_log.begin(connection)
-            grace_ms = max((await self._state(connection)).grace_ms, trash.DEFAULT_GRACE_MS)
-            reserved = await reserve(
-                connection,
-                name,
-                to_uuid(source) if source else None,
-                partitions=partitions,
-                max_partitions=self._defaults.max_partitions,
-                grace_ms=grace_ms,
-            )
-            await changes.finish(force=True)
-            return reserved
-
+        work = partial(self.reserve_within, name=name, source=source, partitions=partitions)
         reserved = await self._database.write_contended(work)
         self._signal.changed(CLUSTER)
         return reserved
 
-    async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
-        now_ms, trace_id = self._clock.now_ms(), self._trace_id()
-        is_recorded = bool(segments) and await self._database.write(
-            lambda connection: append_finished(
-                connection, segments, now_ms=now_ms, trace_id=trace_id
-            )
+    async def reserve_within(
+        self, connection: AsyncConnection, name: str, source: KafkaUuid | None, partitions: int
+    ) -> Reservation:
+        """As `reserve`, in a larger transaction."""
+        changes = await change_log.begin(connection)
+        reserved = await reserve(
+            connection,
+            name,
+            to_uuid(source) if source else None,
+            partitions=partitions,
+            max_partitions=self._defaults.max_partitions,
+            grace_ms=max((await self._state(connection)).grace_ms, trash.DEFAULT_GRACE_MS),
         )
-        if is_recorded:
+        await changes.finish(force=True)
+        return reserved
+
+    async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
+        now_ms, trace_id, reason = self._clock.now_ms(), self._trace_id(), "restored from the trash"
+
+        async def work(connection: AsyncConnection) -> bool:
+            key = {"topic_id": to_uuid(segments[0].topic_id_partition.topic_id)}
+            return bool(
+                await connection.scalar(IS_RESERVED, key)
+                and await append_finished(
+                    connection, [segments], now_ms=now_ms, trace_id=trace_id, reason=reason
+                )
+            )
+
+        if is_recorded := bool(segments) and await self._database.write(work):
             self._signal.changed(partition_signal(segments[0].topic_id_partition))
         return is_recorded
 

@@ -1,0 +1,252 @@
+"""Asks the services for restores and erasures of deleted records, and waits for them."""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from aquifer.metadata.v1.trash_service_pb2 import Restore, TrashRequest
+from aquifer_core.cluster_metadata._trash import TrashReason
+from aquifer_core.cluster_metadata.database_position import cluster_digest
+from aquifer_core.errors import (
+    InvalidRequestError,
+    PreconditionError,
+    RemoteResourceNotFoundError,
+    UnavailableError,
+)
+from aquifer_core.runtime._patience import while_it_changes
+from aquifer_core.text.escaping import shell_arguments
+
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.output.progress import Progress, unobserved
+from aquifer_admin.output.values import counted
+from aquifer_admin.services.connection import Session
+from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import if_supported
+from aquifer_admin.trash.contents import (
+    DeletedSegments,
+    DeletedTopic,
+    Trash,
+    nothing_in_trash,
+    read_deleted_topics,
+    read_trash,
+)
+
+_TOPICS_A_CALL: Final = 500
+_BELOW_LOG_START: Final = (
+    *(TrashReason.RETENTION_TIME, TrashReason.RETENTION_SIZE),
+    *(TrashReason.BELOW_LOG_START, TrashReason.APACHE_KAFKA),
+)
+
+
+async def await_arrivals(metadata: Metadata, name: str, topic_id: str | None) -> str | None:
+    """Waits for the deletions that have begun. Returns a clause about those that make no progress."""
+    until_ms = 0
+
+    async def count() -> int:
+        nonlocal until_ms
+        answer = await if_supported(metadata.count_arrivals(topic=name, begun_until_ms=until_ms))
+        if answer is None:
+            raise _too_old("metadata")
+        until_ms = answer.begun_until_ms
+        return sum(count for key, count in answer.segments.items() if topic_id in (None, key))
+
+    if left := await while_it_changes(count):
+        return f"{counted(left, 'deleted segment')} that a manager or Apache Kafka has yet to move to the trash; see `aquifer status`"
+    return None
+
+
+async def list_requests(
+    metadata: Metadata, name: str = "", *, with_finished: bool = False
+) -> list[TrashRequest]:
+    """Returns the requests about the topics with a name, or about all."""
+    pages = await if_supported(
+        metadata.list_trash_requests(topic=name, with_finished=with_finished)
+    )
+    return [request for page in pages or () for request in page.requests]
+
+
+async def restore_records(
+    session: Session,
+    name: str,
+    topic_id: str | None,
+    *,
+    new_name: str,
+    reasons: Collection[str] = (),
+    progress: Progress = unobserved,
+) -> TrashRequest:
+    """Has a topic's deleted records given to a new topic, and returns the finished request. A repeated call follows the first one.
+
+    Raises:
+        RemoteResourceNotFoundError: The trash has no such records.
+        InvalidRequestError: Several topics of the name have some.
+        PreconditionError: The services refuse, or no segment has reached the trash yet.
+        UnavailableError: The request makes no progress.
+    """
+    metadata, trash, late = session.metadata, await read_trash(session, name), None
+    earlier = [
+        each
+        for each in await list_requests(metadata, name, with_finished=True)
+        if each.restore.name == new_name and topic_id in (None, each.topic_id)
+    ]
+    if not (rows := _choose(trash, name, topic_id, reasons)) and not earlier:
+        late = await await_arrivals(metadata, name, topic_id)
+        rows = _choose(await read_trash(session, name), name, topic_id, reasons)
+    for each in earlier:
+        if not each.is_finished or (not rows and await _is_served(metadata, each.restore)):
+            return (await follow(session, [each], progress))[0]
+    # An earlier restore may have taken all segments, and have failed to serve them.
+    reserved = await read_deleted_topics(metadata, new_name)
+    sources = [row.topic_id for row in rows]
+    sources += (each.topic_id for each in earlier if not each.restore.is_served)
+    sources += (
+        e.restored_from for e in reserved if e.restored_from and topic_id in (None, e.restored_from)
+    )
+    if not sources and late:
+        raise PreconditionError(
+            f"nothing was restored, because {name!r} has only {late}, and repeat"
+        )
+    if not sources and trash.topics:
+        raise RemoteResourceNotFoundError(
+            f"a deleted topic returns whole and under its own name; run `aquifer trash restore {shell_arguments(name)}`"
+        )
+    if not sources:
+        raise nothing_in_trash(name, topic_id)
+    restore = Restore(
+        name=new_name,
+        reasons=reasons,
+        is_partial=len(rows) < len(_choose(trash, name, sources[0], ())),
+        min_partitions=max(((row.partition or 0) + 1 for row in rows), default=0),
+    )
+    asked = TrashRequest(topic=name, topic_id=sources[0], restore=restore)
+    return (await follow(session, await _submit(session, [asked]), progress))[0]
+
+
+def to_erase(trash: Trash, topic_id: str | None) -> Trash:
+    """Returns the part of a listing that may be erased. Another cluster's segments are included only by their topic id."""
+    return replace(
+        trash,
+        topics=[topic for topic in trash.topics if topic_id in (None, topic.topic_id)],
+        segments=[
+            row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)
+        ],
+    )
+
+
+async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> list[TrashRequest]:
+    """Submits an erasure for each topic with chosen records. It takes no record that was deleted since the listing."""
+    log_starts = {
+        (str(e.where.topic_id), e.where.partition): e.log_start_offset for e in chosen.starts
+    }
+    requests: defaultdict[str, TrashRequest] = defaultdict(TrashRequest)
+    for row in chosen.segments:
+        request, number, end = requests[row.topic_id], row.partition or 0, (row.end_offset or 0) + 1
+        request.topic, request.topic_id, erasure = row.topic, row.topic_id, request.erasure
+        erasure.cluster_digest = "" if is_by_id else cluster_digest(chosen.state.cluster_id)
+        if row.segments:
+            erasure.deleted_until_ms = max(erasure.deleted_until_ms, row.last_deleted_ms)
+            erasure.below_offsets[number] = max(erasure.below_offsets[number], end)
+        if row.reason not in _BELOW_LOG_START:
+            # The row can be a copy of live offsets. If they are deleted later, they get a grace period of their own.
+            end = min(end, log_starts.get((row.topic_id, number), 0))
+        where = {"topic": row.topic, "topic_id": row.topic_id, "partition": number}
+        request.kept_starts.add(partition=where, offset=end)
+    return await _submit(session, list(requests.values())) if requests else []
+
+
+async def erase_topics(
+    metadata: Metadata, topics: Sequence[DeletedTopic], name: str
+) -> list[DeletedTopic]:
+    """Ends the grace period of topics, and returns those that nobody has restored since the listing."""
+    for start in range(0, len(topics), _TOPICS_A_CALL):
+        times = {each.topic_id: each.deleted_ms for each in topics[start : start + _TOPICS_A_CALL]}
+        await metadata.release_deleted_topics(topic_ids=list(times), deleted_ms=times)
+    spared = {str(topic.topic_id) for topic in (await metadata.snapshot()).topics}
+    spared |= {topic.topic_id for topic in await read_deleted_topics(metadata, name)}
+    return [topic for topic in topics if topic.topic_id not in spared]
+
+
+async def follow(
+    session: Session, requests: Sequence[TrashRequest], progress: Progress = unobserved
+) -> list[TrashRequest]:
+    """Waits for requests, and returns them finished.
+
+    Raises:
+        UnavailableError: They make no progress, or the database has lost one.
+    """
+    latest = {(each.topic_id, each.restore.name): each for each in requests}
+    name = requests[0].topic if len(requests) == 1 else ""
+    stage, done, advance = "", 0, unobserved("", None)
+
+    async def left() -> Mapping[object, object]:
+        nonlocal stage, done, advance
+        await session.storage.check_trash_requests()
+        listed = await list_requests(session.metadata, name, with_finished=True)
+        found = {(each.topic_id, each.restore.name): each for each in listed}
+        for key, before in latest.items():
+            if key not in found or found[key].revision < before.revision:
+                raise UnavailableError("the database has lost the request; repeat the command")
+            latest[key] = found[key]
+        unfinished = {key: each for key, each in latest.items() if not each.is_finished}
+        for each in list(unfinished.values())[:1]:
+            if each.stage != stage:
+                stage, done, advance = each.stage, 0, progress(each.stage, None)
+            advance(each.done - done)
+            done = each.done
+        # A service that is at work raises the revision, but so does one that fails again and again.
+        return {key: (e.stage, e.done) if e.error else e.revision for key, e in unfinished.items()}
+
+    if not requests:
+        return []
+    if await while_it_changes(left):
+        causes = (each.error for each in latest.values() if each.error and not each.is_finished)
+        raise UnavailableError(
+            f"the request makes no progress ({next(causes, 'no storage service is working on it')});"
+            " the services keep trying, and the same command waits for it again"
+        )
+    return list(latest.values())
+
+
+async def _submit(session: Session, requests: Sequence[TrashRequest]) -> list[TrashRequest]:
+    if await if_supported(session.storage.check_trash_requests()) is None:
+        raise _too_old("storage")
+    submit = session.metadata.submit_trash_request
+    answers = await in_parallel(if_supported(submit(request=each)) for each in requests)
+    if None in answers:
+        raise _too_old("metadata")
+    return [answer.request for answer in answers if answer]
+
+
+async def _is_served(metadata: Metadata, restore: Restore) -> bool:
+    """Whether the topic that a restore has made still exists."""
+    if restore.target.kafka_cluster_id:
+        partitions = await metadata.remote_partitions(restore.name)
+        ids = [where.topic_id for where, has_segments in partitions.items() if has_segments]
+    else:
+        ids = [topic.topic_id for topic in (await metadata.snapshot()).topics]
+    return restore.is_served and restore.target.topic_id in map(str, ids)
+
+
+def _choose(
+    trash: Trash, name: str, topic_id: str | None, reasons: Collection[str]
+) -> list[DeletedSegments]:
+    """Returns the rows of the one topic that is meant."""
+    rows = [
+        segment
+        for segment in trash.segments
+        if topic_id in (None, segment.topic_id) and (not reasons or segment.reason in reasons)
+    ]
+    ids = sorted({row.topic_id for row in rows if row.is_own or topic_id})
+    if ids[1:] or (rows and not ids):
+        named = ", ".join(sorted({row.topic_id for row in rows}))
+        whose = "several topics" if ids else "another cluster's or an earlier database's topic"
+        raise InvalidRequestError(
+            f"the trash has segments of {whose} called {name!r}; choose among {named} with --topic-id"
+        )
+    return [row for row in rows if row.topic_id in ids]
+
+
+def _too_old(service: str) -> PreconditionError:
+    return PreconditionError(
+        f"the {service} service is older than this command; upgrade it, or use the command of its release"
+    )

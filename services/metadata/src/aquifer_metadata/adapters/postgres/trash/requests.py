@@ -1,0 +1,216 @@
+"""Keeps the restores and erasures that storage services carry out; see `TrashRequest`."""
+
+from collections.abc import AsyncIterator, Mapping
+from typing import Any, Final
+
+from aquifer.metadata.v1.trash_service_pb2 import MissingOffsets, TrashRequest
+from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer_core.cluster_metadata.topology import NewTopic
+from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, PreconditionError
+from aquifer_core.ids import KafkaUuid
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+from aquifer_core.state import RemoteLogSegmentState as State
+from aquifer_core.text.escaping import shell_arguments
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
+from aquifer_metadata.adapters.postgres.cluster.topics import SqlTopicStore
+from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
+from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
+from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
+from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
+from aquifer_metadata.adapters.postgres.trash.reservations import IS_RESERVED
+from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
+from aquifer_metadata.domain import trash
+
+_PAGE: Final = 100
+_LEASE_MS: Final = 10_000
+_IS_DELETING: Final = f"state = {State.DELETE_SEGMENT_STARTED:d}"
+_WAS_READABLE: Final = f"(state = {State.COPY_SEGMENT_FINISHED:d} OR {_IS_DELETING})"
+# Apache Kafka deletes a topic one partition at a time, so the first deletion stands for all its older segments.
+_ARRIVALS: Final = text(f"""
+WITH dropped AS (
+  SELECT topic_id, max(timestamp_ms) AS at_ms FROM remote_log_segment_event
+  WHERE sequence > (SELECT max(sequence) - 100000 FROM remote_log_segment_event) AND timestamp_ms <= :until_ms
+    AND reason IN ('{trash.KAFKA_TOPIC_DELETED}', '{trash.KAFKA_TIERING_DISABLED}') GROUP BY 1)
+SELECT topic_id, count(*) FROM (
+  SELECT segment_id FROM remote_log_segment WHERE {_IS_DELETING} AND updated_at_ms <= :until_ms
+  UNION SELECT segment_id FROM remote_log_segment JOIN dropped USING (topic_id) WHERE {_WAS_READABLE} AND created_at_ms <= at_ms
+  UNION SELECT segment_id FROM remote_log_segment JOIN remote_log_partition USING (topic_id, partition)
+    WHERE {_WAS_READABLE} AND (delete_state = 0 OR delete_state = 1) AND topic_id IN (SELECT topic_id FROM {HOSTED} t)) leaving
+JOIN remote_log_segment USING (segment_id) JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN {HOSTED} t USING (topic_id)
+WHERE :name IN (p.topic, '') AND broker_id <> {REPLACED_BROKER_ID} AND CASE WHEN t.name IS NULL THEN delete_state IS NULL
+  ELSE delete_state IS NOT NULL OR start_offset < earliest_log_offset AND NOT :for_restore END GROUP BY 1
+""")
+_LIST: Final = text(f"""
+SELECT topic_id, new_name, request, updated_ms + {_LEASE_MS} < {DATABASE_NOW_MS} AS is_stale FROM trash_request
+WHERE (topic_id, new_name) > (:topic_id, :new_name) AND :name IN (topic, '') AND (is_open OR :with_finished) ORDER BY 1, 2 LIMIT {_PAGE}
+""")
+_READ: Final = text(
+    "SELECT request FROM trash_request WHERE (topic_id, new_name) = (:topic_id, :new_name) FOR UPDATE"
+)
+_RIVAL: Final = text("""
+SELECT topic, new_name FROM trash_request
+WHERE is_open AND new_name <> '' AND (topic_id = :topic_id) <> (new_name = :new_name)
+""")
+_SAVE: Final = text(f"""
+INSERT INTO trash_request VALUES (:topic_id, :new_name, :topic, :request, :is_open, {DATABASE_NOW_MS}, :unserved_id)
+ON CONFLICT (topic_id, new_name) DO UPDATE SET (topic, request, is_open, updated_ms, unserved_id)
+  = (excluded.topic, excluded.request, excluded.is_open, excluded.updated_ms, excluded.unserved_id)
+""")
+# Only its row hides an unfinished topic from read replicas.
+_PRUNE: Final = text(f"""
+DELETE FROM trash_request WHERE NOT is_open AND updated_ms < {DATABASE_NOW_MS} - {trash.DEFAULT_GRACE_MS}
+  AND NOT EXISTS (SELECT FROM remote_log_segment WHERE topic_id = unserved_id)
+""")
+_ACCEPTED: Final = text(
+    "SELECT partition, start_offset, end_offset FROM offset_gap WHERE topic_id = :topic_id AND accepted"
+)
+
+
+class SqlTrashRequests:
+    """Implements `TrashRequests`."""
+
+    def __init__(
+        self, database: Database, signal: ChangeSignal, store: SqlTrashStore, topics: SqlTopicStore
+    ) -> None:
+        self._database = database
+        self._signal = signal
+        self._store = store
+        self._topics = topics
+
+    async def arrivals(self, name: str, until_ms: int, *, for_restore: bool) -> Mapping[str, int]:
+        values = {"name": name, "until_ms": until_ms, "for_restore": for_restore}
+        rows = await self._database.rows(_ARRIVALS, values)
+        return {str(from_uuid(topic_id)): count for topic_id, count in rows}
+
+    async def listed(self, name: str, *, with_finished: bool) -> AsyncIterator[TrashRequest]:
+        values = _key(TrashRequest(topic_id=str(KafkaUuid.ZERO)))
+        values |= {"name": name, "with_finished": with_finished}
+        while rows := await self._database.rows(_LIST, values):
+            for row in rows:
+                request = TrashRequest.FromString(row.request)
+                request.is_due |= row.is_stale
+                yield request
+            values |= {"topic_id": rows[-1].topic_id, "new_name": rows[-1].new_name}
+
+    async def submit(self, given: TrashRequest) -> TrashRequest:
+
+        async def work(connection: AsyncConnection) -> TrashRequest:
+            await change_log.begin(connection)
+            await check_not_recovering(connection)
+            await check_topics_writable(connection)
+            if rival := (await connection.execute(_RIVAL, _key(given))).first():
+                command = shell_arguments(rival.topic, options=f"--as={rival.new_name}")
+                raise PreconditionError(
+                    f"records of {rival.topic!r} are being restored as {rival.new_name!r};"
+                    f" wait for that with `aquifer trash restore {command}`, and repeat",
+                    reason=ErrorReason.NOT_READY,
+                )
+            earlier, request = await _read(connection, given), _copy(given)
+            if (restore := request.restore).name:
+                if earlier.revision and not earlier.is_finished:
+                    return earlier
+                source = KafkaUuid.parse(request.topic_id)
+                target = await self._store.reserve_within(
+                    connection, restore.name, source, restore.min_partitions
+                )
+                restore.target.CopyFrom(type(restore.target)(**target._asdict()))
+                accepted = await connection.execute(_ACCEPTED, _key(request))
+                restore.accepted.extend(MissingOffsets(**gap._asdict()) for gap in accepted)
+            request.revision, request.is_due = earlier.revision, True
+            await _save(connection, request)
+            await connection.execute(_PRUNE)
+            return request
+
+        request = await self._database.write_contended(work)
+        self._signal.changed(CLUSTER)
+        return request
+
+    async def update(self, given: TrashRequest) -> TrashRequest:
+        is_ready = bool(given.restore.partitions) and not given.restore.is_served
+
+        async def work(connection: AsyncConnection) -> TrashRequest:
+            if is_ready:
+                await change_log.begin(connection)
+            await check_not_recovering(connection)
+            earlier, request = await _read(connection, given), _copy(given)
+            if not earlier.revision or earlier.revision != given.revision:
+                raise ConcurrentUpdateError("the request was replaced, or another service has it")
+            request.is_due = False
+            if unserved_id := _unserved_id(request):
+                if not await connection.scalar(IS_RESERVED, {"topic_id": to_uuid(unserved_id)}):
+                    options = f"--topic-id={unserved_id} --heal"
+                    _fail(
+                        request,
+                        f"topic {request.restore.name!r} was erased from the trash during its restore, and with it the records that it had taken;"
+                        f" `aquifer scrub {shell_arguments(request.restore.name, 'PARTITION', options=options)}` removes any objects that are left",
+                    )
+                elif is_ready:
+                    await self._serve(connection, request, unserved_id)
+            await _save(connection, request)
+            return request
+
+        request = await self._database.write_contended(work)
+        if is_ready:
+            self._signal.changed(CLUSTER)
+        return request
+
+    async def _serve(
+        self, connection: AsyncConnection, request: TrashRequest, topic_id: KafkaUuid
+    ) -> None:
+        """Creates the topic for broker nodes. Read replicas of Apache Kafka only need the request to say that it is served."""
+        restore = request.restore
+        if not restore.target.kafka_cluster_id:
+            new = NewTopic(name=restore.name, topic_id=topic_id)
+            (result,) = (await self._topics.create_within(connection, [new])).results
+            if result.reason:
+                command = f"`aquifer trash restore {shell_arguments(restore.name)}`"
+                _fail(request, f"{result.message}; the segments wait in the trash for {command}")
+                return
+        gaps = [Gap(e.partition, e.start_offset, e.end_offset, True) for e in restore.gaps]
+        await record_gaps(connection, to_uuid(topic_id), gaps)
+        restore.is_served = True
+
+
+def _key(request: TrashRequest) -> dict[str, Any]:
+    topic_id = to_uuid(KafkaUuid.parse(request.topic_id))
+    return {"topic_id": topic_id, "new_name": request.restore.name}
+
+
+def _copy(request: TrashRequest) -> TrashRequest:
+    """Returns a copy for a transaction, which may be repeated."""
+    return TrashRequest.FromString(request.SerializeToString())
+
+
+def _unserved_id(request: TrashRequest) -> KafkaUuid | None:
+    topic_id = request.restore.target.topic_id
+    return KafkaUuid.parse(topic_id) if topic_id and not request.restore.is_served else None
+
+
+def _fail(request: TrashRequest, cause: str) -> None:
+    """Ends a restore without a topic. The source keeps its kept starts."""
+    request.failures.insert(0, cause)
+    request.is_finished = True
+    del request.kept_starts[:], request.restore.partitions[:]
+
+
+async def _read(connection: AsyncConnection, request: TrashRequest) -> TrashRequest:
+    return TrashRequest.FromString(await connection.scalar(_READ, _key(request)) or b"")
+
+
+async def _save(connection: AsyncConnection, request: TrashRequest) -> None:
+    request.revision += 1
+    unserved_id = _unserved_id(request)
+    values = {
+        "topic": request.topic,
+        "request": request.SerializeToString(),
+        "is_open": not request.is_finished,
+        "unserved_id": unserved_id and to_uuid(unserved_id),
+    }
+    await connection.execute(_SAVE, _key(request) | values)

@@ -1,0 +1,1 @@
+"""Carries out the restores and erasures that the metadata service has recorded."""

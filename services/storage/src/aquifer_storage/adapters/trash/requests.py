@@ -1,0 +1,189 @@
+"""Takes requests, and keeps their leases.
+
+Every step can be repeated, so any storage service may continue a request whose lease has ended.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+from aquifer.metadata.v1 import trash_service_pb2 as pb
+from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
+from aquifer_core import errors
+from aquifer_core._concurrency.fan_out import together
+from aquifer_core.runtime._patience import while_it_changes
+from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.process.supervised import SupervisedLoop
+
+from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
+
+_AT_ONCE: Final = 8
+_RENEWAL_S: Final = 2.0
+_UPDATE_S: Final = 7.0
+"""With `_RENEWAL_S`, less than the lease. So a service that is cut off stops before another one begins."""
+_RESULTS_S: Final = 120.0
+_MAX_FAILURES: Final = 1_000
+_PAGE: Final = 500
+_PASSING: Final = (errors.UnavailableError, errors.DeadlineExceededError, errors.QuotaExceededError)
+
+
+class Attempt:
+    """One attempt at a request. The work changes `request`, and each renewal of the lease saves it."""
+
+    def __init__(self, channel: Channel, request: pb.TrashRequest) -> None:
+        self.channel = channel
+        self.stub = TrashServiceStub(channel)
+        self.request = request
+        self._saving = asyncio.Lock()
+
+    async def run(self, work: Callable[["Attempt"], Awaitable[None]]) -> None:
+        """Does the work while the lease lasts. An outage leaves the request to a later attempt, and any other error ends it."""
+        await self.save()
+        is_over = asyncio.Event()
+
+        async def renew() -> None:
+            while not is_over.is_set():
+                try:
+                    await asyncio.wait_for(is_over.wait(), _RENEWAL_S)
+                except TimeoutError:
+                    await self.save()
+
+        async def finish() -> None:
+            try:
+                await work(self)
+                self.request.is_finished = True
+            except _PASSING as error:
+                self.request.error = error.message
+            except errors.ConcurrentUpdateError:
+                raise
+            except errors.AquiferError as error:
+                self.request.failures.insert(0, error.message)
+                self.request.is_finished = True
+            is_over.set()
+
+        await together(renew(), finish())
+        await self.save()
+        if not self.request.is_finished:
+            raise errors.UnavailableError(self.request.error)
+
+    async def save(self, **results: object) -> None:
+        """Saves the request, after adding results to it.
+
+        Raises:
+            ConcurrentUpdateError: It is no longer this attempt's.
+        """
+        async with self._saving:
+            sent = pb.UpdateTrashRequestRequest(request=self.request)
+            sent.request.MergeFrom(pb.TrashRequest(**results))  # type: ignore[arg-type]
+            del sent.request.failures[_MAX_FAILURES:]
+            deadline_s = _RESULTS_S if results else _UPDATE_S
+            answer = await call_unary(self.stub.UpdateTrashRequest, sent, deadline_s=deadline_s)
+            if answer.request.is_finished and not sent.request.is_finished:
+                raise errors.ConcurrentUpdateError(answer.request.failures[0])
+            if results:
+                self.request.CopyFrom(answer.request)
+            self.request.revision = answer.request.revision
+
+    def begin(self, stage: str) -> None:
+        """Names the work for the operator."""
+        self.request.stage, self.request.done = stage, 0
+
+    async def starts(self) -> dict[int, pb.KeptRecords]:
+        """Returns the present starts of the topic's partitions."""
+        asked = pb.ListKeptRecordsRequest(topic=self.request.topic)
+        return {
+            row.partition.partition: row
+            async for page in call_stream(self.stub.ListKeptRecords, asked)
+            for row in page.partitions
+            if row.partition.topic_id == self.request.topic_id
+        }
+
+    async def raise_kept_starts(self) -> None:
+        """Raises the kept starts that the request names."""
+        starts = self.request.kept_starts
+        for first in range(0, len(starts), _PAGE):
+            raised = pb.RaiseKeptStartsRequest(starts=starts[first : first + _PAGE])
+            await call_unary(self.stub.RaiseKeptStarts, raised)
+
+    async def await_arrivals(self) -> list[str]:
+        """Waits for the topic's deletions that have begun, and returns a failure if they make no progress."""
+        self.begin("waiting for deletions")
+        asked = pb.CountArrivalsRequest(
+            topic=self.request.topic, for_restore=self.request.HasField("restore")
+        )
+
+        async def count() -> int:
+            answer = await call_unary(self.stub.CountArrivals, asked)
+            asked.begun_until_ms = answer.begun_until_ms
+            return answer.segments.get(self.request.topic_id, 0)
+
+        if left := await while_it_changes(count):
+            return [
+                f"a manager or Apache Kafka has yet to move deleted segments of {self.request.topic} to the trash ({left:,} left);"
+                " see `aquifer status`"
+            ]
+        return []
+
+
+def is_erased(
+    request: pb.TrashRequest, kept: Mapping[int, pb.KeptRecords], entries: TrashEntries
+) -> Callable[[TrashEntry], bool]:
+    """Returns the test of whether an erasure takes an entry of its topic; see the message `Erasure`."""
+    erasure = request.erasure
+
+    def test(entry: TrashEntry) -> bool:
+        number = entries.segment_id_of(entry).topic_id_partition.partition
+        below = kept[number].kept_start_offset if number in kept else 0
+        if entry.deleted_ms <= erasure.deleted_until_ms:
+            below = max(below, erasure.below_offsets.get(number, 0))
+        return entry.end_offset < below and erasure.cluster_digest in ("", entry.cluster_digest)
+
+    return test
+
+
+class TrashRequests:
+    """Runs an attempt at each request that is due. Its owner enters `loop`, and calls `close` after leaving it."""
+
+    def __init__(
+        self, channel: Channel, work: Callable[[Attempt], Awaitable[None]], interval_s: float
+    ) -> None:
+        self.loop = SupervisedLoop(
+            "trash requests", self._start_due, interval_s=interval_s, backoff_max_s=interval_s
+        )
+        self._channel = channel
+        self._work = work
+        self._running: dict[tuple[str, str], asyncio.Task[None]] = {}
+
+    async def _start_due(self) -> None:
+        """Starts attempts, and raises the error of one that has failed since the last call."""
+        ended = [self._running.pop(key) for key, task in list(self._running.items()) if task.done()]
+        failures = [error for task in ended if (error := task.exception())]
+        for request in await open_requests(self._channel):
+            key = request.topic_id, request.restore.name
+            if request.is_due and key not in self._running and len(self._running) < _AT_ONCE:
+                task = asyncio.create_task(Attempt(self._channel, request).run(self._work))
+                task.add_done_callback(lambda _: self.loop.wake())
+                self._running[key] = task
+        for failure in failures:
+            if not isinstance(failure, errors.ConcurrentUpdateError):
+                raise failure
+
+    async def close(self) -> None:
+        """Leaves the running requests to other services."""
+        for task in self._running.values():
+            task.cancel()
+        await asyncio.gather(*self._running.values(), return_exceptions=True)
+
+
+async def open_requests(channel: Channel, topic: str = "") -> list[pb.TrashRequest]:
+    """Returns the unfinished requests. A metadata service of release 0.6.0 has none."""
+    asked = pb.ListTrashRequestsRequest(topic=topic)
+    try:
+        pages = call_stream(TrashServiceStub(channel).ListTrashRequests, asked)
+        return [request async for page in pages for request in page.requests]
+    except errors.AquiferError as error:
+        if is_unimplemented(error):
+            return []
+        raise

@@ -1,0 +1,291 @@
+"""The steps of a restore and of an erasure."""
+
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Final
+
+from aquifer.common.v1 import segment_pb2
+from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
+from aquifer.metadata.v1 import trash_service_pb2 as pb
+from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
+from aquifer_core.cluster_metadata._trash import TrashReason
+from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
+from aquifer_core.cluster_metadata.store_binding import SegmentOwner
+from aquifer_core.errors import InvalidRequestError, PreconditionError
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
+from aquifer_core.runtime._patience import while_it_changes
+from aquifer_core.segment import StoredSegment
+from aquifer_rpc import convert
+from aquifer_rpc.client.calls import call_stream, call_unary
+from aquifer_rpc.rebuild.plan import FINISHED, STARTED, Action, PlannedSegment, plan_partition
+
+from aquifer_storage.adapters.trash.requests import Attempt, is_erased, open_requests
+from aquifer_storage.domain.remote_storage import RemoteStorage
+from aquifer_storage.domain.trash.entries import TrashEntries
+from aquifer_storage.domain.trash.parts import copy_parts
+from aquifer_storage.domain.trash.purge import TrashPurge
+from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
+
+_COPY_ROUNDS: Final = 3
+_SEGMENTS_PER_REQUEST: Final = 200
+_LISTING_S: Final = 600.0
+
+
+@dataclass(frozen=True, slots=True)
+class TrashWork:
+    """Carries out requests. `save_kept_starts` returns once the bucket has the kept starts, so that no rebuild undoes a request."""
+
+    storage: RemoteStorage
+    entries: TrashEntries
+    purge: TrashPurge
+    restore: TrashRestore
+    save_kept_starts: Callable[[], Awaitable[object]]
+
+    async def carry_out(self, attempt: Attempt) -> None:
+        """Does what is left of a request."""
+        await self.storage.require_identity()
+        if attempt.request.HasField("erasure"):
+            await attempt.raise_kept_starts()
+            await self.save_kept_starts()
+            await self._erase(attempt)
+            return
+        if not attempt.request.restore.is_served:
+            await _Restoring(self, attempt).run()
+        await attempt.raise_kept_starts()
+        await self.save_kept_starts()
+
+    async def _erase(self, attempt: Attempt) -> None:
+        request = attempt.request
+        # A deletion that began before the kept start rose may still put its segment in the trash.
+        failures = await attempt.await_arrivals()
+        attempt.begin("erasing segments")
+        listed = self.entries.of_topic(request.topic, KafkaUuid.parse(request.topic_id))
+        is_chosen = is_erased(request, await attempt.starts(), self.entries)
+        segments, size_bytes = await self.purge.erase(e async for e in listed if is_chosen(e))
+        request.erasure.segments += segments
+        request.erasure.stored_bytes += size_bytes
+        request.failures.extend(failures)
+
+
+class _Restoring:
+    """Gives a new topic the records between the source's two starts, and its other segments in the trash."""
+
+    def __init__(self, work: TrashWork, attempt: Attempt) -> None:
+        self._work = work
+        self._attempt = attempt
+        self._log = RemoteLogMetadataServiceStub(attempt.channel)
+        self._restore = attempt.request.restore
+        self._starts = {each.partition.partition: each for each in self._restore.starts}
+        self._result = pb.TrashRequest()
+        self._failures: list[str] = []
+
+    async def run(self) -> None:
+        attempt, restore = self._attempt, self._restore
+        late = await attempt.await_arrivals()
+        wanted = await self._restoration()
+        if not restore.reasons or TrashReason.BELOW_LOG_START in restore.reasons:
+            attempt.begin("tiering deleted records")
+            if not restore.target.kafka_cluster_id:
+                await while_it_changes(self._untiered)
+            # Before the trash is listed, so that a segment that moves there meanwhile is not missed.
+            attempt.begin("copying deleted records")
+            for start in restore.starts:
+                await self._copy_in_place(wanted, start)
+        attempt.begin("writing manifests")
+        stored = await self._collect(self._work.restore.restore(wanted))
+        attempt.begin("recording segments")
+        held = {}
+        for number, segments in sorted(stored.items()):
+            where = TopicIdPartition(wanted.target_topic_id, restore.name, number)
+            held[number] = await self._describe(where, await self._record(where, segments))
+        if not restore.is_partial:
+            untiered = await self._untiered()
+            missing = [
+                clause
+                for number in sorted(held.keys() | self._starts.keys())
+                for clause in self._hand_over(number, held.get(number, []), untiered.get(number))
+            ]
+            self._failures = self._failures or missing
+        result = self._result
+        await attempt.save(
+            restore=result.restore, kept_starts=result.kept_starts, failures=self._failures + late
+        )
+
+    async def _restoration(self) -> Restoration:
+        request, target = self._attempt.request, self._restore.target
+        erasures = [
+            is_erased(other, self._starts, self._work.entries)
+            for other in await open_requests(self._attempt.channel, request.topic)
+            if other.topic_id == request.topic_id and other.HasField("erasure")
+        ]
+        return Restoration(
+            topic=request.topic,
+            topic_id=KafkaUuid.parse(request.topic_id),
+            reasons=frozenset(self._restore.reasons),
+            target_topic=self._restore.name,
+            target_topic_id=KafkaUuid.parse(target.topic_id),
+            owner=SegmentOwner(
+                cluster_id=self._restore.cluster_id,
+                external=bool(target.kafka_cluster_id),
+                restored_for=target.kafka_cluster_id,
+                restored_from=request.topic_id if target.kafka_cluster_id else "",
+            ),
+            is_spared=lambda entry: any(is_taken(entry) for is_taken in erasures),
+        )
+
+    async def _untiered(self) -> dict[int, range]:
+        """Returns the deleted offsets that leaders still hold. Managers have them tiered while the request is open."""
+        return {
+            number: offsets
+            for number, now in (await self._attempt.starts()).items()
+            if (asked := self._starts.get(number))
+            and (
+                offsets := range(
+                    max(now.tiered_offset, now.kept_start_offset), asked.log_start_offset
+                )
+            )
+        }
+
+    async def _copy_in_place(self, wanted: Restoration, start: pb.KeptRecords) -> None:
+        """Copies the deleted records in segments that the source still has. Segments may be merged meanwhile."""
+        tried: set[str] = set()
+        deleted = range(start.kept_start_offset, start.log_start_offset)
+        for _ in range(_COPY_ROUNDS if deleted else 0):
+            # The newest first, because expiration moves whole ones to the trash from the other end, and that needs no copy.
+            segments = [
+                each
+                for each in reversed(await self._segments(convert.tip_from_pb(start.partition)))
+                if each.state != STARTED
+                and each.broker_id != REPLACED_BROKER_ID
+                and each.start_offset < deleted.stop
+                and each.end_offset >= deleted.start
+                and each.segment_id.id not in tried
+            ]
+            if not segments:
+                return
+            tried.update(each.segment_id.id for each in segments)
+            parts = [
+                (convert.segment_metadata_from_pb(each), min(each.end_offset, deleted.stop - 1))
+                for each in segments
+            ]
+            await self._collect(copy_parts(self._work.storage, wanted, parts))
+
+    async def _collect(
+        self, pages: AsyncGenerator[list[StoredSegment | str], None]
+    ) -> dict[int, list[segment_pb2.StoredSegment]]:
+        found = defaultdict(list)
+        async with aclosing(pages):
+            async for page in pages:
+                self._attempt.request.done += len(page)
+                for each in page:
+                    if isinstance(each, str):
+                        self._failures.append(each)
+                    else:
+                        number = each.metadata.topic_id_partition.partition
+                        found[number].append(convert.stored_segment_to_pb(each))
+        return found
+
+    async def _segments(
+        self, where: TopicIdPartition
+    ) -> list[segment_pb2.RemoteLogSegmentMetadata]:
+        asked = log_pb.ListRemoteLogSegmentsRequest(topic_id_partition=convert.tip_to_pb(where))
+        pages = call_stream(self._log.ListRemoteLogSegments, asked, deadline_s=_LISTING_S)
+        return [segment async for page in pages for segment in page.segments]
+
+    async def _record(
+        self, where: TopicIdPartition, stored: Sequence[segment_pb2.StoredSegment]
+    ) -> list[range]:
+        """Records the segments that make a partition's log, deletes the others, and returns the offsets of the former."""
+        # No broker works on the new topic, so a copy that an earlier attempt has started is finished.
+        plans = plan_partition(stored, await self._segments(where), 0, offline=True)
+        new = [plan for plan in plans if plan.action in (Action.ADD, Action.FINISH)]
+        refused = []
+        for first in range(0, len(new), _SEGMENTS_PER_REQUEST):
+            page = new[first : first + _SEGMENTS_PER_REQUEST]
+            asked = pb.RecordRestoredSegmentsRequest(segments=[plan.finished() for plan in page])
+            if not (await call_unary(self._attempt.stub.RecordRestoredSegments, asked)).is_recorded:
+                refused += [plan for plan in page if not await self._add(plan)]
+            self._attempt.request.done += len(page)
+        for plan in plans:
+            if plan.action is Action.HOLD:
+                self._fail(where.partition, plan.offsets, "they could return an erased key")
+            is_spare = plan.action in (Action.SUPERSEDED, Action.RETIRE) and not refused
+            if (is_spare or plan.action is Action.HOLD) and not plan.has_row:
+                await self._work.storage.delete_segment(
+                    convert.segment_metadata_from_pb(plan.metadata)
+                )
+        return [plan.offsets for plan in plans if plan.is_readable and plan not in refused]
+
+    async def _add(self, plan: PlannedSegment) -> bool:
+        """Records a segment that overlaps others, and returns whether it was accepted."""
+        try:
+            if not plan.is_known:
+                added = log_pb.AddRemoteLogSegmentMetadataRequest(metadata=plan.started())
+                await call_unary(self._log.AddRemoteLogSegmentMetadata, added)
+            update = plan.update(FINISHED, "restored from the trash")
+            finished = log_pb.UpdateRemoteLogSegmentMetadataRequest(update=update)
+            await call_unary(self._log.UpdateRemoteLogSegmentMetadata, finished)
+        except (PreconditionError, InvalidRequestError) as error:
+            self._fail(
+                plan.metadata.segment_id.topic_id_partition.partition, plan.offsets, error.message
+            )
+            return False
+        return True
+
+    async def _describe(self, where: TopicIdPartition, segments: Sequence[range]) -> list[range]:
+        """Adds a partition to the result, and returns its offsets. It starts at the source's kept start if it also has older records."""
+        number, held = where.partition, merged(segments)
+        if not held:
+            return []
+        kept = self._starts.get(number, pb.KeptRecords()).kept_start_offset
+        if held[0].start < kept < held[-1].stop:
+            held, partition = without(held, [range(kept)]), convert.tip_to_pb(where)
+            raised = log_pb.UpdateEarliestLogOffsetRequest(
+                topic_id_partition=partition, offset=held[0].start
+            )
+            await call_unary(self._log.UpdateEarliestLogOffset, raised)
+            self._result.kept_starts.add(partition=partition, offset=held[0].start)
+        whole, result = range(held[0].start, held[-1].stop), self._result.restore
+        result.partitions.add(
+            partition=number, segments=len(segments), start_offset=whole.start, end_offset=whole[-1]
+        )
+        for gap in without([whole], held):
+            result.gaps.add(partition=number, start_offset=gap.start, end_offset=gap.stop)
+        return held
+
+    def _hand_over(self, number: int, held: Sequence[range], untiered: range | None) -> list[str]:
+        """Ends the source's grace period up to the first offset that has not returned. Returns a clause for each range of those."""
+        owed = [range(held[0].start, held[-1].stop)] if held else []
+        if start := self._starts.get(number):
+            stored = start.stored_offset if start.HasField("stored_offset") else start.tiered_offset
+            in_place = max(start.kept_start_offset, min(stored, start.tiered_offset))
+            if held and (held[0].start <= in_place or in_place >= start.log_start_offset):
+                self._result.kept_starts.add(partition=start.partition, offset=held[0].stop)
+            if start.kept_until_ms:
+                first = start.owed_offset if start.HasField("owed_offset") else in_place
+                first = min(first, in_place, *(each.start for each in owed))
+                owed.append(range(first, start.log_start_offset))
+        gaps = (each for each in self._restore.accepted if each.partition == number)
+        accepted = [range(each.start_offset, each.end_offset) for each in gaps]
+        return [
+            _clause(number, offsets, self._cause(is_untiered=offsets[-1] in (untiered or ())))
+            for offsets in merged(without(owed, [*held, *accepted]))
+        ]
+
+    def _cause(self, *, is_untiered: bool) -> str:
+        if is_untiered and not self._restore.target.kafka_cluster_id:
+            return (
+                "they stay in the trash, because an open transaction or an outage keeps them from being tiered;"
+                " see `aquifer status`, and then restore them under another name"
+            )
+        return "they are in no segment, and not in the trash"
+
+    def _fail(self, number: int, offsets: range, cause: str) -> None:
+        self._failures.append(_clause(number, offsets, cause))
+
+
+def _clause(number: int, offsets: range, cause: str) -> str:
+    return f"offsets {offsets_text(offsets)} of partition {number}: {cause}"
