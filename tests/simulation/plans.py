@@ -6,7 +6,7 @@ import random
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
-from simulation.families import clocks, kafka, limits, local_copies, readers
+from simulation.families import clocks, kafka, limits, local_copies, readers, requests
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
@@ -279,6 +279,7 @@ _ENUMERATION = {
     "readers": readers.plans,
     "clocks": clocks.plans,
     "local-copies": local_copies.plans,
+    "requests": requests.plans,
     "rare-events": _rare_events,
     "kafka": kafka.plans,
     "cuts": _cuts,

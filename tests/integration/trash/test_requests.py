@@ -174,6 +174,8 @@ async def test_a_restore_whose_name_was_taken_meanwhile_can_be_completed(cluster
     may_pass.set()
     assert "wait in the trash" in (await restoring)["failures"][0]
     await cluster.delete("back")
+    other = await cluster.json("aquifer trash restore tiered --as other", exit_code=1)
+    assert "finish it with `aquifer trash restore back`" in other["failures"][-1]
 
     await cluster.json("aquifer trash restore back")
 

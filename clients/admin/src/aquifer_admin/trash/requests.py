@@ -95,13 +95,25 @@ async def restore_records(
     for each in earlier:
         if not each.is_finished or (not rows and await _is_served(metadata, each.restore)):
             return (await follow(session, [each], progress))[0]
-    # An earlier restore may have taken all segments, and have failed to serve them.
-    reserved = await read_deleted_topics(metadata, new_name)
+    # An earlier restore may have taken segments, and have failed to serve them.
+    reserved = [
+        e for page in await metadata.list_trashed_topics() for e in page.topics if e.restored_from
+    ]
     sources = [row.topic_id for row in rows]
     sources += (each.topic_id for each in earlier if not each.restore.is_served)
     sources += (
-        e.restored_from for e in reserved if e.restored_from and topic_id in (None, e.restored_from)
+        e.restored_from
+        for e in reserved
+        if e.name == new_name and topic_id in (None, e.restored_from)
     )
+    meant = sources[:1] or [topic_id, *(str(each.where.topic_id) for each in trash.starts)]
+    elsewhere = [
+        f"an unfinished restore may have taken records of {name!r}; finish it with `aquifer trash restore {shell_arguments(each.name)}`"
+        for each in reserved
+        if each.restored_from in meant and each.name != new_name
+    ]
+    if not sources and elsewhere:
+        raise PreconditionError(elsewhere[0])
     if not sources and late:
         raise PreconditionError(
             f"nothing was restored, because {name!r} has only {late}, and repeat"
@@ -119,7 +131,9 @@ async def restore_records(
         min_partitions=max(((row.partition or 0) + 1 for row in rows), default=0),
     )
     asked = TrashRequest(topic=name, topic_id=sources[0], restore=restore)
-    return (await follow(session, await _submit(session, [asked]), progress))[0]
+    (done,) = await follow(session, await _submit(session, [asked]), progress)
+    done.failures.extend(elsewhere)
+    return done
 
 
 def to_erase(trash: Trash, topic_id: str | None) -> Trash:
