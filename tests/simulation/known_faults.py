@@ -19,16 +19,6 @@ class KnownFault(NamedTuple):
 
 KNOWN_FAULTS = (
     KnownFault(
-        "Records whose deletion was final return, because no kept start records their fate.",
-        (rules.RETURNED,),
-        (
-            {"deleted without a trash", "has a trash"},
-            {"empty_trash", "disable_tiering"},
-            {"the database was rebuilt", "day_passes"},
-            {"erased in a live segment", "beside a rebuilt database"},
-        ),
-    ),
-    KnownFault(
         "Deleted topics use up a broker's files.",
         (rules.OUT_OF_FILES,),
         ({"deleted topics hold the spare files"},),
@@ -42,10 +32,5 @@ KNOWN_FAULTS = (
         "A nearly full disk erases deleted topics whose restore was promised.",
         (rules.LOST,),
         ({"given up for space"},),
-    ),
-    KnownFault(
-        "Beside Apache Kafka, the grace period of records inside a segment never ends.",
-        (rules.RETURNED,),
-        ({"deleted inside a segment", "day_passes"},),
     ),
 )

@@ -234,14 +234,17 @@ def apply_policies(log: Log, survey: Survey) -> list[Record]:
 
 def ask_to_keep_less(log: Log, before: Policy, after: Policy, survey: Survey) -> list[Record]:
     """Notes a topic's own setting that ends the grace period of records outside the store's trash. Returns those that were owed."""
-    ends_all = after.grace_s < before.grace_s or after.compaction_s < before.compaction_s
+    ends_all = after.compaction_s < before.compaction_s
     ends_untiered = before.is_copied and not after.is_copied
     owed = restorable(log)
     for record, copies in survey(log).items():
         # A copy may be unfinished for as long as a disk has its records.
-        is_tiered = {each.medium for each in copies} == {Medium.SEGMENT}
+        media = {each.medium for each in copies}
+        is_dropped = (ends_untiered and media != {Medium.SEGMENT}) or (
+            after.grace_s < before.grace_s and Medium.SEGMENT not in media
+        )
         is_trashed = any(each.is_trashed for each in copies)
-        if not is_trashed and (ends_all or (ends_untiered and not is_tiered)):
+        if not is_trashed and (ends_all or is_dropped):
             _end_grace(record)
     return [each for each in owed if not is_kept(each)]
 

@@ -1,7 +1,6 @@
 """The kept start follows the log start a grace period later, and never sooner."""
 
-from dataclasses import replace
-
+import pytest
 from aquifer_core.cluster_metadata._trash import TrashRules
 from aquifer_metadata.domain.kept_start import KeptStart
 from aquifer_metadata.domain.trash import DeletedSegment, keep_ms
@@ -56,14 +55,37 @@ def test_every_record_gets_its_grace_period_and_the_state_stays_small(pauses_ms)
         assert len(kept.steps) <= 26
 
 
-def test_only_the_topic_itself_shortens_the_grace_period_of_earlier_deletions():
-    kept = KeptStart().after_rise(0, 10, now_ms=1000, grace_ms=500)
-    assert [kept.owed_ms(1200, 9), kept.owed_ms(1200, 10), kept.owed_ms(1600)] == [300, 0, 0]
-    segment = DeletedSegment(topic="orders", owed_ms=300)
-    for rules in (
-        TrashRules(),
-        TrashRules(grace_ms=5),
-        TrashRules(grace_ms=500, final_topics=".*"),
-    ):
-        assert keep_ms(segment, rules) == 300
-        assert keep_ms(replace(segment, configs={"aquifer.trash.enable": "false"}), rules) == 0
+def test_each_deletion_has_its_own_time_left():
+    kept = KeptStart().after_rise(0, 10, 1000, 500).after_rise(10, 20, 1001, 0)
+
+    assert [kept.owed_ms(1200, 9, 15), kept.owed_ms(1200, 10, 15)] == [300, 0]
+    assert [kept.owed_ms(1600, 0, 30), kept.owed_ms(0, 0, 30)] == [0, 500]
+
+
+def test_final_deletions_behind_a_kept_one_share_a_step():
+    kept = KeptStart().after_rise(0, 1, 0, DAY)
+    for offset in range(1, 100):
+        kept = kept.after_rise(offset, offset + 1, offset * 1000, 0)
+
+    assert len(kept.steps) == 2
+    assert kept.owed_ms(0, 1, 99) < HOUR
+
+
+@pytest.mark.parametrize("grace_ms", [0, 5, DAY])
+@pytest.mark.parametrize("configs", [{}, {"aquifer.trash.enable": "false"}])
+@pytest.mark.parametrize("owed_ms", [0, 300])
+def test_no_later_setting_changes_the_time_of_a_segment(grace_ms, configs, owed_ms):
+    segment = DeletedSegment(topic="t", configs=configs, owed_ms=owed_ms, is_below_start=True)
+
+    assert keep_ms(segment, TrashRules(grace_ms=grace_ms)) == owed_ms
+
+
+def test_a_copy_gives_the_fates_and_whatever_either_has_erased_stays_so():
+    copy = KeptStart(offset=3).after_rise(3, 10, 0, DAY)
+    seen_again = KeptStart().after_rise(None, 20, 5 * HOUR, DAY)
+
+    both = seen_again.completed_by(copy)
+
+    assert [both.at(now_ms).offset for now_ms in (0, DAY, 2 * DAY)] == [3, 10, 20]
+    assert both.completed_by(copy) == both
+    assert seen_again.raised_to(7).completed_by(copy).offset == 7

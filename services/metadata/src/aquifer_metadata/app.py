@@ -96,8 +96,10 @@ from aquifer_metadata.adapters.postgres.read_replica.source import SqlReadReplic
 from aquifer_metadata.adapters.postgres.read_replica.store import SqlReadReplicaStore
 from aquifer_metadata.adapters.postgres.recovery.appended_segments import SqlRebuiltSegments
 from aquifer_metadata.adapters.postgres.recovery.audit import SqlAuditStore
+from aquifer_metadata.adapters.postgres.recovery.copied_fates import SqlKeptStartCopies
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
 from aquifer_metadata.adapters.postgres.recovery.store import SqlRecoveryStore
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafkaClusters
 from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
 from aquifer_metadata.adapters.postgres.remote_log.remote_store import SqlRemoteStore
@@ -213,7 +215,7 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             SupervisedLoop("older processes", older.flush, interval_s=2.0),
             *_serve_cluster(settings, server, database, signal),
             *_serve_remote_logs(settings, server, database, signal),
-            *_serve_reports(server, database, signal, attendance),
+            *_serve_reports(server, database, signal, attendance, _fates(settings, database)),
             _serve_trash(settings, server, database, signal),
             _serve_conversions(server, database, signal),
             _serve_links(settings, server, database, signal),
@@ -311,12 +313,12 @@ def _remote_log_manager(
         diskless_history_ms=remote_log.diskless_history_days * _DAY_MS,
         prune_batch=remote_log.prune_batch,
         undelete_grace_ms=_trash_policy(settings).grace_ms or 0,
-        on_log_start=_kept_starts(settings, database).log_start_moved,
+        on_log_start=_fates(settings, database).log_start_moved,
     )
 
 
-def _kept_starts(settings: MetadataSettings, database: Database) -> SqlKeptStarts:
-    return SqlKeptStarts(database, _trash_policy(settings), SystemClock())
+def _fates(settings: MetadataSettings, database: Database) -> Fates:
+    return Fates(database, _trash_policy(settings), SystemClock())
 
 
 def _trash_policy(settings: MetadataSettings) -> TrashPolicy:
@@ -339,7 +341,8 @@ def _serve_trash(
         defaults=_topic_defaults(settings),
     )
     requests = SqlTrashRequests(database, signal, store, _topic_store(settings, database, signal))
-    servicer = TrashServicer(store, _kept_starts(settings, database), requests, SystemClock())
+    kept_starts = SqlKeptStarts(database, _trash_policy(settings), SystemClock())
+    servicer = TrashServicer(store, kept_starts, requests, SystemClock())
     server.add(add_TrashServiceServicer_to_server, servicer)
 
     async def tend() -> None:
@@ -372,7 +375,11 @@ def _serve_links(
 
 
 def _serve_reports(
-    server: GrpcServer, database: Database, signal: ChangeSignal, attendance: Attendance
+    server: GrpcServer,
+    database: Database,
+    signal: ChangeSignal,
+    attendance: Attendance,
+    fates: Fates,
 ) -> list[SupervisedLoop]:
     """Adds the services for Apache Kafka, read replicas and the roster, and returns their loops."""
     source, own = (
@@ -381,7 +388,7 @@ def _serve_reports(
     )
     server.add(add_ReplicaSourceServiceServicer_to_server, ReplicaSourceServicer(source))
     server.add(add_ReadReplicaServiceServicer_to_server, own)
-    clusters = SqlKafkaClusters(database)
+    clusters = SqlKafkaClusters(database, fates)
     kafka = KafkaClusterServicer(clusters)
     server.add(add_KafkaClusterServiceServicer_to_server, kafka)
     gauges = KafkaGauges(
@@ -408,6 +415,7 @@ def _serve_cluster(
     server.add(add_GroupLagServiceServicer_to_server, GroupLagServicer(SqlGroupLagStore(database)))
     access = SqlAccessStore(database, signal)
     server.add(add_AccessControlServiceServicer_to_server, AccessControlServicer(access))
+    fates = _fates(settings, database)
     recovery = SqlRecoveryStore(
         database,
         signal,
@@ -417,14 +425,18 @@ def _serve_cluster(
     server.add(
         add_ClusterRecoveryServiceServicer_to_server,
         ClusterRecoveryServicer(
-            recovery, SqlRebuiltSegments(database, signal, SystemClock(), current_trace_id)
+            recovery,
+            SqlRebuiltSegments(database, signal, SystemClock(), current_trace_id),
+            SqlKeptStartCopies(database, fates),
         ),
     )
-    server.add(add_AuditServiceServicer_to_server, AuditServicer(SqlAuditStore(database, signal)))
+    audit = AuditServicer(SqlAuditStore(database, signal, fates))
+    server.add(add_AuditServiceServicer_to_server, audit)
     change_defaults = partial(change_due_defaults, database, signal)
     return [
         SupervisedLoop("change marks", MarkPruner(database).prune, interval_s=PRUNE_INTERVAL_S),
         SupervisedLoop("cluster defaults", change_defaults, interval_s=2.0),
+        SupervisedLoop("unrecorded deletions", fates.record_missed, interval_s=60.0),
         _lease_loop(settings, stores.brokers),
         SupervisedLoop("partition health", PartitionHealth(database).record, interval_s=5.0),
     ]

@@ -27,6 +27,7 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.dependency_health import KEY_RING, OBJECT_STORE, STORE_WRITES
+from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.presence import serving
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -53,6 +54,7 @@ from aquifer_storage.adapters.trash.requests import TrashRequests
 from aquifer_storage.adapters.trash.work import TrashWork
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from aquifer_storage.domain.journal_mirror import JournalMirrors
+from aquifer_storage.domain.kept_start_copies import KeptStartCopies
 from aquifer_storage.domain.limits.limited_store import LimitedObjectStore
 from aquifer_storage.domain.limits.work_limits import Work, WorkLimits
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
@@ -232,7 +234,12 @@ async def running_server(
                 ),
             ),
         )
-        takeover = Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only)
+        kept_starts = KeptStartCopies(
+            objects,
+            settings.key_prefix,
+            storage.require_identity,
+            metadata.kept_starts if metadata else None,
+        )
         writer = HedgedWrites(objects, hedge_ratio)
         stack.push_async_callback(writer.close)
         mirrors = JournalMirrors(
@@ -248,8 +255,9 @@ async def running_server(
             add_ClusterManifestServiceServicer_to_server,
             ClusterManifestServicer(
                 ClusterManifests(objects, settings.key_prefix, storage.require_identity),
-                takeover,
+                Takeover(records, SystemClock(), owner=owner, read_only=settings.read_only),
                 mirrors,
+                kept_starts,
             ),
         )
         server.add(add_SecretServiceServicer_to_server, _secrets(settings, ring))
@@ -274,12 +282,13 @@ async def running_server(
             TrashEntries(objects, keys),
             purge,
             TrashRestore(objects, keys, deleter, SystemClock()),
-            partial(asyncio.sleep, 0),
+            kept_starts.save,
         )
         await _serve_trash(settings, stack, server, work, source)
         if not settings.read_only:
             for loop in (
                 trash_purging(purge, identity),
+                kept_start_copying(kept_starts),
                 upload_sweeping(settings, backend, identity),
                 leftover_sweeping(settings, backend, limits, identity, metadata, purge=purge),
             ):
@@ -499,6 +508,24 @@ def trash_purging(purge: TrashPurge, identity: StoreIdentity | None) -> Supervis
         backoff_min_s=2.0,
         backoff_max_s=600.0,
         run_deadline_s=_SWEEP_DEADLINE_S,
+    )
+
+
+def kept_start_copying(copies: KeptStartCopies) -> SupervisedLoop:
+    """The loop that copies the kept starts to the bucket. It rests longer after a long export."""
+    clock = SystemClock()
+
+    async def copy() -> None:
+        begun_s = clock.monotonic_s()
+        try:
+            await copies.save()
+        except AquiferError as error:
+            if not is_unimplemented(error):
+                raise
+        await clock.sleep(min(600.0, 20 * (clock.monotonic_s() - begun_s)))
+
+    return SupervisedLoop(
+        "copy of kept starts", copy, interval_s=30.0, run_deadline_s=_SWEEP_DEADLINE_S
     )
 
 

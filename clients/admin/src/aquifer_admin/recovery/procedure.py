@@ -23,7 +23,11 @@ from aquifer_admin.output.errors import UsageError
 from aquifer_admin.output.progress import Progress, unobserved
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.cluster_restore import ClusterRestore, plan_own_restore
-from aquifer_admin.recovery.database import complete_segment_rebuild, record_restored_topics
+from aquifer_admin.recovery.database import (
+    complete_segment_rebuild,
+    record_restored_topics,
+    restore_kept_starts,
+)
 from aquifer_admin.recovery.journal.rebuild import RebuiltJournal, rebuild_journal
 from aquifer_admin.recovery.journal.tiered import Segment
 from aquifer_admin.recovery.ownership import Ownership
@@ -38,6 +42,7 @@ from aquifer_admin.recovery.rebuilding import AcceptedGaps, Holdings, plan_segme
 from aquifer_admin.recovery.recorded_gaps import revise_gaps
 from aquifer_admin.recovery.segment_writer import write_segments
 from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.services.peer import if_supported
 
 _LISTING_S = 300.0
 
@@ -205,6 +210,7 @@ async def apply(clients: Clients, planned: Plan, progress: Progress = unobserved
         await run.add_segments()
         await run.restore_cluster()
         await run.retry_refused_segments()
+        await run.restore_fates()
         await run.rebuild_journal()
         await run.find_settled()
         await run.record_losses()
@@ -275,6 +281,12 @@ class _Run:
                 lineages=self._clients.lineages,
             )
             self._refused = await write_segments(self._metadata, again, self._progress)
+
+    async def restore_fates(self) -> None:
+        """Restores until when deleted records are kept, and which of them were erased."""
+        deleted = self._restore.result.trashed_topics if self._restore else ()
+        if state := await self._metadata.recovery_state():
+            await if_supported(restore_kept_starts(self._clients, state.cluster_id, deleted))
 
     async def complete_segments(self) -> None:
         """Lets Apache Kafka use the database again, once it has the segments of all topics."""

@@ -129,6 +129,9 @@ class Metadata(Peer):
         self.list_groups = Unary(self, stub.ListGroups, pb.ListGroupsRequest)
 
         recovery = ClusterRecoveryServiceStub(self.channel)
+        self.restore_kept_starts = Unary(
+            self, recovery.RestoreKeptStarts, recovery_pb.RestoreKeptStartsRequest
+        )
         self.describe_recovery = Unary(
             self, recovery.DescribeRecovery, recovery_pb.DescribeRecoveryRequest
         )

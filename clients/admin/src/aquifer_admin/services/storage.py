@@ -27,6 +27,9 @@ class Storage(Peer):
         self.list_manifests = Unary(self, manifest.ListManifests, manifest_pb.ListManifestsRequest)
         self.get_manifest = Stream(self, manifest.GetManifest, manifest_pb.GetManifestRequest)
         self.get_hand_overs = Stream(self, manifest.GetHandOvers, manifest_pb.GetHandOversRequest)
+        self.get_kept_start_copies = Stream(
+            self, manifest.GetKeptStartCopies, manifest_pb.GetKeptStartCopiesRequest
+        )
         self.await_cluster_stopped = Unary(
             self, manifest.AwaitClusterStopped, manifest_pb.AwaitClusterStoppedRequest
         )

@@ -251,9 +251,10 @@ async def _earlier_deletions_text(
     before, after = [
         (await _keeping(session, topic, each)).records_keep_ms for each in (topic.configs, configs)
     ]
-    if after < before:
+    old, new = retention_of(topic.configs, {}), retention_of(configs, {})
+    if after < before and new.is_compacted:
         count = sum(len(each.offsets) for each in own)
-    elif retention_of(topic.configs, {}).is_copied and not retention_of(configs, {}).is_copied:
+    elif after < before or (old.is_copied and not new.is_copied):
         count, after = sum(len(each.untiered) for each in own), 0
     else:
         return None

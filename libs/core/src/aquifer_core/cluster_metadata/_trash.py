@@ -24,11 +24,11 @@ class TrashRules:
     grace_ms: int = 0
     final_topics: str = ""
 
-    def grace_ms_of(self, name: str, configs: Mapping[str, str], owed_ms: int = 0) -> int:
-        """Returns a topic's grace period. Only its own config can shorten `owed_ms`, the time that earlier deletions have left."""
+    def grace_ms_of(self, name: str, configs: Mapping[str, str]) -> int:
+        """Returns the grace period of what is deleted from a topic now."""
         if configs.get(TRASH_ENABLE, "").strip().lower() == "false":
             return 0
-        return max(owed_ms, 0 if re.fullmatch(self.final_topics, name) else self.grace_ms)
+        return 0 if re.fullmatch(self.final_topics, name) else self.grace_ms
 
 
 class TrashReason(StrEnum):

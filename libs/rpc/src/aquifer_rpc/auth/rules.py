@@ -95,6 +95,7 @@ _SERVICES: Final = {
         "PutHandOver": Rule(_BROKER),
         "GetHandOvers": Rule(_OPERATOR, audited=True),
         "DeleteHandOvers": Rule(_MANAGER, audited=True),
+        "GetKeptStartCopies": Rule(_OPERATOR),
     },
     "aquifer.metadata.v1.RemoteLogMetadataService": {
         "AddRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
@@ -264,6 +265,8 @@ _SERVICES: Final = {
         "RestoreJournal": Rule(_OPERATOR, audited=True),
         "FindRecordedPartitions": Rule(_ANY),
         "AppendRebuiltSegments": Rule(_OPERATOR, audited=True),
+        "ExportKeptStarts": Rule(_ANY),
+        "RestoreKeptStarts": Rule(_OPERATOR, audited=True),
         "ReportLocalLogs": Rule(_BROKER),
         "ReportLocalLogsInParts": Rule(_BROKER),
     },

@@ -15,7 +15,7 @@ class Step(NamedTuple):
     Attributes:
         start_offset: The log start before them; None if it is unknown.
         end_offset: The log start after them.
-        until_ms: When the kept start follows.
+        until_ms: When the grace period of their records ends. The kept start follows once it has passed the earlier steps.
     """
 
     start_offset: int | None
@@ -27,7 +27,7 @@ class Step(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class KeptStart:
-    """A kept start. It moves only on proof, so a log without a history keeps all that it has.
+    """The recorded fate of a log's deleted records. No method takes a setting, except for the deletion that it records.
 
     Attributes:
         offset: The records below it have had their grace period.
@@ -51,11 +51,15 @@ class KeptStart:
         is_whole = now_ms < first.until_ms - (first.last_ms - first.first_ms)
         return first.start_offset if is_whole else first.end_offset
 
-    def owed_ms(self, now_ms: int, from_offset: int = 0) -> int:
-        """Returns for how much longer a deleted record at or above an offset is in its grace period."""
-        if not self.steps or from_offset >= self.known_log_start:
-            return 0
-        return max(0, self.steps[-1].until_ms - now_ms)
+    def owed_ms(self, now_ms: int, first_offset: int, last_offset: int) -> int:
+        """Returns for how much longer any deleted record between two offsets is in its grace period."""
+        starts = (self.offset, *(step.end_offset for step in self.steps))
+        left_ms = (
+            step.until_ms - max(now_ms, step.first_ms)
+            for start, step in zip(starts, self.steps, strict=False)
+            if start <= last_offset and first_offset < step.end_offset
+        )
+        return max([0, *left_ms])
 
     def at(self, now_ms: int) -> Self:
         """Follows the steps that are due."""
@@ -76,16 +80,35 @@ class KeptStart:
         if after <= self.known_log_start:
             return self
         if before is not None:
-            before = max(before, self.offset)
+            before = max(before, self.known_log_start)
         step, steps = Step(before, after, now_ms, now_ms, now_ms + grace_ms), list(self.steps)
-        if steps and now_ms - steps[-1].first_ms < grace_ms // _STEPS_PER_GRACE:
-            last = steps.pop()
-            step = step._replace(start_offset=last.start_offset, first_ms=last.first_ms)
-        # The kept start cannot pass a step that is not due.
-        until_ms = max([step.until_ms, *(earlier.until_ms for earlier in self.steps[-1:])])
-        return replace(self, steps=[*steps, step._replace(until_ms=until_ms)])
+        shared_ms = max(each.until_ms - each.last_ms for each in (*steps, step)) // _STEPS_PER_GRACE
+        if (
+            steps
+            and (last := steps[-1]).until_ms - last.last_ms == grace_ms
+            and now_ms - last.first_ms <= shared_ms
+        ):
+            now_ms = max(now_ms, steps.pop().last_ms)
+            step = last._replace(end_offset=after, last_ms=now_ms, until_ms=now_ms + grace_ms)
+        return replace(self, steps=[*steps, step])
 
     def after_fall(self, log_start_offset: int) -> Self:
-        """Records that the log start was taken back, because the offsets above it have other records now."""
-        steps = list(takewhile(lambda step: step.end_offset <= log_start_offset, self.steps))
+        """Records that the log start is lower than was recorded, so the offsets above it have live records."""
+        steps, start = [], self.offset
+        for step in self.steps:
+            if start < log_start_offset:
+                steps.append(step._replace(end_offset=min(step.end_offset, log_start_offset)))
+            start = step.end_offset
         return replace(self, offset=min(self.offset, log_start_offset), steps=steps)
+
+    def within(self, log_start_offset: int, since_ms: int) -> Self:
+        """Turns the part of the kept start above a log start into a step that is due, and can still be taken back."""
+        if self.offset <= log_start_offset:
+            return self
+        due = Step(log_start_offset, self.offset, since_ms, since_ms, 0)
+        return replace(self, offset=log_start_offset, steps=[due, *self.steps])
+
+    def completed_by(self, copy: Self) -> Self:
+        """Takes the fates that an earlier database has recorded. What either has erased stays erased."""
+        later = [step for step in self.steps if step.end_offset > copy.known_log_start]
+        return replace(copy, steps=[*copy.steps, *later]).raised_to(self.offset)

@@ -79,8 +79,8 @@ class DeletedSegment:
         configs: The configs of its topic; None if that is deleted or is Apache Kafka's.
         reason: The reason of the event that began its deletion; None if there is none.
         is_failed_copy: It was never finished, so no reader has seen it.
-        is_released: It has had its time, with its deleted topic or because it ends below the kept start.
-        is_below_start: It ends below the recorded start of its log.
+        is_released: It has had its time, with its deleted topic.
+        is_below_start: It ends below the recorded start of its log, so the fate of all its records is recorded.
         uncompacted_for_ms: How long the partition's oldest segment that awaits compaction has been in the store.
         owed_ms: What is left of the grace period of its records that were deleted earlier.
     """
@@ -109,7 +109,8 @@ def keep_ms(segment: DeletedSegment, rules: TrashRules) -> int:
     configs = segment.configs or {}
     if segment.is_failed_copy or segment.is_released or segment.first_word == REPLACED:
         return 0
-    grace_ms = rules.grace_ms_of(segment.topic, configs, segment.owed_ms)
+    grace_ms = 0 if segment.is_below_start else rules.grace_ms_of(segment.topic, configs)
+    grace_ms = max(grace_ms, segment.owed_ms)
     if "compact" not in configs.get("cleanup.policy", ""):
         return grace_ms
     lag_ms = _LONGEST_COMPACTION_LAG_MS

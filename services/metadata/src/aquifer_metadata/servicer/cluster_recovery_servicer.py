@@ -24,6 +24,7 @@ from aquifer_rpc.convert.journal import chunk_from_pb, log_from_pb
 
 from aquifer_metadata.domain.recovery.ports import (
     JournalPart,
+    KeptStartCopies,
     LogReport,
     RebuiltSegments,
     RecoveryStore,
@@ -40,9 +41,26 @@ _PAGE_TOPICS: Final = 5000
 class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     """Serves `ClusterRecoveryService`."""
 
-    def __init__(self, store: RecoveryStore, segments: RebuiltSegments) -> None:
+    def __init__(
+        self, store: RecoveryStore, segments: RebuiltSegments, kept_starts: KeptStartCopies
+    ) -> None:
         self._store = store
         self._segments = segments
+        self._kept_starts = kept_starts
+
+    async def ExportKeptStarts(
+        self, request: pb.ExportKeptStartsRequest, context: object
+    ) -> AsyncIterator[pb.ExportKeptStartsResponse]:
+        async for cluster_id, page in self._kept_starts.export():
+            yield pb.ExportKeptStartsResponse(cluster_id=cluster_id, page=page)
+
+    async def RestoreKeptStarts(
+        self, request: pb.RestoreKeptStartsRequest, context: object
+    ) -> pb.RestoreKeptStartsResponse:
+        _check_count(len(request.trashed_topic_ids), "topics")
+        trashed = [uuid_from_pb(each, "trashed_topic_ids") for each in request.trashed_topic_ids]
+        await self._kept_starts.restore(request.page, is_own=request.is_own, trashed=trashed)
+        return pb.RestoreKeptStartsResponse()
 
     async def FindRecordedPartitions(
         self, request: pb.FindRecordedPartitionsRequest, context: object

@@ -10,6 +10,8 @@ from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import remote_store_service_pb2 as pb
 from aquifer.metadata.v1 import trash_service_pb2 as trash_pb
+from aquifer.metadata.v1.cluster_recovery_service_pb2 import ExportKeptStartsRequest
+from aquifer.metadata.v1.cluster_recovery_service_pb2_grpc import ClusterRecoveryServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.remote_store_service_pb2_grpc import RemoteStoreServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
@@ -48,11 +50,22 @@ class GrpcMetadataView:
         """`gather_s` returns how long a call of `disposal` waits for others to share its request."""
         self._store = RemoteStoreServiceStub(channel)
         self._trash = TrashServiceStub(channel)
+        self._recovery = ClusterRecoveryServiceStub(channel)
         self._log = RemoteLogMetadataServiceStub(channel)
         asking = asyncio.Lock()
         self._disposals = Batcher(
             self._ask_disposals, lambda: asking, max_items=_MAX_DISPOSALS, gather_s=gather_s
         )
+
+    async def kept_starts(self) -> AsyncIterator[tuple[str, bytes]]:
+        """Yields the cluster's id with each page of its kept starts."""
+        request = ExportKeptStartsRequest()
+        pages = call_stream(
+            self._recovery.ExportKeptStarts, request, deadline_s=_LISTING_DEADLINE_S
+        )
+        async with aclosing(pages):
+            async for each in pages:
+                yield each.cluster_id, each.page
 
     async def binding(self) -> StoreBinding | None:
         try:

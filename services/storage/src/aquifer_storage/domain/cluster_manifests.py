@@ -32,24 +32,29 @@ class ClusterManifests:
     """Reads and writes the manifests under a key prefix."""
 
     def __init__(
-        self, objects: ObjectStore, key_prefix: str, require_identity: Callable[[], Awaitable[None]]
+        self,
+        objects: ObjectStore,
+        key_prefix: str,
+        require_identity: Callable[[], Awaitable[None]],
+        folder: str = "clusters",
     ) -> None:
         self._require_identity = require_identity
         self._objects = objects
         self.owners = OwnerRecords(objects, key_prefix)
         self.hand_overs = HandOvers(objects, key_prefix, require_identity)
-        self._prefix = f"{key_prefix}{INTERNAL_FOLDER}clusters/"
+        self._prefix = f"{key_prefix}{INTERNAL_FOLDER}{folder}/"
 
-    async def put(self, cluster_id: str, sequence: int, data: bytes) -> None:
-        """Writes a manifest unless it exists, then deletes the cluster's oldest ones."""
+    async def put(self, cluster_id: str, sequence: int, data: bytes) -> bool:
+        """Writes a manifest unless it exists, then deletes the cluster's oldest ones. Returns whether this data is the newest."""
         await self._require_identity()
-        await self._objects.create(self._key(cluster_id, sequence), data)
+        is_new = await self._objects.create(self._key(cluster_id, sequence), data)
         own = [manifest for manifest in await self.stored() if manifest.cluster_id == cluster_id]
         for old in own[_KEPT:]:
             try:
                 await self._objects.delete([self._key(cluster_id, old.sequence)])
             except AquiferError as error:  # the new one is written, and the next write tries again
                 logger.warning("cluster_manifest_kept", sequence=old.sequence, error=error.message)
+        return bool(is_new) and all(each.sequence <= sequence for each in own)
 
     async def get(self, cluster_id: str, sequence: int) -> bytes:
         return await self._objects.get(self._key(cluster_id, sequence))

@@ -11,6 +11,7 @@ from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_storage.domain.cluster_manifests import ClusterManifests
 from aquifer_storage.domain.journal_mirror import JournalMirrors
+from aquifer_storage.domain.kept_start_copies import KeptStartCopies
 from aquifer_storage.domain.ownership.takeover import Takeover
 
 
@@ -22,7 +23,9 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
         manifests: ClusterManifests,
         takeover: Takeover | None = None,
         mirrors: JournalMirrors | None = None,
+        kept_starts: KeptStartCopies | None = None,
     ) -> None:
+        self._kept_starts = kept_starts
         self._mirrors = mirrors
         self._takeover = takeover or Takeover(manifests.owners, SystemClock())
         self._manifests = manifests
@@ -87,3 +90,10 @@ class ClusterManifestServicer(ClusterManifestServiceServicer):
     ) -> pb.DeleteHandOversResponse:
         await self._manifests.hand_overs.delete(request.cluster_id, request.until_version)
         return pb.DeleteHandOversResponse()
+
+    async def GetKeptStartCopies(
+        self, request: pb.GetKeptStartCopiesRequest, context: object
+    ) -> AsyncIterator[pb.GetKeptStartCopiesResponse]:
+        if self._kept_starts is not None:
+            async for cluster_id, page in self._kept_starts.pages():
+                yield pb.GetKeptStartCopiesResponse(cluster_id=cluster_id, page=page)

@@ -23,6 +23,100 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class ExportKeptStartsRequest(_message.Message):
+    """Requests the fates of deleted records."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExportKeptStartsRequest: _TypeAlias = ExportKeptStartsRequest  # noqa: Y015
+
+@_typing.final
+class ExportKeptStartsResponse(_message.Message):
+    """The fates in some partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """The database's cluster."""
+    page: _builtins.bytes
+    """One line of JSON, with at most 500 partitions."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        page: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "page", b"page"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExportKeptStartsResponse: _TypeAlias = ExportKeptStartsResponse  # noqa: Y015
+
+@_typing.final
+class RestoreKeptStartsRequest(_message.Message):
+    """Request to restore the fates in some partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PAGE_FIELD_NUMBER: _builtins.int
+    IS_OWN_FIELD_NUMBER: _builtins.int
+    TRASHED_TOPIC_IDS_FIELD_NUMBER: _builtins.int
+    page: _builtins.bytes
+    """As it was exported."""
+    is_own: _builtins.bool
+    """This cluster has exported it. Otherwise it counts only for topics that no broker node hosts, because a rebuild beside Apache Kafka
+    changes the cluster's id.
+    """
+    @_builtins.property
+    def trashed_topic_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Topics that count as known, because the trash has something of them. At most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        page: _builtins.bytes = ...,
+        is_own: _builtins.bool = ...,
+        trashed_topic_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_own", b"is_own", "page", b"page", "trashed_topic_ids", b"trashed_topic_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreKeptStartsRequest: _TypeAlias = RestoreKeptStartsRequest  # noqa: Y015
+
+@_typing.final
+class RestoreKeptStartsResponse(_message.Message):
+    """They are restored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreKeptStartsResponse: _TypeAlias = RestoreKeptStartsResponse  # noqa: Y015
+
+@_typing.final
 class DescribeRecoveryRequest(_message.Message):
     """Requests the state of recovery."""
 

@@ -79,6 +79,16 @@ class ClusterRecoveryServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsResponse.FromString,
                 _registered_method=True)
+        self.ExportKeptStarts = channel.unary_stream(
+                '/aquifer.metadata.v1.ClusterRecoveryService/ExportKeptStarts',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ExportKeptStartsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ExportKeptStartsResponse.FromString,
+                _registered_method=True)
+        self.RestoreKeptStarts = channel.unary_unary(
+                '/aquifer.metadata.v1.ClusterRecoveryService/RestoreKeptStarts',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterRecoveryServiceServicer:
@@ -174,6 +184,26 @@ class ClusterRecoveryServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExportKeptStarts(self, request, context):
+        """Returns the recorded fates of deleted records, which the storage service copies to the bucket.
+
+        Errors:
+        * `UNAVAILABLE` (NOT_READY): the database is outdated, or is being rebuilt.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreKeptStarts(self, request, context):
+        """Adds such fates to the partitions that the database knows. No kept start falls. Idempotent.
+
+        Errors:
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): the page is corrupt.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -216,6 +246,16 @@ def add_ClusterRecoveryServiceServicer_to_server(servicer, server):
                     servicer.AppendRebuiltSegments,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsResponse.SerializeToString,
+            ),
+            'ExportKeptStarts': grpc.unary_stream_rpc_method_handler(
+                    servicer.ExportKeptStarts,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ExportKeptStartsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ExportKeptStartsResponse.SerializeToString,
+            ),
+            'RestoreKeptStarts': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreKeptStarts,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -439,6 +479,60 @@ class ClusterRecoveryService:
             '/aquifer.metadata.v1.ClusterRecoveryService/AppendRebuiltSegments',
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.AppendRebuiltSegmentsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportKeptStarts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/ExportKeptStarts',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ExportKeptStartsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.ExportKeptStartsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreKeptStarts(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.ClusterRecoveryService/RestoreKeptStarts',
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_cluster__recovery__service__pb2.RestoreKeptStartsResponse.FromString,
             options,
             channel_credentials,
             insecure,

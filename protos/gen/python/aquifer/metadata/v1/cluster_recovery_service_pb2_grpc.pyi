@@ -91,6 +91,18 @@ class ClusterRecoveryServiceStub:
     Errors:
     * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of a partition are in the metadata topic.
     """
+    ExportKeptStarts: _grpc.UnaryStreamMultiCallable[_cluster_recovery_service_pb2.ExportKeptStartsRequest, _cluster_recovery_service_pb2.ExportKeptStartsResponse]
+    """Returns the recorded fates of deleted records, which the storage service copies to the bucket.
+
+    Errors:
+    * `UNAVAILABLE` (NOT_READY): the database is outdated, or is being rebuilt.
+    """
+    RestoreKeptStarts: _grpc.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.RestoreKeptStartsRequest, _cluster_recovery_service_pb2.RestoreKeptStartsResponse]
+    """Adds such fates to the partitions that the database knows. No kept start falls. Idempotent.
+
+    Errors:
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): the page is corrupt.
+    """
 
 @_typing.type_check_only
 class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
@@ -154,6 +166,18 @@ class ClusterRecoveryServiceAsyncStub(ClusterRecoveryServiceStub):
 
     Errors:
     * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of a partition are in the metadata topic.
+    """
+    ExportKeptStarts: _aio.UnaryStreamMultiCallable[_cluster_recovery_service_pb2.ExportKeptStartsRequest, _cluster_recovery_service_pb2.ExportKeptStartsResponse]  # type: ignore[assignment]
+    """Returns the recorded fates of deleted records, which the storage service copies to the bucket.
+
+    Errors:
+    * `UNAVAILABLE` (NOT_READY): the database is outdated, or is being rebuilt.
+    """
+    RestoreKeptStarts: _aio.UnaryUnaryMultiCallable[_cluster_recovery_service_pb2.RestoreKeptStartsRequest, _cluster_recovery_service_pb2.RestoreKeptStartsResponse]  # type: ignore[assignment]
+    """Adds such fates to the partitions that the database knows. No kept start falls. Idempotent.
+
+    Errors:
+    * `DATA_LOSS` (CHECKSUM_MISMATCH): the page is corrupt.
     """
 
 class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -263,6 +287,30 @@ class ClusterRecoveryServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `FAILED_PRECONDITION` (INVALID_CONFIGURATION): the segments of a partition are in the metadata topic.
+        """
+
+    @_abc_1.abstractmethod
+    def ExportKeptStarts(
+        self,
+        request: _cluster_recovery_service_pb2.ExportKeptStartsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_recovery_service_pb2.ExportKeptStartsResponse], _abc.AsyncIterator[_cluster_recovery_service_pb2.ExportKeptStartsResponse]]:
+        """Returns the recorded fates of deleted records, which the storage service copies to the bucket.
+
+        Errors:
+        * `UNAVAILABLE` (NOT_READY): the database is outdated, or is being rebuilt.
+        """
+
+    @_abc_1.abstractmethod
+    def RestoreKeptStarts(
+        self,
+        request: _cluster_recovery_service_pb2.RestoreKeptStartsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_recovery_service_pb2.RestoreKeptStartsResponse, _abc.Awaitable[_cluster_recovery_service_pb2.RestoreKeptStartsResponse]]:
+        """Adds such fates to the partitions that the database knows. No kept start falls. Idempotent.
+
+        Errors:
+        * `DATA_LOSS` (CHECKSUM_MISMATCH): the page is corrupt.
         """
 
 def add_ClusterRecoveryServiceServicer_to_server(servicer: ClusterRecoveryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

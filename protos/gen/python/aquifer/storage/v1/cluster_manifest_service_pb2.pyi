@@ -19,6 +19,49 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class GetKeptStartCopiesRequest(_message.Message):
+    """Requests the copies of kept starts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetKeptStartCopiesRequest: _TypeAlias = GetKeptStartCopiesRequest  # noqa: Y015
+
+@_typing.final
+class GetKeptStartCopiesResponse(_message.Message):
+    """A part of a copy."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """The cluster that has exported it."""
+    page: _builtins.bytes
+    """As it was exported."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        page: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "page", b"page"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetKeptStartCopiesResponse: _TypeAlias = GetKeptStartCopiesResponse  # noqa: Y015
+
+@_typing.final
 class PutManifestRequest(_message.Message):
     """One part of a manifest to write."""
 

@@ -79,6 +79,11 @@ class ClusterManifestServiceStub:
                 request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversRequest.SerializeToString,
                 response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversResponse.FromString,
                 _registered_method=True)
+        self.GetKeptStartCopies = channel.unary_stream(
+                '/aquifer.storage.v1.ClusterManifestService/GetKeptStartCopies',
+                request_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetKeptStartCopiesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetKeptStartCopiesResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterManifestServiceServicer:
@@ -165,6 +170,15 @@ class ClusterManifestServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetKeptStartCopies(self, request, context):
+        """Reads the copies of `ClusterRecoveryService.ExportKeptStarts` of all clusters, the oldest first. A damaged copy is skipped.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterManifestServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -207,6 +221,11 @@ def add_ClusterManifestServiceServicer_to_server(servicer, server):
                     servicer.DeleteHandOvers,
                     request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversRequest.FromString,
                     response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversResponse.SerializeToString,
+            ),
+            'GetKeptStartCopies': grpc.unary_stream_rpc_method_handler(
+                    servicer.GetKeptStartCopies,
+                    request_deserializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetKeptStartCopiesRequest.FromString,
+                    response_serializer=aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetKeptStartCopiesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -430,6 +449,33 @@ class ClusterManifestService:
             '/aquifer.storage.v1.ClusterManifestService/DeleteHandOvers',
             aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversRequest.SerializeToString,
             aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.DeleteHandOversResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetKeptStartCopies(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/aquifer.storage.v1.ClusterManifestService/GetKeptStartCopies',
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetKeptStartCopiesRequest.SerializeToString,
+            aquifer_dot_storage_dot_v1_dot_cluster__manifest__service__pb2.GetKeptStartCopiesResponse.FromString,
             options,
             channel_credentials,
             insecure,

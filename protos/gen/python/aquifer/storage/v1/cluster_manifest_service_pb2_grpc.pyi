@@ -82,6 +82,11 @@ class ClusterManifestServiceStub:
 
     Errors: none beyond the service's.
     """
+    GetKeptStartCopies: _grpc.UnaryStreamMultiCallable[_cluster_manifest_service_pb2.GetKeptStartCopiesRequest, _cluster_manifest_service_pb2.GetKeptStartCopiesResponse]
+    """Reads the copies of `ClusterRecoveryService.ExportKeptStarts` of all clusters, the oldest first. A damaged copy is skipped.
+
+    Errors: none beyond the service's.
+    """
 
 @_typing.type_check_only
 class ClusterManifestServiceAsyncStub(ClusterManifestServiceStub):
@@ -134,6 +139,11 @@ class ClusterManifestServiceAsyncStub(ClusterManifestServiceStub):
     """
     DeleteHandOvers: _aio.UnaryUnaryMultiCallable[_cluster_manifest_service_pb2.DeleteHandOversRequest, _cluster_manifest_service_pb2.DeleteHandOversResponse]  # type: ignore[assignment]
     """Deletes the hand-overs that a stored manifest has made obsolete. Idempotent.
+
+    Errors: none beyond the service's.
+    """
+    GetKeptStartCopies: _aio.UnaryStreamMultiCallable[_cluster_manifest_service_pb2.GetKeptStartCopiesRequest, _cluster_manifest_service_pb2.GetKeptStartCopiesResponse]  # type: ignore[assignment]
+    """Reads the copies of `ClusterRecoveryService.ExportKeptStarts` of all clusters, the oldest first. A damaged copy is skipped.
 
     Errors: none beyond the service's.
     """
@@ -234,6 +244,17 @@ class ClusterManifestServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_manifest_service_pb2.DeleteHandOversResponse, _abc.Awaitable[_cluster_manifest_service_pb2.DeleteHandOversResponse]]:
         """Deletes the hand-overs that a stored manifest has made obsolete. Idempotent.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def GetKeptStartCopies(
+        self,
+        request: _cluster_manifest_service_pb2.GetKeptStartCopiesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_manifest_service_pb2.GetKeptStartCopiesResponse], _abc.AsyncIterator[_cluster_manifest_service_pb2.GetKeptStartCopiesResponse]]:
+        """Reads the copies of `ClusterRecoveryService.ExportKeptStarts` of all clusters, the oldest first. A damaged copy is skipped.
 
         Errors: none beyond the service's.
         """

@@ -334,7 +334,7 @@ deleted_topic = Table(
     Column("restored_from", Uuid),
 )
 
-# The fields of `KeptStart`, for the partitions whose log start has risen while they had a trash.
+# The fields of `KeptStart`, for the partitions whose log start has risen. A row from a manifest or an earlier release has no topic.
 kept_start = Table(
     "kept_start",
     metadata,
@@ -342,6 +342,7 @@ kept_start = Table(
     Column("partition", Integer, primary_key=True, autoincrement=False),
     Column("start_offset", BigInteger, nullable=False),
     Column("steps", JSONB, nullable=False),
+    Column("topic", Text),
 )
 
 # The last restore of a topic to each name, and its last erasure, whose name is empty. `request` is a `TrashRequest`.

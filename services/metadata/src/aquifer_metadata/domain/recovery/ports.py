@@ -1,6 +1,6 @@
 """The operations behind `ClusterRecoveryService`."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol
 
@@ -163,3 +163,13 @@ class RebuiltSegments(Protocol):
 
     async def append(self, runs: Sequence[Sequence[RemoteLogSegmentMetadata]]) -> Sequence[int]:
         """Records runs of segments as finished, and returns the indexes of those that it took."""
+
+
+class KeptStartCopies(Protocol):
+    """Exports and restores the fates of deleted records. Errors are those of `ClusterRecoveryService`."""
+
+    def export(self) -> AsyncIterator[tuple[str, bytes]]:
+        """Yields the cluster's id with each page."""
+
+    async def restore(self, page: bytes, *, is_own: bool, trashed: Collection[KafkaUuid]) -> None:
+        """Adds the fates in a page; see `RestoreKeptStartsRequest`."""

@@ -24,6 +24,7 @@ FROM remote_log_partition p WHERE p.topic_id = :topic_id AND p.delete_state IS N
 ORDER BY p.partition FOR UPDATE OF p
 """)
 
+# The kept start stays for the segments in the trash. Its first step loses its start, because untiered records were dropped.
 _REOPEN: Final = text(f"""
 WITH opened AS (
   UPDATE remote_log_partition SET delete_state = NULL, earliest_log_offset = NULL, version = version + 1,
@@ -32,7 +33,9 @@ WITH opened AS (
   RETURNING topic_id, partition, version),
 offsets AS (
   DELETE FROM remote_log_epoch h USING opened o WHERE h.topic_id = o.topic_id AND h.partition = o.partition),
-kept AS (DELETE FROM kept_start k USING opened o WHERE k.topic_id = o.topic_id AND k.partition = o.partition)
+kept AS (
+  UPDATE kept_start k SET steps = jsonb_set(steps, ARRAY['0', '0'], 'null') FROM opened o
+  WHERE k.topic_id = o.topic_id AND k.partition = o.partition)
 INSERT INTO remote_log_segment_event (topic_id, partition, version, timestamp_ms, event_timestamp_ms, reason, trace_id)
 SELECT topic_id, partition, version, :now_ms, :now_ms, 'tiering enabled again', :trace_id FROM opened
 """)

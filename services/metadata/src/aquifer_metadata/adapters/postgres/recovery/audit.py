@@ -27,6 +27,7 @@ from aquifer_metadata.adapters.postgres.engine.change_marks import Subject, chan
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.adapters.postgres.tables import offset_gap, topic
 from aquifer_metadata.domain.audit import (
     ChangedTopics,
@@ -94,8 +95,9 @@ GROUP BY 1, 2 ORDER BY 1, 2 LIMIT 1000
 class SqlAuditStore:
     """Implements `AuditStore`."""
 
-    def __init__(self, database: Database, signal: ChangeSignal) -> None:
+    def __init__(self, database: Database, signal: ChangeSignal, fates: Fates) -> None:
         self._database = database
+        self._fates = fates
         self._signal = signal
 
     async def changed_topics(self, cursor: str) -> ChangedTopics:
@@ -171,6 +173,7 @@ class SqlAuditStore:
 
     async def declare_starts(self, starts: Sequence[DeclaredStart]) -> None:
         await self._database.write(partial(log_bounds.declare_starts, starts=starts))
+        await self._fates.declare(starts)
 
     async def accept(
         self, topic_id: KafkaUuid, gaps: Sequence[Gap], moved_partitions: Collection[int] = ()

@@ -288,10 +288,11 @@ SELECT topic_id, name, configs, CASE WHEN {IS_HIDDEN} THEN {saved_partitions("CA
   group_offsets, share_states, deleted_ms, kept_until_ms, restored_from
 FROM deleted_topic t WHERE {{condition}} ORDER BY topic_id
 """
-# To bound the manifest, the last step stands for all. Its start offset then is unknown.
+# To bound the manifest, one step with the latest end stands for all. The storage service's copy has each of them.
 _KEPT_STARTS: Final = f"""
 SELECT topic_id, partition, start_offset,
-  CASE WHEN steps = '[]' THEN steps ELSE jsonb_build_array(jsonb_set(steps -> -1, ARRAY['0'], 'null')) END AS steps
+  CASE WHEN steps = '[]' THEN steps ELSE jsonb_build_array(jsonb_build_array(NULL, steps -> -1 -> 1, steps -> 0 -> 2, steps -> -1 -> 3,
+    (SELECT max((step ->> 4)::bigint) FROM jsonb_array_elements(steps) step))) END AS steps
 FROM kept_start JOIN {HOSTED} t USING (topic_id)
 WHERE (start_offset > 0 OR steps <> '[]') AND {{condition}} ORDER BY topic_id, partition
 """

@@ -14,6 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.domain.kafka_clusters import (
     FinalLogStart,
     KafkaTopic,
@@ -57,16 +58,18 @@ ORDER BY 1, 2
 ON CONFLICT (topic_id, partition) DO UPDATE
 SET leader_epoch = excluded.leader_epoch, log_start_offset = excluded.log_start_offset, latest_epochs = excluded.latest_epochs
 WHERE excluded.leader_epoch >= k.leader_epoch
+RETURNING topic_id, partition, log_start_offset,
+  (SELECT log_start_offset FROM kafka_partition o WHERE (o.topic_id, o.partition) = (k.topic_id, k.partition)) AS before
 """)
 _RAISE_STARTS: Final = text("""
 WITH raised AS (
-  SELECT k.topic_id, k.partition, (r ->> 3)::bigint AS log_start_offset
+  SELECT k.topic_id, k.partition, (r ->> 3)::bigint AS log_start_offset, k.log_start_offset AS before
   FROM jsonb_array_elements(CAST(:rows AS jsonb)) r
   JOIN kafka_partition k ON (k.topic_id, k.partition, k.leader_epoch) = ((r ->> 0)::uuid, (r ->> 1)::int, (r ->> 2)::int)
   JOIN kafka_topic t ON t.topic_id = k.topic_id AND t.cluster_id = :cluster_id
   WHERE k.log_start_offset < (r ->> 3)::bigint ORDER BY 1, 2 FOR UPDATE OF k)
 UPDATE kafka_partition k SET log_start_offset = raised.log_start_offset FROM raised
-WHERE (k.topic_id, k.partition) = (raised.topic_id, raised.partition)
+WHERE (k.topic_id, k.partition) = (raised.topic_id, raised.partition) RETURNING raised.*
 """)
 # In a fixed order, so that concurrent claims do not deadlock.
 _CLAIM: Final = text("""
@@ -114,8 +117,9 @@ DELETE FROM kafka_topic WHERE cluster_id = :cluster_id AND restored_from IS NULL
 class SqlKafkaClusters:
     """Implements `KafkaClusters`."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, fates: Fates | None = None) -> None:
         self._database = database
+        self._fates = fates
 
     async def report(
         self,
@@ -140,18 +144,28 @@ class SqlKafkaClusters:
             "previous_revision": previous_revision,
         }
         rows = {(partition.topic_id, partition.partition): partition for partition in led}.values()
-        encoded = json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in rows])
+        changes = [
+            (statement, json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in given]))
+            for statement, given in ((_KEEP_LED, rows), (_RAISE_STARTS, final_starts))
+            if given
+        ]
 
         async def work(connection: AsyncConnection) -> int:
             if not previous_revision:
                 await connection.execute(_REPORT, values)
             elif not (await connection.execute(_REPORT_CHANGED, values)).rowcount:
                 return 0
-            if rows:
-                await connection.execute(_KEEP_LED, {"cluster_id": cluster_id, "rows": encoded})
-            if final_starts:
-                starts = json.dumps([(to_uuid(row.topic_id).hex, *row[1:]) for row in final_starts])
-                await connection.execute(_RAISE_STARTS, {"cluster_id": cluster_id, "rows": starts})
+            for statement, given in changes:
+                changed = await connection.execute(
+                    statement, {"cluster_id": cluster_id, "rows": given}
+                )
+                before = {
+                    (row.topic_id, row.partition): row.before
+                    for row in changed
+                    if row.log_start_offset != (row.before or 0)
+                }
+                if before and self._fates:
+                    await self._fates.log_starts_moved(connection, before)
             return revision
 
         return await self._database.write(work)

@@ -10,11 +10,11 @@ import structlog
 from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import InvalidRequestError, PreconditionError
-from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import delete, exists, func, select, text
+from sqlalchemy import Row, delete, exists, func, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log
@@ -35,7 +35,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import (
     partition_signal,
 )
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
-from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED, IS_HIDDEN
+from aquifer_metadata.adapters.postgres.hosted_topics import IS_HIDDEN
 from aquifer_metadata.adapters.postgres.recovery.appended_segments import append_finished
 from aquifer_metadata.adapters.postgres.recovery.state import (
     check_not_recovering,
@@ -43,6 +43,7 @@ from aquifer_metadata.adapters.postgres.recovery.state import (
     save_state,
 )
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
+from aquifer_metadata.adapters.postgres.remote_log.fates import FATE_COLUMNS, FATE_JOINS, Fates
 from aquifer_metadata.adapters.postgres.remote_log.rows import segment_uuid
 from aquifer_metadata.adapters.postgres.tables import (
     cluster,
@@ -51,7 +52,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     topic,
 )
 from aquifer_metadata.adapters.postgres.trash import restoring
-from aquifer_metadata.adapters.postgres.trash.kept_starts import kept_start_of, uncompacted_for_ms
+from aquifer_metadata.adapters.postgres.trash.kept_starts import uncompacted_for_ms
 from aquifer_metadata.adapters.postgres.trash.reservations import IS_RESERVED, reserve
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain import trash
@@ -70,20 +71,16 @@ _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _DELETING: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_STARTED)
 _OWN: Final = "x.topic_id = q.topic_id AND x.partition = q.partition"
 _SEGMENTS: Final = text(f"""
-SELECT c.cluster_id, c.trash_by_default, t.configs, e.reason,
+SELECT c.cluster_id, {FATE_COLUMNS}, e.reason, g.start_offset AS first_offset, g.end_offset,
   coalesce(e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE 'rebuilt %', false) AS is_failed_copy,
-  t.topic_id IS NULL AND EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN} AND delete_state IS NOT NULL)
+  t.topic_id IS NULL AND p.delete_state IS NOT NULL
     AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = q.topic_id)
     AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = q.topic_id) AS is_released,
-  EXISTS (SELECT FROM remote_log_segment s JOIN remote_log_partition USING (topic_id, partition)
-    WHERE segment_id = q.segment_id AND end_offset < earliest_log_offset) AS is_below_start,
-  {uncompacted_for_ms("t.configs", f"{_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)")} AS uncompacted_for_ms,
-  k.start_offset, k.steps, g.start_offset AS first_offset, g.end_offset, {DATABASE_NOW_MS} AS now_ms
+  {uncompacted_for_ms("t.configs", f"{_OWN} AND (state = {_FINISHED} OR segment_id = q.segment_id)")} AS uncompacted_for_ms
 FROM cluster c CROSS JOIN unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[]), CAST(:segment_ids AS uuid[]))
   WITH ORDINALITY AS q (topic_id, partition, segment_id, place)
-LEFT JOIN {HOSTED} t ON t.topic_id = q.topic_id
+{FATE_JOINS}
 LEFT JOIN remote_log_segment g ON g.segment_id = q.segment_id
-LEFT JOIN kept_start k ON (k.topic_id, k.partition) = (q.topic_id, q.partition)
 LEFT JOIN LATERAL (
   SELECT reason, from_state FROM remote_log_segment_event
   WHERE segment_id = q.segment_id AND to_state = {_DELETING} ORDER BY sequence LIMIT 1) e ON true
@@ -139,6 +136,7 @@ class SqlTrashStore:
         self._database = database
         self._signal = signal
         self._policy = policy
+        self._fates = Fates(database, policy, clock)
         self._clock = clock
         self._trace_id = trace_id
         self._defaults = defaults
@@ -171,10 +169,7 @@ class SqlTrashStore:
         }
         if len(rows := await self._database.rows(_SEGMENTS, values)) < len(segment_ids):
             raise change_log.not_initialized()
-        return [
-            self._disposal(partition.topic, row._asdict())
-            for partition, row in zip(partitions, rows, strict=True)
-        ]
+        return list(map(self._disposal, partitions, rows))
 
     async def deleted_topics(
         self, name: str, *, with_sizes: bool
@@ -285,24 +280,26 @@ class SqlTrashStore:
             self._signal.changed(partition_signal(segments[0].topic_id_partition))
         return is_recorded
 
-    def _disposal(self, name: str, fields: dict[str, Any]) -> Disposal:
-        cluster_id, is_topic_erased = fields.pop("cluster_id"), fields["is_released"]
-        rules = self._policy.rules(by_default=fields.pop("trash_by_default"))
-        kept = kept_start_of(fields.pop("start_offset"), fields.pop("steps"))
-        database_ms = fields.pop("now_ms")
-        kept = kept.at(min(self._clock.now_ms(), database_ms))
-        owed_ms = kept.owed_ms(
-            max(self._clock.now_ms(), database_ms), fields.pop("first_offset") or 0
+    def _disposal(self, partition: TopicIdPartition, row: Row[Any]) -> Disposal:
+        rules = self._policy.rules(by_default=row.trash_by_default)
+        is_known, now_ms = row.end_offset is not None, self._fates.earlier_ms(row)
+        kept = self._fates.current(row)
+        segment = DeletedSegment(
+            topic=partition.topic,
+            configs=row.configs,
+            reason=row.reason,
+            is_failed_copy=row.is_failed_copy,
+            is_released=row.is_released,
+            is_below_start=is_known and row.end_offset < row.confirmed_offset,
+            uncompacted_for_ms=row.uncompacted_for_ms,
+            owed_ms=kept.owed_ms(now_ms, row.first_offset, row.end_offset) if is_known else 0,
         )
-        if (end_offset := fields.pop("end_offset")) is not None and end_offset < kept.offset:
-            fields["is_released"] = True
-        segment = DeletedSegment(topic=name, owed_ms=owed_ms, **fields)
         return Disposal(
             keep_ms=trash.keep_ms(segment, rules),
             reason=trash.reason_of(segment),
-            cluster_id=cluster_id,
-            grace_ms=rules.grace_ms or owed_ms,
-            is_topic_erased=is_topic_erased,
+            cluster_id=row.cluster_id,
+            grace_ms=rules.grace_ms or kept.owed_ms(now_ms, 0, kept.known_log_start),
+            is_topic_erased=row.is_released,
         )
 
     async def _state(self, connection: AsyncConnection) -> TrashState:

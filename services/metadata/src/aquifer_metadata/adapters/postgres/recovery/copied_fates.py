@@ -1,0 +1,75 @@
+"""Carries `kept_start` through the bucket. The cluster manifest has only a summary, and none is written beside Apache Kafka."""
+
+import uuid
+from collections.abc import AsyncIterator, Collection
+from typing import Annotated, Any, Final
+
+from aquifer_core.errors import CorruptDataError, UnavailableError
+from aquifer_core.ids import KafkaUuid
+from pydantic import BaseModel, Field, TypeAdapter, ValidationError
+from sqlalchemy import Row, text
+
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates, Key, kept_start_of
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
+from aquifer_metadata.domain.kept_start import KeptStart
+
+_EXPORT: Final = text(f"""
+WITH page AS (
+  SELECT topic_id, partition, coalesce(k.topic, p.topic, '') AS topic, start_offset, steps
+  FROM kept_start k LEFT JOIN remote_log_partition p USING (topic_id, partition)
+  WHERE (topic_id, partition) > (:topic_id, :partition) ORDER BY 1, 2 LIMIT 500)
+SELECT cluster_id, {DELETION_SUSPENDED} AS is_rebuilding, last.*, (SELECT CAST(jsonb_agg(page ORDER BY topic_id, partition) AS text) FROM page) AS page
+FROM cluster LEFT JOIN (SELECT topic_id, partition FROM page ORDER BY 1 DESC, 2 DESC LIMIT 1) last ON true
+""")
+_NAME: Final = text("""
+INSERT INTO kept_start VALUES (:topic_id, :partition, 0, '[]', :topic) ON CONFLICT (topic_id, partition) DO UPDATE SET topic = excluded.topic
+""")
+_Number = Annotated[int, Field(ge=0, lt=2**63)]
+
+
+class _Copied(BaseModel):
+    topic_id: uuid.UUID
+    partition: int = Field(ge=0, lt=2**31)
+    topic: str = Field(pattern=r"^[A-Za-z0-9._-]*$", max_length=249)
+    start_offset: _Number
+    steps: list[tuple[_Number | None, _Number, _Number, _Number, _Number]]
+
+
+_PAGE: Final = TypeAdapter(list[_Copied])
+
+
+class SqlKeptStartCopies:
+    """Implements `KeptStartCopies`."""
+
+    def __init__(self, database: Database, fates: Fates) -> None:
+        self._database = database
+        self._fates = fates
+
+    async def export(self) -> AsyncIterator[tuple[str, bytes]]:
+        after = {"topic_id": uuid.UUID(int=0), "partition": -1}
+        while rows := await self._database.rows(_EXPORT, after):
+            if (row := rows[0]).is_rebuilding:
+                raise UnavailableError("the database awaits its rebuild; see `aquifer status`")
+            if row.page is None:
+                return
+            yield row.cluster_id, row.page.encode()
+            after = {"topic_id": row.topic_id, "partition": row.partition}
+
+    async def restore(self, page: bytes, *, is_own: bool, trashed: Collection[KafkaUuid]) -> None:
+        try:
+            copies = {(each.topic_id, each.partition): each for each in _PAGE.validate_json(page)}
+        except ValidationError as error:
+            raise CorruptDataError(f"a copy of the kept starts is corrupt: {error}") from error
+        wanted = set(map(to_uuid, trashed))
+        if named := [dict(e) for key, e in sorted(copies.items()) if key[0] in wanted and e.topic]:
+            await self._database.write(lambda connection: connection.execute(_NAME, named))
+
+        def completed(key: Key, row: Row[Any]) -> KeptStart:
+            kept = kept_start_of(row.start_offset, row.steps).at(self._fates.earlier_ms(row))
+            if row.configs is not None and not is_own:
+                return kept
+            return kept.completed_by(kept_start_of(copies[key].start_offset, copies[key].steps))
+
+        await self._fates.change(copies, completed)

@@ -1,0 +1,188 @@
+"""Records the fate of deleted records in `kept_start`, whenever the database learns that a log start moves.
+
+A start is *confirmed* once a leader, the journal or Apache Kafka has reported it. One that a broker has only declared may never come
+about, so the stored kept start does not pass the confirmed one.
+"""
+
+import json
+import uuid
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from aquifer_core.ids import TopicIdPartition
+from aquifer_core.ports import Clock
+from sqlalchemy import Row, text
+from sqlalchemy.ext.asyncio import AsyncConnection
+
+from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
+from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
+from aquifer_metadata.adapters.postgres.engine.database import Database
+from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
+from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
+from aquifer_metadata.domain.audit import DeclaredStart
+from aquifer_metadata.domain.kept_start import KeptStart, Step
+from aquifer_metadata.domain.trash import TrashPolicy
+
+Key: TypeAlias = tuple[uuid.UUID, int]
+
+_CONFIRMATION_MS: Final = 300_000
+"""A declared start that is not confirmed within this time may have failed."""
+_REPORTED: Final = "greatest(0, p.earliest_log_offset, a.log_start_offset, l.log_start_offset)"
+CONFIRMED: Final = f"greatest(k.start_offset, {_REPORTED})"
+_IS_UNRECORDED: Final = f"{CONFIRMED} > coalesce((k.steps -> -1 ->> 1)::bigint, k.start_offset, 0)"
+# An earlier release has not recorded a deletion without a trash, but the history dates it.
+FATE_COLUMNS: Final = f"""q.topic_id, q.partition, coalesce(p.topic, a.topic, t.name, k.topic) AS topic, t.configs, k.start_offset, k.steps,
+  {_REPORTED} AS reported_offset, {CONFIRMED} AS confirmed_offset,
+  p.earliest_log_offset, p.topic IS NOT NULL AND p.delete_state IS NULL AS is_tiered,
+  (SELECT trash_by_default FROM cluster), {DATABASE_NOW_MS} AS now_ms, CASE WHEN {_IS_UNRECORDED} THEN (
+    SELECT max(timestamp_ms) FROM remote_log_segment_event x
+    WHERE (x.topic_id, x.partition, x.earliest_log_offset) = (q.topic_id, q.partition, {CONFIRMED})) END AS moved_ms"""
+FATE_JOINS: Final = f"""LEFT JOIN remote_log_partition p USING (topic_id, partition) LEFT JOIN kept_start k USING (topic_id, partition)
+LEFT JOIN kafka_partition a USING (topic_id, partition) LEFT JOIN coordinated_log l USING (topic_id, partition)
+LEFT JOIN {HOSTED} t USING (topic_id)"""
+"""With `FATE_COLUMNS`, gives the rows that `Fates` takes, for the partitions `q`."""
+_GIVEN: Final = (
+    "unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) q (topic_id, partition)"
+)
+_LOCKS: Final = [
+    text(
+        f"SELECT FROM {table} x JOIN {_GIVEN} USING (topic_id, partition) ORDER BY x.topic_id, x.partition FOR UPDATE OF x"
+    )
+    for table in ("remote_log_partition", "kept_start")
+]
+_READ: Final = text(f"SELECT {FATE_COLUMNS} FROM {_GIVEN} {FATE_JOINS}")
+_SAVE: Final = text("""
+INSERT INTO kept_start SELECT * FROM jsonb_populate_recordset(NULL::kept_start, CAST(:rows AS jsonb))
+ON CONFLICT (topic_id, partition) DO UPDATE SET (start_offset, steps, topic) = (excluded.start_offset, excluded.steps, excluded.topic)
+""")
+_UNRECORDED: Final = text(f"""
+SELECT topic_id, partition FROM (SELECT topic_id, partition FROM remote_log_partition) q {FATE_JOINS}
+WHERE {_IS_UNRECORDED} AND NOT {DELETION_SUSPENDED} LIMIT 500
+""")
+
+
+def kept_start_of(offset: int | None, steps: Sequence[Sequence[Any]] | None) -> KeptStart:
+    """Converts the columns of `kept_start`, which are null if a partition has no row."""
+    return KeptStart(offset or 0, [Step(*step) for step in steps or ()])
+
+
+def key_of(partition: TopicIdPartition) -> Key:
+    """Returns the key of a partition's row."""
+    return to_uuid(partition.topic_id), partition.partition
+
+
+class Fates:
+    """Reads and changes `kept_start`. A grace period begins by the later of this clock and the database's, and ends by the earlier."""
+
+    def __init__(self, database: Database, policy: TrashPolicy, clock: Clock) -> None:
+        self._database = database
+        self._policy = policy
+        self._clock = clock
+
+    async def log_start_moved(
+        self, connection: AsyncConnection, partition: TopicIdPartition, before: int | None
+    ) -> None:
+        """As `log_starts_moved`, for one partition."""
+        await self.log_starts_moved(connection, {key_of(partition): before})
+
+    async def log_starts_moved(
+        self, connection: AsyncConnection, before: Mapping[Key, int | None]
+    ) -> None:
+        """Records changes of confirmed log starts, given their previous values. Call it in the transaction that has made them."""
+
+        def moved(key: Key, row: Row[Any]) -> KeptStart:
+            kept = kept_start_of(row.start_offset, row.steps).at(self.earlier_ms(row))
+            if (before[key] or 0) > row.reported_offset:
+                return kept.after_fall(row.reported_offset)
+            return self._after_rise(kept, row, before[key], row.confirmed_offset)
+
+        await self._change(connection, before, moved)
+
+    async def declare(self, starts: Sequence[DeclaredStart]) -> None:
+        """Records the deletions that brokers and managers are about to make."""
+        offsets = {(to_uuid(each.topic_id), each.partition): each.offset for each in sorted(starts)}
+
+        def declared(key: Key, row: Row[Any]) -> KeptStart:
+            kept = self.current(row)
+            if not row.is_tiered or offsets[key] <= row.confirmed_offset:
+                return kept
+            if not is_being_confirmed(row):
+                kept = kept.after_fall(row.confirmed_offset)
+            return self._after_rise(kept, row, row.earliest_log_offset, offsets[key])
+
+        await self.change(offsets, declared)
+
+    async def record_missed(self) -> None:
+        """Records the rises that an earlier release or a rebuild has left unrecorded."""
+        while keys := [
+            (row.topic_id, row.partition) for row in await self._database.rows(_UNRECORDED)
+        ]:
+            await self.change(keys, lambda _, row: self.current(row))
+
+    async def change(
+        self, keys: Collection[Key], changed: Callable[[Key, Row[Any]], KeptStart]
+    ) -> Sequence[Row[Any]]:
+        """Stores new fates of the partitions that are known, and returns their previous rows."""
+        return await self._database.write(
+            lambda connection: self._change(connection, keys, changed)
+        )
+
+    def current(self, row: Row[Any]) -> KeptStart:
+        """Returns a partition's kept start as of now."""
+        kept = kept_start_of(row.start_offset, row.steps)
+        kept = self._after_rise(kept, row, None, row.confirmed_offset, row.moved_ms)
+        return kept.at(self.earlier_ms(row))
+
+    def grace_ms(self, row: Row[Any]) -> int:
+        """Returns the grace period of what is deleted now."""
+        rules = self._policy.rules(by_default=bool(row.trash_by_default))
+        return rules.grace_ms_of(row.topic or "", row.configs or {})
+
+    def earlier_ms(self, row: Row[Any]) -> int:
+        """Returns the time by which grace periods end."""
+        return min(self._clock.now_ms(), int(row.now_ms))
+
+    def _after_rise(
+        self,
+        kept: KeptStart,
+        row: Row[Any],
+        before: int | None,
+        after: int,
+        at_ms: int | None = None,
+    ) -> KeptStart:
+        grace_ms = self.grace_ms(row)
+        # A final deletion must not wait for the clock that is behind.
+        now_ms = max(self._clock.now_ms(), row.now_ms) if grace_ms else self.earlier_ms(row)
+        return kept.after_rise(before, after, at_ms or now_ms, grace_ms)
+
+    async def _change(
+        self,
+        connection: AsyncConnection,
+        keys: Collection[Key],
+        changed: Callable[[Key, Row[Any]], KeptStart],
+    ) -> Sequence[Row[Any]]:
+        given = {"topic_ids": [key[0] for key in keys], "partitions": [key[1] for key in keys]}
+        for lock in _LOCKS:
+            await connection.execute(lock, given)
+        rows, saved = [row for row in await connection.execute(_READ, given) if row.topic], []
+        for row in rows:
+            stored = kept_start_of(row.start_offset, row.steps)
+            since_ms = stored.steps[-1].last_ms if stored.steps else 0
+            kept = changed((row.topic_id, row.partition), row).within(
+                row.confirmed_offset, since_ms
+            )
+            if kept != stored:
+                names = {
+                    "topic_id": str(row.topic_id),
+                    "partition": row.partition,
+                    "topic": row.topic,
+                }
+                saved.append(names | {"start_offset": kept.offset, "steps": kept.steps})
+        if saved:
+            await connection.execute(_SAVE, {"rows": json.dumps(saved)})
+        return rows
+
+
+def is_being_confirmed(row: Row[Any]) -> bool:
+    """Whether the last recorded rise is so recent that it counts without a confirmation."""
+    return bool(row.steps) and Step(*row.steps[-1]).last_ms > row.now_ms - _CONFIRMATION_MS

@@ -1,0 +1,71 @@
+"""Copies the recorded fates of deleted records to the bucket, so that no rebuild changes them.
+
+A copy gets the number after one that existed before its export began, and counts only if it then is the newest. So the newest copy has
+whatever any process was told is safe.
+"""
+
+import asyncio
+import gzip
+import hashlib
+import zlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+import structlog
+from aquifer_core.errors import RemoteResourceNotFoundError
+
+from aquifer_storage.domain.cluster_manifests import ClusterManifests
+from aquifer_storage.domain.ports import ObjectStore
+
+logger = structlog.get_logger(__name__)
+
+
+class KeptStartCopies:
+    """Writes and reads the copies. `export` yields the cluster's id with each page, and is None without a metadata service."""
+
+    def __init__(
+        self,
+        objects: ObjectStore,
+        key_prefix: str,
+        require_identity: Callable[[], Awaitable[None]],
+        export: Callable[[], AsyncIterator[tuple[str, bytes]]] | None,
+    ) -> None:
+        self._copies = ClusterManifests(objects, key_prefix, require_identity, "kept-starts")
+        self._export = export
+        self._saving = asyncio.Lock()
+        self._sequence = 0
+        self._saved = b""
+
+    async def save(self) -> None:
+        """Returns once the bucket has the kept starts as they are now in the database. If they are unchanged, it asks only the database.
+
+        Raises:
+            AquiferError: That is not certain.
+        """
+        async with self._saving:
+            while self._export is not None:
+                cluster_id, members = "", []
+                async for cluster_id, page in self._export():  # noqa: B007
+                    members.append(await asyncio.to_thread(gzip.compress, page + b"\n", 1, mtime=0))
+                data = b"".join(members)
+                if (
+                    not data
+                    or (digest := hashlib.sha256(cluster_id.encode() + data).digest())
+                    == self._saved
+                ):
+                    return
+                if await self._copies.put(cluster_id, self._sequence + 1, data):
+                    self._sequence, self._saved = self._sequence + 1, digest
+                    return
+                self._sequence = max(each.sequence for each in await self._copies.stored())
+
+    async def pages(self) -> AsyncIterator[tuple[str, bytes]]:
+        """Yields the pages of all clusters' copies, the oldest first."""
+        for copy in sorted(await self._copies.stored(), key=lambda e: (e.modified_ms, e.sequence)):
+            try:
+                data = await self._copies.get(copy.cluster_id, copy.sequence)
+                content = await asyncio.to_thread(gzip.decompress, data)
+            except (RemoteResourceNotFoundError, OSError, EOFError, zlib.error) as error:
+                logger.warning("kept_starts_unreadable", sequence=copy.sequence, error=str(error))
+                continue
+            for page in content.splitlines():
+                yield copy.cluster_id, page

@@ -1,0 +1,208 @@
+"""A deletion's fate is recorded when it happens, and neither a setting nor a rebuild changes it."""
+
+import asyncio
+
+import builders
+import pytest
+from aquifer_core.errors import CorruptDataError, UnavailableError
+from aquifer_metadata.adapters.postgres.cluster import change_log
+from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
+from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
+from aquifer_metadata.adapters.postgres.recovery.copied_fates import SqlKeptStartCopies
+from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, save_state
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
+from aquifer_metadata.adapters.postgres.remote_log.kafka_clusters import SqlKafkaClusters
+from aquifer_metadata.adapters.postgres.remote_log.manager import PostgresRemoteLogMetadataManager
+from aquifer_metadata.adapters.postgres.trash.kept_starts import SqlKeptStarts
+from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
+from aquifer_metadata.domain.audit import DeclaredStart
+from aquifer_metadata.domain.kafka_clusters import LedPartition
+from aquifer_metadata.domain.trash import TrashPolicy
+from aquifer_storage.adapters.filesystem import FilesystemObjectStore
+from aquifer_storage.domain.kept_start_copies import KeptStartCopies
+from contract.remote_log_metadata.steps import FINISHED, MARKED, brought_to, move_deletion, tip
+from fixtures.faults.wrong_clocks import ShiftedClock
+from sqlalchemy import text
+
+HOUR = 3_600_000
+DAY = 24 * HOUR
+
+
+class Service:
+    """The parts of a metadata service with one grace period, working on one partition."""
+
+    def __init__(self, database, signal, where, grace_ms, *, records=True):
+        policy, clock = TrashPolicy(grace_ms=grace_ms), ShiftedClock()
+        self.where, self.fates = where, Fates(database, policy, clock)
+        given = {"clock": clock, "trace_id": str}
+        self.log = PostgresRemoteLogMetadataManager(
+            database, signal, on_log_start=self.fates.log_start_moved if records else None, **given
+        )
+        self.trash = SqlTrashStore(database, signal, policy, defaults=TopicDefaults(), **given)
+        self.starts = SqlKeptStarts(database, policy, clock)
+        self.kafka = SqlKafkaClusters(database, self.fates)
+        self.copies = SqlKeptStartCopies(database, self.fates)
+
+    async def tier(self, first, last):
+        segment = builders.remote_segment(self.where, first, last)
+        return (await brought_to(self.log, segment, FINISHED)).segment_id
+
+    async def delete(self, offset):
+        await self.log.update_earliest_log_offset(self.where, offset, 100)
+
+    async def declare(self, offset):
+        await self.fates.declare([DeclaredStart(self.where.topic_id, self.where.partition, offset)])
+
+    async def report(self, offset, epoch=1):
+        where = self.where
+        await self.kafka.claim("c", [where.topic_id])
+        led = LedPartition(where.topic_id, where.partition, where.topic, epoch, offset, ())
+        await self.kafka.report("c", 1, [where.topic_id], b"", [led])
+
+    async def listed(self):
+        [[records]] = [page async for page in self.starts.kept_records(self.where.topic)]
+        return records
+
+    async def deleted(self):
+        records = await self.listed()
+        return records.kept_start_offset, records.log_start_offset
+
+    async def kept_hours(self, segment_id):
+        [disposal] = await self.trash.disposals([segment_id])
+        return round(disposal.keep_ms / HOUR)
+
+
+@pytest.fixture
+async def service(metadata_database):
+    where = tip()
+    await change_log.initialize_cluster(metadata_database)
+    async with ChangeSignal(metadata_database) as signal:
+        yield lambda grace_ms, **more: Service(metadata_database, signal, where, grace_ms, **more)
+
+
+@pytest.fixture
+def age(metadata_database):
+    """Moves the recorded deletions into the past."""
+
+    async def by(ms):
+        times = ", ".join(f"(e ->> {place})::bigint - {ms}" for place in (2, 3, 4))
+        steps = f"SELECT jsonb_agg(jsonb_build_array(e -> 0, e -> 1, {times})) FROM jsonb_array_elements(steps) e"
+        for statement in (
+            f"UPDATE kept_start SET steps = coalesce(({steps}), '[]')",
+            f"UPDATE remote_log_segment_event SET timestamp_ms = timestamp_ms - {ms}",
+        ):
+            await metadata_database.execute(text(statement))
+
+    return by
+
+
+@pytest.mark.parametrize("way", ["delete", "declare", "report"])
+async def test_a_final_deletion_stays_final(service, way):
+    await service(0).tier(0, 99)
+    await getattr(service(0), way)(60)
+    assert await service(DAY).deleted() == (60, 60)
+
+    await service(DAY).delete(70)
+
+    assert await service(DAY).deleted() == (60, 70)
+
+
+@pytest.mark.parametrize("way", ["delete", "report"])
+async def test_a_grace_period_ends_when_it_was_promised_to(service, age, way):
+    first, second = await service(DAY).tier(0, 9), await service(DAY).tier(10, 99)
+    await getattr(service(DAY), way)(20)
+    await age(4 * HOUR)
+
+    for later in (service(0), service(7 * DAY)):
+        assert await later.deleted() == (0, 20)
+        assert await later.kept_hours(first) == 20
+    assert await service(0).kept_hours(second) == 20
+    assert await service(7 * DAY).kept_hours(second) == 7 * 24
+    await age(20 * HOUR)
+    assert await service(7 * DAY).deleted() == (20, 20)
+    assert await service(7 * DAY).kept_hours(first) == 0
+
+
+async def test_a_declared_deletion_that_failed_takes_nothing_from_a_later_one(service, age):
+    now = service(DAY)
+    segment = await now.tier(0, 9)
+    await now.declare(60)
+    await age(2 * DAY)
+    assert await now.starts.kept_start(now.where, 0) == 0
+    assert await now.kept_hours(segment) == 24
+
+    await now.declare(60)
+    await now.delete(60)
+
+    assert await now.deleted() == (0, 60)
+    assert await now.kept_hours(segment) == 24
+
+
+async def test_records_that_kafka_serves_again_are_not_deleted(service):
+    now = service(DAY)
+    await now.report(60)
+    await now.starts.raise_to({now.where: 100})
+    assert await now.deleted() == (60, 60)
+
+    await now.report(50, epoch=2)
+
+    assert await now.deleted() == (50, 50)
+
+
+async def test_an_erasure_is_listed_after_the_partition_is_deleted(service):
+    now = service(DAY)
+    await now.tier(0, 99)
+    await now.delete(60)
+    await now.starts.raise_to({now.where: 60})
+
+    await move_deletion(now.log, now.where, MARKED)
+
+    assert await now.deleted() == (60, 60)
+
+
+@pytest.mark.parametrize(("ago_ms", "kept_start"), [(HOUR, 0), (2 * DAY, 60)])
+async def test_a_deletion_without_a_row_is_dated_by_the_history(service, age, ago_ms, kept_start):
+    await service(0, records=False).delete(60)
+    await age(ago_ms)
+
+    await service(DAY).fates.record_missed()
+
+    assert await service(0).deleted() == (kept_start, 60)
+
+
+async def _allowed():
+    pass
+
+
+async def test_fates_return_from_the_bucket(service, metadata_database, tmp_path):
+    now, objects = service(DAY), FilesystemObjectStore(tmp_path)
+    replicas = [KeptStartCopies(objects, "", _allowed, now.copies.export) for _ in range(2)]
+    for offset in range(10, 70, 10):
+        await now.report(offset)
+        await now.starts.raise_to({now.where: offset - 5})
+        await replicas[offset > 10].save()
+    await now.starts.raise_to({now.where: 57})
+    await asyncio.gather(*(each.save() for each in replicas))
+    before = await now.listed()
+    await objects.put("_aquifer/kept-starts/other/00000000000000000001.json.gz", b"damaged")
+    await metadata_database.execute(text("TRUNCATE kept_start, kafka_partition"))
+
+    pages = [page async for _, page in replicas[0].pages()]
+    await now.copies.restore(pages[-1], is_own=False, trashed=())
+    assert not [page async for page in now.starts.kept_records(now.where.topic)]
+    for page in pages:
+        await service(0).copies.restore(page, is_own=False, trashed=[now.where.topic_id])
+
+    assert len(pages) == 3
+    assert await now.deleted() == (57, 60)
+    assert (await service(0).listed()).kept_until_ms == before.kept_until_ms
+    await objects.close()
+
+
+async def test_an_outdated_database_exports_nothing(service, metadata_database):
+    await metadata_database.write(lambda each: save_state(each, RecoveryState(outdated=True)))
+
+    with pytest.raises(UnavailableError):
+        await anext(service(DAY).copies.export())
+    with pytest.raises(CorruptDataError):
+        await service(DAY).copies.restore(b"[{}]", is_own=True, trashed=())
