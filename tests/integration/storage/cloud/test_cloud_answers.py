@@ -267,16 +267,20 @@ async def test_googles_costly_settings_are_read_from_the_bucket():
         hierarchicalNamespace={"enabled": True},
     )
     found = await surcharges(gcs, document(), bucket, document())
-    assert all(map(found.get, Surcharge))
+    assert set(filter(found.get, found)) == set(Surcharge) - {Surcharge.REPLICATION}
     assert "7 days" in found[Surcharge.SOFT_DELETE]
     plain = document(softDeletePolicy={"retentionDurationSeconds": "0"}, locationType="region")
-    assert await surcharges(gcs, document(), plain, document(), (400, JSON, b"{}")) == {}
+    assert (
+        await surcharges(gcs, document(), plain, document(), (400, JSON, b"{}"), document()) == {}
+    )
 
 
 async def test_googles_objects_reveal_settings_that_the_role_may_not_read():
     soft_deleted = {"name": "deleted", "softDeleteTime": "2026-01-01T00:00:00.000Z"}
     kept, denied = document(storageClass="COLDLINE"), (403, JSON, b"{}")
-    found = await surcharges(gcs, kept, denied, document(), document(items=[soft_deleted]))
+    found = await surcharges(
+        gcs, kept, denied, document(), document(items=[soft_deleted]), document()
+    )
     assert {each for each, text in found.items() if text} == {
         Surcharge.SOFT_DELETE,
         Surcharge.STORAGE_CLASS,
@@ -302,16 +306,30 @@ async def test_azures_costly_settings_are_found():
             b"",
         ),
     )
-    assert all(map(found.get, Surcharge))
+    assert set(filter(found.get, found)) == set(Surcharge) - {Surcharge.REPLICATION}
 
 
 async def test_azures_listing_reveals_soft_delete_without_permission_on_the_account():
     blob = "<Blob><Name>deleted</Name><Deleted>true</Deleted><Properties><BlobType>BlockBlob</BlobType></Properties></Blob>"
     listing = xml(f"<EnumerationResults><Blobs>{blob}</Blobs></EnumerationResults>")
     denied, kept = (403, {}, b""), (200, {"x-ms-blob-type": "BlockBlob"}, b"")
-    found = await surcharges(azure, denied, denied, listing, kept)
+    found = await surcharges(azure, denied, denied, listing, kept, listing)
     assert [each for each, text in found.items() if text] == [Surcharge.SOFT_DELETE]
-    assert found[Surcharge.REPLICATION] is None
+    assert found[Surcharge.REDUNDANCY] is None
+
+
+async def test_versions_are_found_after_versioning_was_switched_off():
+    old = {"name": "a", "generation": "1", "timeDeleted": "2026-01-01T00:00:00.000Z"}
+    found = await surcharges(gcs, *[document()] * 4, document(items=[old]))
+    assert set(filter(found.get, found)) == {Surcharge.VERSIONING}
+
+    blob = "<Blob><Name>a</Name><VersionId>1</VersionId><Properties><BlobType>BlockBlob</BlobType></Properties></Blob>"
+    none, some = (
+        xml(f"<EnumerationResults><Blobs>{e}</Blobs></EnumerationResults>") for e in ("", blob)
+    )
+    denied, kept = (403, {}, b""), (200, {"x-ms-blob-type": "BlockBlob"}, b"")
+    found = await surcharges(azure, denied, denied, none, denied, kept, some)
+    assert set(filter(found.get, found)) == {Surcharge.VERSIONING}
 
 
 async def s3_surcharges(*answers):
@@ -334,6 +352,7 @@ async def test_s3s_costly_settings_are_found_in_headers_or_rules():
     found = await s3_surcharges((200, headers, b""))
     assert set(filter(found.get, found)) == set(Surcharge) - {
         Surcharge.SOFT_DELETE,
+        Surcharge.REDUNDANCY,
         Surcharge.FOLDERS,
     }
     found = await s3_surcharges(
@@ -348,18 +367,35 @@ async def test_s3s_costly_settings_are_found_in_headers_or_rules():
 
 
 @pytest.mark.parametrize(
+    ("version", "is_truncated", "is_kept"),
+    [("1", "false", True), ("null", "true", True), ("null", "false", False)],
+)
+async def test_suspended_versioning_keeps_earlier_versions(version, is_truncated, is_kept):
+    listing = f"<L><IsTruncated>{is_truncated}</IsTruncated><Version><VersionId>{version}</VersionId></Version></L>"
+    status = xml("<V><Status>Suspended</Status></V>")
+
+    found = await s3_surcharges((200, {}, b""), status, xml(listing), (404, {}, b""))
+
+    assert bool(found.get(Surcharge.VERSIONING)) is is_kept
+
+
+async def test_versioning_that_may_be_suspended_is_unknown():
+    assert (await s3_surcharges((200, {}, b""), (403, {}, b"")))[Surcharge.VERSIONING] is None
+
+
+@pytest.mark.parametrize(
     ("headers", "unknown"),
     [
         ({"Server": "AmazonS3"}, set()),
         ({}, {Surcharge.SOFT_DELETE}),
         (
             {"X-Goog-Generation": "1"},
-            set(Surcharge) - {Surcharge.VERSIONING, Surcharge.STORAGE_CLASS},
+            set(Surcharge) - {Surcharge.VERSIONING, Surcharge.STORAGE_CLASS, Surcharge.REPLICATION},
         ),
     ],
 )
 async def test_what_the_s3_api_does_not_show_is_unknown(headers, unknown):
-    assert await s3_surcharges((200, headers, b""), (404, {}, b"")) == dict.fromkeys(unknown)
+    assert await s3_surcharges((200, headers, b""), xml("<V/>")) == dict.fromkeys(unknown)
 
 
 @contextmanager

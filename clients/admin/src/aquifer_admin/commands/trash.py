@@ -26,6 +26,7 @@ from aquifer_admin.recovery.deleted_topic import (
 )
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.store.keeping import kept_by_store
 from aquifer_admin.terminal.columns import END, PARTITION, START, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import TopicIdOption, command
 from aquifer_admin.terminal.findings import with_audit
@@ -42,7 +43,6 @@ from aquifer_admin.terminal.render import (
 )
 from aquifer_admin.trash import requests
 from aquifer_admin.trash.contents import DeletedTopic, Trash, grace_text, read_trash
-from aquifer_admin.trash.emptying import kept_by_store
 from aquifer_admin.trash.losses import loss_by_deletion
 
 app = typer.Typer(help="List, restore and erase deleted topics and segments.", no_args_is_help=True)

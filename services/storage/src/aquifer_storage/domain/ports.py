@@ -186,6 +186,8 @@ class Surcharge(Enum):
     STORAGE_CLASS = auto()
     OBJECT_LOCK = auto()
     REPLICATION = auto()
+    REDUNDANCY = auto()
+    """The provider's own copies in another region. Unlike a replica's, they are deleted with the object."""
     FOLDERS = auto()
 
 

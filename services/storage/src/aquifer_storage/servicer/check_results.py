@@ -22,4 +22,5 @@ def check_result_to_pb(result: CheckResult) -> pb.CheckStoreResponse:
         duration_ms=result.duration_ms,
         number=result.number,
         total=result.total,
+        keeping=result.keeping,
     )

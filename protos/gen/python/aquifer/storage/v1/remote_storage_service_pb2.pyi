@@ -953,6 +953,7 @@ class CheckStoreResponse(_message.Message):
     DURATION_MS_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
     TOTAL_FIELD_NUMBER: _builtins.int
+    KEEPING_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name of the check, for example `conditional-put`."""
     outcome: Global___CheckOutcome.ValueType
@@ -965,6 +966,10 @@ class CheckStoreResponse(_message.Message):
     """Number of the check, from 1."""
     total: _builtins.int
     """Total number of checks."""
+    keeping: _builtins.str
+    """How the setting that `versioning`, `soft-delete`, `object-lock` or `replication` reads keeps deleted objects; empty if it does not.
+    Unset if that is unknown, and for other checks.
+    """
     def __init__(
         self,
         *,
@@ -974,12 +979,15 @@ class CheckStoreResponse(_message.Message):
         duration_ms: _builtins.int = ...,
         number: _builtins.int = ...,
         total: _builtins.int = ...,
+        keeping: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_keeping", b"_keeping", "keeping", b"keeping"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_ms", b"duration_ms", "message", b"message", "name", b"name", "number", b"number", "outcome", b"outcome", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keeping", b"_keeping", "duration_ms", b"duration_ms", "keeping", b"keeping", "message", b"message", "name", b"name", "number", b"number", "outcome", b"outcome", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__keeping: _TypeAlias = _typing.Literal["keeping"]  # noqa: Y015
+    _WhichOneofArgType__keeping: _TypeAlias = _typing.Literal["_keeping", b"_keeping"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keeping) -> _WhichOneofReturnType__keeping | None: ...
 
 Global___CheckStoreResponse: _TypeAlias = CheckStoreResponse  # noqa: Y015
 

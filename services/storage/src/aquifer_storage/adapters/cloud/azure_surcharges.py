@@ -5,6 +5,7 @@ from typing import Any, Final
 from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import BlobServiceClient, ContainerClient
 
+from aquifer_storage.domain.maintenance.store_check import FOLDER
 from aquifer_storage.domain.ports import Surcharge, Surcharges
 
 _WITH_MINIMUM_DURATION: Final = frozenset({"Cool", "Cold", "Archive"})
@@ -15,12 +16,26 @@ def azure_surcharges(
     account: BlobServiceClient, container: ContainerClient, kept_key: str, deleted_key: str
 ) -> Surcharges:
     """Finds the costly settings. A role for blobs may not read all of them, so the two test blobs are examined as well."""
-    return {
+    found = {
         **_of_account(container),
         **_of_container(container),
         **_soft_delete(account, container, deleted_key),
         **_of_kept(container.get_blob_client(kept_key).get_blob_properties()),
     }
+    return (
+        found if Surcharge.VERSIONING in found else found | _earlier_versions(container, kept_key)
+    )
+
+
+def _earlier_versions(container: ContainerClient, key: str) -> dict[Surcharge, str | None]:
+    """Looks among the first blobs, which include those that Aquifer replaces all the time. One with a version id outlives its deletion."""
+    try:
+        listed = container.list_blobs(key.rpartition(FOLDER)[0], include=["versions"])
+        has_versions = any(blob.version_id for blob in next(listed.by_page()))
+    except HttpResponseError:
+        return {Surcharge.VERSIONING: None}
+    text = "the container has versions from the time when versioning was enabled"
+    return {Surcharge.VERSIONING: text} if has_versions else {}
 
 
 def _of_account(container: ContainerClient) -> Surcharges:
@@ -32,12 +47,12 @@ def _of_account(container: ContainerClient) -> Surcharges:
             )
         )
     except HttpResponseError:
-        return dict.fromkeys((Surcharge.REPLICATION, Surcharge.FOLDERS))
+        return dict.fromkeys((Surcharge.REDUNDANCY, Surcharge.FOLDERS))
     found = {}
     sku = account.get("sku_name") or ""
     # The emulator always calls itself geo-redundant.
     if sku.endswith(_GEO_REDUNDANT) and not servers[0].startswith("Azurite"):
-        found[Surcharge.REPLICATION] = f"the account is geo-redundant ({sku})"
+        found[Surcharge.REDUNDANCY] = f"the account is geo-redundant ({sku})"
     if account.get("is_hns_enabled"):
         found[Surcharge.FOLDERS] = "the account has a hierarchical namespace"
     return found

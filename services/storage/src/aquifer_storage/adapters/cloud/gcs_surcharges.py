@@ -6,6 +6,7 @@ from typing import Any, Final
 from google.api_core.exceptions import ClientError
 from google.cloud.storage import Blob, Bucket
 
+from aquifer_storage.domain.maintenance.store_check import FOLDER
 from aquifer_storage.domain.ports import Surcharge, Surcharges
 
 _WITH_MINIMUM_DURATION: Final = frozenset({"NEARLINE", "COLDLINE", "ARCHIVE"})
@@ -22,18 +23,27 @@ def gcs_surcharges(
     """
     kept = bucket.blob(kept_key)
     kept.reload(**once)
-    return {
+    found = {
         **_of_bucket(Bucket(bucket.client, bucket.name), once),
         **_of_kept(kept),
         **_of_deleted(bucket, deleted_key, once),
     }
+    if Surcharge.VERSIONING not in found:
+        # The first objects include those that Aquifer replaces all the time.
+        prefix = kept_key.rpartition(FOLDER)[0]
+        first = bucket.client.list_blobs(bucket, 1000, prefix=prefix, versions=True, **once)
+        if any(version.time_deleted for version in first):
+            found[Surcharge.VERSIONING] = (
+                "the bucket has versions from the time when versioning was enabled"
+            )
+    return found
 
 
 def _of_bucket(bucket: Bucket, once: Mapping[str, Any]) -> Surcharges:
     try:
         bucket.reload(**once)
     except ClientError:
-        return dict.fromkeys((Surcharge.SOFT_DELETE, Surcharge.REPLICATION, Surcharge.FOLDERS))
+        return dict.fromkeys((Surcharge.SOFT_DELETE, Surcharge.REDUNDANCY, Surcharge.FOLDERS))
     found = {}
     if bucket.versioning_enabled:
         found[Surcharge.VERSIONING] = "the bucket has versioning enabled"
@@ -44,7 +54,7 @@ def _of_bucket(bucket: Bucket, once: Mapping[str, Any]) -> Surcharges:
     if bucket.retention_period or bucket.default_event_based_hold:
         found[Surcharge.OBJECT_LOCK] = "the bucket has a retention policy or a default hold"
     if bucket.location_type in _REPLICATED:
-        found[Surcharge.REPLICATION] = f"the bucket is {bucket.location_type}"
+        found[Surcharge.REDUNDANCY] = f"the bucket is {bucket.location_type}"
     if bucket.hierarchical_namespace_enabled:
         found[Surcharge.FOLDERS] = "the bucket has a hierarchical namespace"
     return found

@@ -30,6 +30,7 @@ from aquifer_storage.adapters.s3.hedging import ResponseTimer
 from aquifer_storage.adapters.s3.surcharges import s3_surcharges
 from aquifer_storage.adapters.s3.trusted_cas import RELOAD_INTERVAL_S, TrustedCas
 from aquifer_storage.adapters.s3.writes import SSE_HEADER, STAMP, CheckedWrites
+from aquifer_storage.domain.maintenance.store_check import FOLDER
 from aquifer_storage.domain.maintenance.store_check import FOLDER as CHECK_FOLDER
 from aquifer_storage.domain.ports import Surcharges
 
@@ -262,7 +263,7 @@ class S3Client(CheckedWrites):
 
     def surcharges(self, key: str) -> Surcharges:
         """The costly settings of the bucket, given a new object."""
-        return s3_surcharges(self, self._head(key).headers)
+        return s3_surcharges(self, self._head(key).headers, key.rpartition(FOLDER)[0])
 
     def remove(self, key: str) -> None:
         self.remove_object(self.bucket, self.stored_key(key))

@@ -15,12 +15,14 @@ _WITH_MINIMUM_DURATION: Final = frozenset(
 )
 
 
-def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str]) -> Surcharges:
+def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str], prefix: str) -> Surcharges:
     """Reads the headers of a new object, which need no permission on the bucket, and then the bucket's rules."""
     found: dict[Surcharge, str | None] = dict.fromkeys(_invisible(head))
     is_versioned = head.get("x-amz-version-id", "null") != "null"
     if is_versioned:
         found[Surcharge.VERSIONING] = "the bucket has versioning enabled"
+    elif (earlier := _earlier_versions(bucket, prefix)) != "":
+        found[Surcharge.VERSIONING] = earlier
     if (kind := head.get("x-amz-storage-class", "")) in _WITH_MINIMUM_DURATION:
         found[Surcharge.STORAGE_CLASS] = f"new objects get the storage class {kind}"
     # S3 offers the other two only with versioning.
@@ -39,22 +41,36 @@ def s3_surcharges(bucket: BucketRequests, head: Mapping[str, str]) -> Surcharges
     return found
 
 
+def _earlier_versions(bucket: BucketRequests, prefix: str) -> str | None:
+    """Describes what suspended versioning still keeps; None if that is unknown. Deleting an object from before only hides its version."""
+    if (status := _configuration(bucket, "versioning")) is None:
+        return None
+    if not status.findtext("{*}Status"):
+        return ""
+    listed = _configuration(bucket, "versions", prefix=prefix)
+    is_whole = listed is not None and listed.findtext("{*}IsTruncated") == "false"
+    ids = () if listed is None else listed.iterfind("{*}Version/{*}VersionId")
+    if is_whole and all(each.text == "null" for each in ids):
+        return ""
+    return "the bucket's versioning is only suspended, which keeps the versions that were written before"
+
+
 def _invisible(head: Mapping[str, str]) -> tuple[Surcharge, ...]:
     """The settings that this store may have, but that the S3 API does not show."""
     if any(name.lower().startswith(("x-goog-", "x-guploader-")) for name in head):
         return (
             Surcharge.SOFT_DELETE,
             Surcharge.OBJECT_LOCK,
-            Surcharge.REPLICATION,
+            Surcharge.REDUNDANCY,
             Surcharge.FOLDERS,
         )
     return () if head.get("server") == "AmazonS3" else (Surcharge.SOFT_DELETE,)
 
 
-def _configuration(bucket: BucketRequests, name: str) -> ElementTree.Element | None:
+def _configuration(bucket: BucketRequests, name: str, **query: str) -> ElementTree.Element | None:
     """Reads one of the bucket's configuration documents. It is empty if the bucket has none, and None if it cannot be read."""
     try:
-        return ElementTree.fromstring(bucket.send("GET", None, query={name: ""}).data)
+        return ElementTree.fromstring(bucket.send("GET", None, query={name: "", **query}).data)
     except S3Error as error:
         is_absent = error.response.status in (404, 501)
         return ElementTree.Element(name) if is_absent else None

@@ -44,9 +44,12 @@ async def _surcharges(context: CheckContext) -> Surcharges:
 
 async def _is_off(surcharge: Surcharge, name: str, context: CheckContext) -> str:
     try:
-        found = (await _surcharges(context)).get(surcharge, "")
+        settings = await _surcharges(context)
     except AquiferError as error:
         raise CheckFailedError(f"not verified: {error}") from error
+    found = settings.get(surcharge, "")
+    if surcharge is Surcharge.REPLICATION and not found:
+        found = settings.get(Surcharge.REDUNDANCY, found)
     if found:
         raise CheckFailedError(found)
     if found is None:
@@ -60,12 +63,14 @@ COST_CHECKS: Final = (
     ),
     Check(
         name="versioning",
+        keeps=Surcharge.VERSIONING,
         run=partial(_is_off, Surcharge.VERSIONING, "versioning"),
         without="retention frees no space, and every WAL file stays billed, unless a lifecycle rule"
         " expires noncurrent versions and delete markers",
     ),
     Check(
         name="soft-delete",
+        keeps=Surcharge.SOFT_DELETE,
         run=partial(_is_off, Surcharge.SOFT_DELETE, "soft delete"),
         without="at 7 days, a WAL file of ten minutes is billed 1,000 times as long: turn soft delete off",
     ),
@@ -77,11 +82,13 @@ COST_CHECKS: Final = (
     ),
     Check(
         name="object-lock",
+        keeps=Surcharge.OBJECT_LOCK,
         run=partial(_is_off, Surcharge.OBJECT_LOCK, "lock on new objects"),
         without="WAL files and expired segments stay billed until it ends: use a bucket without it",
     ),
     Check(
         name="replication",
+        keeps=Surcharge.REPLICATION,
         run=partial(_is_off, Surcharge.REPLICATION, "replication to another bucket or region"),
         without="every replicated WAL file is also billed for its transfer and its copy:"
         " that is the price of surviving a lost region, because a replica without wal/ lacks the acknowledged"

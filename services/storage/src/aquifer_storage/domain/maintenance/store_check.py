@@ -11,7 +11,7 @@ from uuid import uuid4
 from aquifer_core.errors import AquiferError
 from aquifer_core.ports import Clock
 
-from aquifer_storage.domain.ports import ObjectStore, Surcharges, TestedStore
+from aquifer_storage.domain.ports import ObjectStore, Surcharge, Surcharges, TestedStore
 
 FOLDER: Final = ".aquifer-check/"
 """Key prefix of test objects, after the store's prefix."""
@@ -33,7 +33,11 @@ class Outcome(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckResult:
-    """Result of check `number` (from 1) of `total`. An unreachable store skips the remaining checks."""
+    """Result of check `number` (from 1) of `total`. An unreachable store skips the remaining checks.
+
+    Attributes:
+        keeping: how the checked setting keeps deleted objects; empty if it does not, and None if that is unknown or was not checked.
+    """
 
     name: str
     outcome: Outcome
@@ -41,6 +45,7 @@ class CheckResult:
     duration_ms: int
     number: int
     total: int
+    keeping: str | None = None
 
 
 class CheckFailedError(Exception):
@@ -88,6 +93,7 @@ class Check:
         without: the consequence of lacking the feature; None if it is required.
         on_failure: consequence or remedy, added when the check fails.
         deadlines: how many times the usual deadline it may take.
+        keeps: the setting that it reads, if that keeps deleted objects.
     """
 
     name: str
@@ -95,6 +101,7 @@ class Check:
     without: str | None = None
     on_failure: str | None = None
     deadlines: int = 1
+    keeps: Surcharge | None = None
 
 
 class StoreCheck:
@@ -176,6 +183,9 @@ class StoreCheck:
             duration_ms=int((self._clock.monotonic_s() - began_s) * 1000),
             number=number,
             total=total,
+            keeping=context.surcharges[0].get(check.keeps, "")
+            if check.keeps and context.surcharges
+            else None,
         )
 
 

@@ -1,0 +1,30 @@
+"""Asks whether the store keeps what Aquifer deletes."""
+
+from typing import Final
+
+from aquifer_core.errors import AquiferError
+
+from aquifer_admin.services.connection import Session
+
+# Soft delete needs no answer: the S3 API never shows it, and a store that has it hides its locks as well.
+_NEEDED: Final = ("versioning", "object-lock", "replication")
+_UNKNOWN: Final = (
+    "Whether the store keeps deleted objects is unknown ({}); see `aquifer store check`."
+)
+
+
+async def kept_by_store(session: Session) -> str | None:
+    """Returns a sentence if the store keeps deleted objects, or cannot say."""
+    try:
+        results = await session.storage.check_store(names=(*_NEEDED, "soft-delete"))
+    except AquiferError as error:
+        return _UNKNOWN.format(error.message)
+    if found := [result.keeping for result in results if result.keeping]:
+        return (
+            f"The store still has the data: {', and '.join(found)}. Aquifer cannot erase such versions or copies;"
+            " remove them with the store's own tools, once no lock prevents that."
+        )
+    named = {result.name: result for result in results}
+    # A store that cannot be reached gets only the first check.
+    needed = (named.get(name, results[0]) for name in _NEEDED)
+    return next((_UNKNOWN.format(e.message) for e in needed if not e.HasField("keeping")), None)
