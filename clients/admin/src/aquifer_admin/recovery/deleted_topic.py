@@ -1,8 +1,11 @@
 """Brings a deleted topic back from the trash."""
 
 import asyncio
-from typing import Final
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from typing import Any, Final, NamedTuple
 
+from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NO_LEADER, NewTopic, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true, may_have_placeholders
@@ -12,15 +15,19 @@ from aquifer_core.errors import (
     InvalidRequestError,
     PreconditionError,
     RemoteResourceNotFoundError,
+    UnavailableError,
 )
 from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
+from aquifer_core.remote_log.local_log import LogQuery
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.segment import RemoteLogSegmentMetadata as Segment
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 
+from aquifer_admin.cluster.logs import describe_logs
 from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, partitions_of
+from aquifer_admin.metadata_topic.state import read_topic_in_use
 from aquifer_admin.output.values import as_time, counted
 from aquifer_admin.recovery.losses import LostRecords, TopicLosses
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
@@ -171,10 +178,20 @@ async def _leader_epochs(session: Session, topic_id: str) -> dict[int, int | Non
     }
 
 
-async def find_missing_objects(session: Session, topic: TopicInfo) -> list[Segment]:
-    """Returns the segments of a topic that the store has lost, which an audit learns only from a reader."""
+class MissingOffsets(NamedTuple):
+    """Tiered offsets that the store lacks. The end is inclusive."""
+
+    topic_id_partition: TopicIdPartition
+    start_offset: int
+    end_offset: int
+
+
+async def find_missing_objects(session: Session, topic: TopicInfo) -> list[MissingOffsets]:
+    """Returns the offsets of each segment of a topic that the store has lost, which an audit learns only from a reader."""
     if not is_true(topic.configs, REMOTE_STORAGE_ENABLE):
         return []
+    if await read_topic_in_use(session.metadata):
+        return await _missing_below_leaders(session, topic)
 
     async def read(where: TopicIdPartition) -> dict[str, Segment]:
         return {
@@ -187,12 +204,8 @@ async def find_missing_objects(session: Session, topic: TopicInfo) -> list[Segme
     missing = {name: segment for segments in recorded for name, segment in segments.items()}
     if not missing:
         return []
-    listing = session.storage.list_stored_segments.within(WHOLE_TRASH_S)
-    async with listing.open(prefix=f"{topic.name}-{topic.topic_id}/", in_bulk=True) as pages:
-        async for page in pages:
-            for stored in (each.segment for each in page.batch or [page]):
-                if not stored.missing_keys:
-                    missing.pop(stored.metadata.segment_id.id, None)
+    async for stored in _whole_segments(session, topic):
+        missing.pop(stored.segment_id.id, None)
     if not missing:
         return []
     # A merge may have replaced some meanwhile, and those below the log start are deleted.
@@ -200,11 +213,51 @@ async def find_missing_objects(session: Session, topic: TopicInfo) -> list[Segme
     offsets = {each.where: each.log_start_offset for each in starts}
     affected = dict.fromkeys(segment.topic_id_partition for segment in missing.values())
     return [
-        segment
+        MissingOffsets(segment.topic_id_partition, segment.start_offset, segment.end_offset)
         for segments in await in_parallel(map(read, affected))
         for name, segment in segments.items()
         if name in missing and segment.end_offset >= offsets.get(segment.topic_id_partition, 0)
     ]
+
+
+async def _missing_below_leaders(session: Session, topic: TopicInfo) -> list[MissingOffsets]:
+    """Compares the store with what the leaders have tiered, because only they read the metadata topic."""
+    snapshot = await session.metadata.snapshot()
+    topic = snapshot.hosted(topic.topic_id) or topic
+    queries = (
+        (e.leader, LogQuery(topic_id_partition=topic.id_of(e.partition))) for e in topic.partitions
+    )
+    answers = await describe_logs(session, snapshot, queries, logs_per_request=500)
+    logs = [log for _, log in answers if log.leader]
+    if len(logs) < len(topic.partitions):
+        raise UnavailableError("a partition's leader does not answer")
+    held = defaultdict[int, list[range]](list)
+    async for stored in _whole_segments(session, topic):
+        number = stored.segment_id.topic_id_partition.partition
+        held[number].append(range(stored.start_offset, stored.end_offset + 1))
+    return [
+        MissingOffsets(log.topic_id_partition, offsets.start, offsets[-1])
+        for log in logs
+        for offsets in without(
+            [
+                range(
+                    log.log_start_offset,
+                    max(log.local_log_start_offset, log.highest_remote_offset + 1),
+                )
+            ],
+            held[log.topic_id_partition.partition],
+        )
+    ]
+
+
+async def _whole_segments(session: Session, topic: TopicInfo) -> AsyncIterator[Any]:
+    """Yields the metadata of a topic's stored segments that lack no object."""
+    listing = session.storage.list_stored_segments.within(WHOLE_TRASH_S)
+    async with listing.open(prefix=f"{topic.name}-{topic.topic_id}/", in_bulk=True) as pages:
+        async for page in pages:
+            for stored in (each.segment for each in page.batch or [page]):
+                if not stored.missing_keys:
+                    yield stored.metadata
 
 
 async def find_missing_files(session: Session, topic_id: str) -> list[LostRecords]:
