@@ -228,8 +228,8 @@ def _add_stored(
         running = [broker.report for broker in cluster.reports if is_reporting(broker)]
         is_deleting = any(report.pending_deletions for report in running)
         # Kafka has the topic but has not shown its configs, so it may well be tiered.
-        is_hidden = row.topic_id in own and topic.settings is None
-        is_left = (cluster.is_asked or bool(running)) and not (is_deleting or is_hidden)
+        is_undescribed = row.topic_id in own and topic.settings is None
+        is_left = (cluster.is_asked or bool(running)) and not (is_deleting or is_undescribed)
         own[row.topic_id] = replace(topic, is_left=is_left, is_restored=row.is_restored)
     for key, own in topics.items():
         ordered = sorted(own.values(), key=lambda topic: (topic.name, topic.topic_id))

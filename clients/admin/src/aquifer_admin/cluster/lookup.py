@@ -65,6 +65,11 @@ def hidden_topic(snapshot: Snapshot, name: str, topic_id: str | None) -> TopicIn
     return next((topic for topic in named if str(topic.topic_id) == topic_id), None)
 
 
+def reached_by_id(snapshot: Snapshot) -> set[str]:
+    """Returns the ids of the topics for which a command needs `--topic-id`."""
+    return {str(topic.topic_id) for topic in snapshot.hidden_topics}
+
+
 async def _other_ids(peer: Metadata, topic: TopicInfo) -> set[str]:
     """Returns the ids that other clusters have for a topic's name."""
     remote = await peer.remote_partitions(topic.name)

@@ -1,7 +1,7 @@
 """The audit of offsets: a manager's, or one of the database alone for commands that run without brokers."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -31,6 +31,8 @@ class Audit:
     gaps: Sequence[Gap] = ()
     partitions: int | None = None
     age_ms: int | None = None
+    misses_segments: bool = False
+    """It has only the recorded gaps, and not those of segments that were given up since."""
 
 
 def joined(of_nodes: Audit, of_kafka: Audit) -> Audit:
@@ -61,17 +63,24 @@ async def read_audit(session: Session, topic: str = "") -> Audit:
     )
 
 
-def audit_hidden(topics: Iterable[TopicInfo]) -> Audit:
+async def read_audit_of(session: Session, topic: TopicInfo) -> Audit:
+    """Returns the audit of a hosted topic."""
+    if topic.is_hidden:
+        return audit_hidden(await session.metadata.snapshot(), topic)
+    return await read_audit(session, topic.name)
+
+
+def audit_hidden(snapshot: Snapshot, only: TopicInfo | None = None) -> Audit:
     """Reports the losses that a rebuild has recorded for topics in the trash. A full audit follows their restore."""
     gaps, findings = list[Gap](), list[Finding]()
-    for topic in topics:
+    for topic in (e for e in snapshot.hidden_topics if e.topic_id == (only or e).topic_id):
         lost = defaultdict(list)
         for gap in (gap for gap in topic.gaps if not gap.accepted):
             gaps.append(gap)
             lost[gap.partition].append(gap.offsets)
         for number, ranges in lost.items():
             findings += Unaccounted(ranges, ()).findings(topic.id_of(number), is_hidden=True)
-    return Audit(findings=findings, gaps=gaps)
+    return Audit(findings=findings, gaps=gaps, misses_segments=True)
 
 
 async def audit_database(peer: Metadata, topic: str = "") -> list[Finding]:

@@ -11,7 +11,12 @@ from aquifer_core.health.findings import Finding, FindingCode, errors_first
 from aquifer_rpc.audit_evidence import default_findings
 from aquifer_rpc.request_context import despite_outdated_database
 
-from aquifer_admin.cluster.lookup import has_broker_nodes, in_parallel, is_expiration_paused
+from aquifer_admin.cluster.lookup import (
+    has_broker_nodes,
+    in_parallel,
+    is_expiration_paused,
+    reached_by_id,
+)
 from aquifer_admin.cluster.managed import Listing, read_briefly
 from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
 from aquifer_admin.health.audit import Audit, audit_hidden, joined, read_audit
@@ -154,7 +159,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
 
     async def audit_nodes() -> Audit:
         # The manager is refused by a database that needs a rebuild.
-        if not (snapshot.topics or snapshot.hidden_topics) or not is_trusted:
+        if not snapshot.hosted_topics or not is_trusted:
             return Audit()
         try:
             return await watch.unless_silent(Role.STORAGE, read_audit(session), _AUDIT_GRACE_S)
@@ -189,7 +194,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
             *apache_findings(clusters.apache, snapshot),
             *tiering_findings(due),
             *hidden_replica_findings(snapshot),
-            *audit_hidden(snapshot.hidden_topics).findings,
+            *audit_hidden(snapshot).findings,
             *default_findings(snapshot.defaults, snapshot.topics),
             *(await _conversions(session, snapshot) if is_trusted else ()),
             *(await _links(session) if is_trusted and health.has_nodes else ()),
@@ -309,8 +314,7 @@ async def _tiering(
         listing = await read_briefly(session) if has_managers else Listing([], 0)
     except AquiferError as error:
         return None, [failed_check("partitions", Role.MANAGER, error)]
-    hidden_ids = {str(topic.topic_id) for topic in snapshot.hidden_topics}
-    return listing, tiering_findings(listing.rows, hidden_ids)
+    return listing, tiering_findings(listing.rows, reached_by_id(snapshot))
 
 
 def _totals(views: Sequence[ClusterView]) -> PartitionTotals:

@@ -14,7 +14,7 @@ from aquifer_core.health.findings import Finding
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.state import RemoteLogSegmentState
 
-from aquifer_admin.health.audit import Audit, audit_hidden, read_audit
+from aquifer_admin.health.audit import read_audit_of
 from aquifer_admin.health.processes import service_findings, service_row
 from aquifer_admin.recovery.clients import Clients
 from aquifer_admin.recovery.recorded_gaps import find_arrived, revise_gaps
@@ -113,8 +113,8 @@ class TopicLosses:
         Args:
             removed: The offsets of the segments that the scrub has given up. The audit misses those of a topic in the trash.
         """
-        audit = await self._read_audit()
-        unaudited = await self._in_no_segment(removed) if self._topic.is_hidden else []
+        audit = await read_audit_of(self._session, self._topic)
+        unaudited = await self._in_no_segment(removed) if audit.misses_segments else []
         has_moved = any(finding.code in MOVED_BOUNDS for finding in audit.findings)
         moved = list(self._partitions) if has_moved else []
         found = (*audit.gaps, *self._in_files, *unaudited)
@@ -126,7 +126,7 @@ class TopicLosses:
         """Returns the audit's findings about missing offsets, and about checks that it could not make."""
         return [
             finding
-            for finding in (await self._read_audit()).findings
+            for finding in (await read_audit_of(self._session, self._topic)).findings
             if not finding.partitions
             or (
                 finding.code in LOSSES | MOVED_BOUNDS
@@ -147,12 +147,6 @@ class TopicLosses:
             )
             gaps += (Gap(number, each.start, each.stop) for each in without(lost, held))
         return gaps
-
-    async def _read_audit(self) -> Audit:
-        if not self._topic.is_hidden:
-            return await read_audit(self._session, self._topic.name)
-        hidden = (await self._session.metadata.snapshot()).hidden_topics
-        return audit_hidden(topic for topic in hidden if topic.topic_id == self._topic.topic_id)
 
     async def _ask_leader(
         self, where: TopicIdPartition, *files: str

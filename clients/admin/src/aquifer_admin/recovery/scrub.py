@@ -79,11 +79,10 @@ async def scrub_topic(
 
 def _require_own_name(snapshot: Snapshot, name: str, topic_id: str | None) -> None:
     """Refuses the id of another topic. Keys contain the name, so all its segments would seem to be missing."""
-    for topic in (*snapshot.topics, *snapshot.hidden_topics):
-        if str(topic.topic_id) == topic_id and topic.name != name:
-            raise InvalidRequestError(
-                f"{topic_id} is the id of topic {topic.name!r}, not of {name!r}; correct one of them"
-            )
+    if (topic := snapshot.hosted(topic_id)) and topic.name != name:
+        raise InvalidRequestError(
+            f"{topic_id} is the id of topic {topic.name!r}, not of {name!r}; correct one of them"
+        )
 
 
 async def _require_no_better_replica(

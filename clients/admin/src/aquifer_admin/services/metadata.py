@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import replace
 from typing import Final, TypeAlias
 
 from aquifer.metadata.v1 import access_control_service_pb2 as access_pb
@@ -328,11 +327,7 @@ class Metadata(Peer):
             topics[encoded] = self._converted_topics.get(encoded) or topic_from_pb(message)
         self._converted_topics = topics
         change.snapshot.ClearField("topics")
-        return replace(
-            update_from_pb(change),
-            topics=tuple(topic for topic in topics.values() if not topic.is_hidden),
-            hidden_topics=tuple(topic for topic in topics.values() if topic.is_hidden),
-        )
+        return update_from_pb(change).with_hosted(topics.values())
 
     async def create_topic(
         self, new: NewTopic, topic_id: str | None, *, validate_only: bool = False

@@ -246,6 +246,24 @@ class ClusterUpdate:
     hidden_topics: tuple[TopicInfo, ...] = ()
     trash: TrashRules | None = field(default=None, compare=False)
 
+    @property
+    def hosted_topics(self) -> tuple[TopicInfo, ...]:
+        """The topics that brokers host: those that clients see, and then those in the trash."""
+        return (*self.topics, *self.hidden_topics)
+
+    def hosted(self, topic_id: KafkaUuid | str | None) -> TopicInfo | None:
+        """Returns the hosted topic with an id, if there is one."""
+        wanted = str(topic_id)
+        return next((each for each in self.hosted_topics if str(each.topic_id) == wanted), None)
+
+    def with_hosted(self, topics: Collection[TopicInfo]) -> "ClusterUpdate":
+        """Returns the update with these topics in place of its own."""
+        return replace(
+            self,
+            topics=tuple(each for each in topics if not each.is_hidden),
+            hidden_topics=tuple(each for each in topics if each.is_hidden),
+        )
+
 
 class ConfigOperation(Enum):
     """A config operation, with Kafka's values."""

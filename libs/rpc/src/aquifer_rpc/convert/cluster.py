@@ -199,20 +199,17 @@ def update_from_pb(
     content = message.snapshot if is_snapshot else message.delta
     converted = map(topic_from_pb, content.topics) if topics is None else topics
     whole: list[TopicInfo] = []
-    hidden: list[TopicInfo] = []
     changed_partitions, rules = {}, message.trash_rules
     for sent, topic in zip(content.topics, converted, strict=True):
         if sent.is_partial:
             changed_partitions[topic.topic_id] = topic.partitions
         else:
-            (hidden if topic.is_hidden else whole).append(topic)
+            whole.append(topic)
     return ClusterUpdate(
         version=message.version,
         is_snapshot=is_snapshot,
         cluster_id=message.snapshot.cluster_id if is_snapshot else None,
         brokers=tuple(map(broker_from_pb, content.brokers)),
-        topics=tuple(whole),
-        hidden_topics=tuple(hidden),
         trash=TrashRules(grace_ms=rules.grace_ms, final_topics=rules.final_topics)
         if message.HasField("trash_rules")
         else None,
@@ -226,7 +223,7 @@ def update_from_pb(
         wal_floor=message.wal_floor if message.HasField("wal_floor") else -1,
         removed_broker_epoch=content.removed_broker_epoch,
         defaults=tuple(map(default_from_pb, content.defaults)),
-    )
+    ).with_hosted(whole)
 
 
 def default_from_pb(message: pb.ClusterDefault) -> ClusterDefault:

@@ -105,12 +105,7 @@ def _pieces(whole: pb.Topic, part_bytes: int, max_partitions: int) -> Iterator[p
         yield whole
         return
     yield pb.Topic(
-        topic_id=whole.topic_id,
-        name=whole.name,
-        configs=whole.configs,
-        gaps=whole.gaps,
-        is_partial=whole.is_partial,
-        is_hidden=whole.is_hidden,
+        **{key.name: value for key, value in whole.ListFields() if key.name != "partitions"}
     )
     largest_bytes = max((partition.ByteSize() for partition in whole.partitions), default=0)
     max_partitions = max(1, min(max_partitions, part_bytes // (largest_bytes + 1)))

@@ -102,8 +102,8 @@ class ClusterWatchMessages:
         accepts_hidden: bool,
     ) -> list[bytes]:
         slices = TimeSlices()
-        hidden = change.hidden_topics if accepts_hidden else ()
-        encoded = await slices.map(self._topics.of, (*change.topics, *hidden))
+        known = change.hosted_topics if accepts_hidden else change.topics
+        encoded = await slices.map(self._topics.of, known)
         topics = await slices.map(pb.Topic.FromString, encoded)
         topics += await slices.map(
             lambda changed: partial_topic_to_pb(*changed), change.changed_partitions.items()

@@ -226,10 +226,8 @@ class SqlBrokerStore:
                 )
             hosted = topic_partition.c.replicas.contains([broker_id])
             if replicas := await load_partitions(connection, hosted, ~IS_COORDINATED):
-                first = replicas[0]
                 raise InvalidRequestError(
-                    f"broker {broker_id} still has replicas ({len(replicas)}, including {first.topic}-{first.state.partition}"
-                    f"{' in the trash' if first.is_hidden else ''}); reassign them first"
+                    f"broker {broker_id} still has replicas ({len(replicas)}, including {replicas[0].label}); reassign them first"
                 )
             if saved := await deleted_topics.saved_on(connection, broker_id):
                 raise InvalidRequestError(

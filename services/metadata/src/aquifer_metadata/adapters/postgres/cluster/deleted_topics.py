@@ -84,14 +84,16 @@ WHERE (topic_id, partition) IN (
 
 async def keep(
     connection: AsyncConnection, topic_ids: Collection[uuid.UUID], *, now_ms: int, grace_ms: int
-) -> bool:
-    """Puts topics in the trash, and returns whether they are hidden. Call it before `remove_names`."""
+) -> Collection[uuid.UUID]:
+    """Puts topics in the trash, and returns those that brokers go on hosting. Call it before `remove_names`."""
+    if not topic_ids:
+        return ()
     is_hidden = await may_hide_topics(connection)
     values = {"topic_ids": list(topic_ids), "now_ms": now_ms, "grace_ms": grace_ms}
     await connection.execute(_KEEP, values | {"is_hidden": is_hidden})
     if is_hidden:
         await begin_epochs(connection, topic_ids)
-    return is_hidden
+    return topic_ids if is_hidden else ()
 
 
 async def begin_epochs(connection: AsyncConnection, topic_ids: Collection[uuid.UUID]) -> None:

@@ -112,6 +112,11 @@ class StoredPartition(NamedTuple):
     leader_based: bool = False
     is_hidden: bool = False
 
+    @property
+    def label(self) -> str:
+        """Its name in a message."""
+        return f"{self.topic}-{self.state.partition}" + " in the trash" * self.is_hidden
+
 
 def to_uuid(value: KafkaUuid) -> uuid.UUID:
     """Converts a Kafka id to a PostgreSQL UUID."""
@@ -255,14 +260,16 @@ async def load_topics(
     return await _with_partitions(connection, await load_bare_topics(connection, *conditions))
 
 
-async def load_hidden_topics(
-    connection: AsyncConnection, topic_ids: Iterable[uuid.UUID]
+async def load_hosted_topics(
+    connection: AsyncConnection,
+    topic_ids: Iterable[uuid.UUID],
+    if_deleted: Iterable[uuid.UUID] = (),
 ) -> tuple[TopicInfo, ...]:
-    """Returns those of the topics that are hidden, with their partitions."""
-    is_named = has_id_of(hosted_topic.c.topic_id, topic_ids)
-    topics = await load_bare_topics(
-        connection, is_named, hosted_topic.c.is_hidden, among=hosted_topic
-    )
+    """Returns those of the topics that brokers host, with their partitions. One of `if_deleted` counts only while it is hidden."""
+    ids, key = list(topic_ids), hosted_topic.c.topic_id
+    is_named = has_id_of(key, [*ids, *if_deleted])
+    is_wanted = hosted_topic.c.is_hidden | has_id_of(key, ids)
+    topics = await load_bare_topics(connection, is_named, is_wanted, among=hosted_topic)
     return await _with_partitions(connection, topics)
 
 

@@ -359,10 +359,8 @@ class SqlTopicStore:
         by_default = await connection.scalar(select(cluster.c.trash_by_default))
         rules = self._trash.rules(by_default=bool(by_default))
         kept = {key for key, name in names.items() if rules.grace_ms_of(name, configs[key])}
-        is_hidden = bool(kept) and await deleted_topics.keep(
-            connection, kept, now_ms=now_ms, grace_ms=rules.grace_ms
-        )
-        unhosted = {key: names[key] for key in names if not (is_hidden and key in kept)}
+        hosted = await deleted_topics.keep(connection, kept, now_ms=now_ms, grace_ms=rules.grace_ms)
+        unhosted = {key: names[key] for key in names if key not in hosted}
         tiered = {key for key in unhosted if REMOTE_STORAGE_ENABLE in configs[key]}
         await deleted_topics.remove_partitions(
             changes, unhosted, tiered, now_ms=now_ms, trace_id=self._trace_id()

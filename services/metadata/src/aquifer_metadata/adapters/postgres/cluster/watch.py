@@ -188,16 +188,14 @@ class SqlClusterWatch:
     async def _load_snapshot(self, connection: AsyncConnection) -> ClusterUpdate:
         head = (await connection.execute(select(cluster))).one_or_none()
         configs = await connection.execute(select(broker_config))
-        topics = await self._image.load(connection)
-        loaded = ClusterUpdate(
+        loaded = replace(
+            await self._image.load(connection),
             version=head.version if head else 0,
             is_snapshot=True,
             cluster_id=head.cluster_id if head else "",
             removed_broker_epoch=head.removed_broker_epoch if head else 0,
             broker_configs={row.name: row.configs for row in configs},
             brokers=await load_brokers(connection),
-            topics=topics.existing,
-            hidden_topics=topics.hidden,
         )
         loaded = _completed(loaded, head, self._trash) if head else loaded
         # The same object is not encoded again.

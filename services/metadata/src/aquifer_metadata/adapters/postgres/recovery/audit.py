@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from aquifer_core.cluster_metadata.gaps import Gap, merged, offsets_text, without
-from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
@@ -17,18 +16,13 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import bounds as log_bounds
 from aquifer_metadata.adapters.postgres.cluster import change_log
-from aquifer_metadata.adapters.postgres.cluster.rows import (
-    from_uuid,
-    load_hidden_topics,
-    load_topics,
-    to_uuid,
-)
+from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_hosted_topics, to_uuid
 from aquifer_metadata.adapters.postgres.engine.change_marks import Subject, changes_since
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
 from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
-from aquifer_metadata.adapters.postgres.tables import offset_gap, topic
+from aquifer_metadata.adapters.postgres.tables import offset_gap
 from aquifer_metadata.domain.audit import (
     ChangedTopics,
     DeclaredStart,
@@ -139,7 +133,7 @@ class SqlAuditStore:
             changes = await change_log.begin(connection)
             reported = [gap._replace(accepted=False) for gap in lost]
             await record_gaps(connection, key, reported, found)
-            if await _hosted(connection, key):
+            if await load_hosted_topics(connection, [key]):
                 changes.topic_ids.add(key)
             await changes.finish()
 
@@ -183,7 +177,7 @@ class SqlAuditStore:
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             await check_not_recovering(connection)
-            if not (topics := await _hosted(connection, key)):
+            if not (topics := await load_hosted_topics(connection, [key])):
                 if await connection.scalar(_IS_RESTORED_FOR_KAFKA, {"topic_id": key}):
                     _check_offsets(gaps)
                     await record_gaps(connection, key, accepted)
@@ -214,11 +208,6 @@ def _check_offsets(gaps: Sequence[Gap]) -> None:
             raise InvalidRequestError(
                 f"no topic has offsets {offsets_text(gap.offsets)} in partition {gap.partition}"
             )
-
-
-async def _hosted(connection: AsyncConnection, topic_id: uuid.UUID) -> Sequence[TopicInfo]:
-    live = await load_topics(connection, topic.c.topic_id == topic_id)
-    return live or await load_hidden_topics(connection, [topic_id])
 
 
 async def record_gaps(

@@ -32,7 +32,7 @@ from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transiti
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     from_uuid,
     insert_partitions,
-    load_hidden_topics,
+    load_hosted_topics,
     load_topics,
 )
 from aquifer_metadata.adapters.postgres.coordination.group_rewind import (
@@ -159,7 +159,7 @@ async def partitions_of(
         PreconditionError: Remote data of the topic is being deleted, or nothing tells where its logs ended.
     """
     if not kept.saved:
-        (hidden,) = await load_hidden_topics(connection, [kept.topic_id])
+        (hidden,) = await load_hosted_topics(connection, [kept.topic_id])
         return hidden.partitions
     new = NewTopic(
         name=kept.name,

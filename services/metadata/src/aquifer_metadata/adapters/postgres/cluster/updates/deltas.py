@@ -11,14 +11,12 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.rows import (
     from_uuid,
-    has_id_of,
     load_brokers,
-    load_hidden_topics,
+    load_hosted_topics,
     load_named_partitions,
-    load_topics,
     to_uuid,
 )
-from aquifer_metadata.adapters.postgres.tables import broker, broker_config, cluster_change, topic
+from aquifer_metadata.adapters.postgres.tables import broker, broker_config, cluster_change
 
 _MAX_VERSIONS: Final = 1000
 
@@ -58,8 +56,8 @@ async def load_delta(
         await slices.pause()
     deleted = {topic_id for row in logged for topic_id in row.deleted_topic_ids}
     changed = whole | numbers.keys() | deleted
-    hidden = await load_hidden_topics(connection, changed) if changed else ()
-    partial = numbers.keys() - whole - {to_uuid(each.topic_id) for each in hidden}
+    topics = await load_hosted_topics(connection, whole, changed) if changed else ()
+    partial = numbers.keys() - whole - {to_uuid(each.topic_id) for each in topics}
     partitions = await load_named_partitions(
         connection, {topic_id: numbers[topic_id] for topic_id in sorted(partial)}
     )
@@ -72,10 +70,8 @@ async def load_delta(
         brokers=brokers,
         removed_broker_ids=tuple(removed),
         removed_broker_epoch=head.removed_broker_epoch if broker_ids else 0,
-        # A topic whose deletion was undone is in both lists.
-        topics=await load_topics(connection, has_id_of(topic.c.topic_id, whole)) if whole else (),
-        hidden_topics=hidden,
+        # A topic whose deletion was undone is among these too.
         deleted_topic_ids=tuple(from_uuid(topic_id) for topic_id in sorted(deleted)),
         changed_partitions={from_uuid(key): tuple(states) for key, states in partitions.items()},
         broker_configs=configs,
-    )
+    ).with_hosted(topics)

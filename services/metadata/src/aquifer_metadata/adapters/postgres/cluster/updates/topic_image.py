@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from aquifer_core._concurrency.time_slices import TimeSlices
-from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.cluster_metadata.topology import ClusterUpdate, TopicInfo
 from sqlalchemy import TextClause, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -69,23 +69,16 @@ class _Stamp(NamedTuple):
 _UNKNOWN: Final = _Stamp("", (), ())
 
 
-class Topics(NamedTuple):
-    """The topics that exist, sorted by name, and the hidden ones."""
-
-    existing: tuple[TopicInfo, ...]
-    hidden: tuple[TopicInfo, ...]
-
-
 class TopicImage:
     """All topics, as last read. A topic that has not changed stays the same object."""
 
     def __init__(self) -> None:
         self._origin = self._digest = ""
-        self._sorted = Topics((), ())
+        self._sorted = ClusterUpdate(version=0)
         self._topics: dict[uuid.UUID, TopicInfo] = {}
         self._stamps: dict[uuid.UUID, _Stamp] = {}
 
-    async def load(self, connection: AsyncConnection) -> Topics:
+    async def load(self, connection: AsyncConnection) -> ClusterUpdate:
         """Returns the topics that a snapshot transaction sees.
 
         Calls must not overlap. One that is interrupted leaves less to do for the next.
@@ -100,7 +93,7 @@ class TopicImage:
         for topic_id in self._topics.keys() - {*existing, *hidden}:
             del self._topics[topic_id], self._stamps[topic_id]
         find = self._topics.__getitem__
-        self._sorted = Topics(tuple(map(find, existing)), tuple(map(find, hidden)))
+        self._sorted = self._sorted.with_hosted([*map(find, existing), *map(find, hidden)])
         self._digest = digest
         return self._sorted
 
