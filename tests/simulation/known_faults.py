@@ -2,8 +2,6 @@
 
 from typing import NamedTuple
 
-from simulation.model import rules
-
 
 class KnownFault(NamedTuple):
     """A fault. A violation is of it if it has one of its symptoms, and all facts of one of its circumstances."""
@@ -17,20 +15,4 @@ class KnownFault(NamedTuple):
         return violation.symptom in self.symptoms and is_alike
 
 
-KNOWN_FAULTS = (
-    KnownFault(
-        "Deleted topics use up a broker's files.",
-        (rules.OUT_OF_FILES,),
-        ({"deleted topics hold the spare files"},),
-    ),
-    KnownFault(
-        "A disk that was nearly full blocks a drain, even after it is emptied.",
-        (rules.NOT_DRAINED,),
-        ({"a disk was short of space"},),
-    ),
-    KnownFault(
-        "A nearly full disk erases deleted topics whose restore was promised.",
-        (rules.LOST,),
-        ({"given up for space"},),
-    ),
-)
+KNOWN_FAULTS = ()

@@ -213,9 +213,6 @@ class Life:
         policy = self.log.excused.policies[0]
         if policy.grace_s and policy.is_copied:
             facts.add("has a trash")
-        for partition, events in world.logged_of.items():
-            if "trash_given_up_for_space" in events and self.is_named_in(partition):
-                facts.add("given up for space")
         for deletion in filter(None, (each.excused.deletion for each in records)):
             facts.add("deleted with a trash" if deletion.longest_s else "deleted without a trash")
         return frozenset(facts)

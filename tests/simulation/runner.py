@@ -50,7 +50,6 @@ def _log_to(file, unexpected):
         world.note(f"{level} {event} {fields}")
         if world.running:
             world.running.logged.add(event)
-            world.logged_of[str(fields.get("partition"))].add(event)
         if failure:
             text = "".join(
                 traceback.format_exception(sys.exception() if failure is True else failure)

@@ -7,6 +7,7 @@ import shutil
 import pytest
 from aquifer_admin.commands import trash
 from aquifer_admin.trash import arriving
+from aquifer_broker.log.presence import DELETED
 from aquifer_broker.log.trash_keeper import TrashKeeper
 from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
@@ -274,7 +275,7 @@ async def test_a_deletion_returns_once_the_leader_has_the_log_in_the_trash(clust
 
     [hosted] = cluster.nodes[1].services.partitions.hosted()
     assert hosted.is_leader
-    assert hosted.log.config.is_hidden
+    assert hosted.log.config.presence is DELETED
 
 
 @pytest.mark.wide

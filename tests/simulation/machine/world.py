@@ -13,7 +13,7 @@ import random
 import struct
 import sys
 import time
-from collections import Counter, defaultdict, deque
+from collections import Counter, deque
 
 EPOCH_S = 1_600_000_000
 """When a run begins. It is long past, which tells simulated times of files from real ones."""
@@ -46,8 +46,6 @@ class World:
         self.names = {}
         """The hosts behind each DNS name."""
         self.unacknowledged_s, self._silence_timers = {}, []
-        self.logged_of = defaultdict(set)
-        """The events that processes have logged about each partition."""
         self.listeners = {}
         self.held = []
         self.timers = []

@@ -30,7 +30,6 @@ def _until_recovery(site, shortage, values):
 @side_event
 async def fill_disk(site):
     """A broker and the manager can write nothing."""
-    site.circumstances.add("a disk was short of space")
     _until_recovery(site, limits.free_shares, dict.fromkeys((victim(site), "manager"), 0))
     await asyncio.sleep(world.chance.choice([0, 11]))
 
@@ -45,7 +44,6 @@ async def run_out_of_files(site):
 
 
 async def _crowd(brokers, site):
-    site.circumstances.add("a disk was short of space")
     limits.free_shares.update({site.cluster.hosts[e]: 0.08 for e in site.cluster.disks[brokers]})
     await asyncio.sleep(11)
 
@@ -65,10 +63,7 @@ async def limit_files(site):
         while not any(limits.refusals.values()):
             await asyncio.sleep(0.5)
         paths = max(limits.refusals.values(), key=len)
-        deleted = [each for each in paths if "-stray/" in each]
-        facts = ["deleted topics hold the spare files"] if 2 * len(deleted) > _SPARE_FILES else []
-        problem = rules.Problem(rules.RECORDS, rules.OUT_OF_FILES, detail=str(paths))
-        site.report(problem, facts=facts)
+        site.report(rules.Problem(rules.RECORDS, rules.OUT_OF_FILES, detail=str(paths)))
         limits.file_limits.clear()
         await cluster.stop(*filter(cluster.has_failed_disk, cluster.disks))
         await cluster.start(*cluster.disks)

@@ -59,13 +59,9 @@ class Operator:
     async def until_healthy(self):
         """Attends until `status` passes and every replica is back in sync."""
         deadline_s = world.now_s + RECOVERY_S
-        # A replica that was given up for space does not return.
-        has_all = "a disk was short of space" not in self._site.circumstances
-        in_sync_s = deadline_s if has_all else world.now_s + 6
         while True:
             errors = [each for each in await self.attend() if self._is_open(each)]
-            is_catching_up = self._is_catching_up and world.now_s < in_sync_s
-            if not (errors or is_catching_up) or world.now_s > deadline_s:
+            if not (errors or self._is_catching_up) or world.now_s > deadline_s:
                 break
             await asyncio.sleep(2)
         for finding in errors:

@@ -92,7 +92,7 @@ async def test_a_delta_of_one_partition_examines_no_other(broker, monkeypatch):
     monkeypatch.setattr(
         broker.partitions,
         "_current",
-        lambda tip, **how: examined.add(tip.partition) or current(tip, **how),
+        lambda tip, presence: examined.add(tip.partition) or current(tip, presence),
     )
     changed = {topic.topic_id: (replace(topic.partitions[3], leader_epoch=1),)}
     broker.view.apply(ClusterUpdate(version=2, changed_partitions=changed))

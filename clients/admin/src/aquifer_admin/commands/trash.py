@@ -60,6 +60,7 @@ _SHAPE: Final = (
 _TOPICS: Final = (
     *_SHAPE,
     _OFFSETS,
+    Column(key="missing_offsets", header="MISSING", show=as_count, justify="right", bad=bool),
     _COUNT,
     Column(key="total_bytes", header="SIZE", show=as_bytes, justify="right"),
     Column(key="deleted_ms", header="DELETED", show=as_time),

@@ -79,7 +79,7 @@ def replica_findings(unhealthy: Sequence[UnhealthyPartition]) -> Iterator[Findin
     leaderless = sum(row.state is not PartitionCondition.UNDER_REPLICATED for row in unhealthy)
     for (state, coordinated), rows in by_state.items():
         awaited = sorted({number for row in rows for number in row.waiting_for})
-        brokers = f"broker{'s' * (len(awaited) != 1)} {', '.join(map(str, awaited))}".strip()
+        brokers = _brokers(awaited)
         if coordinated and not awaited:
             brokers = "a broker; any new one will do"
         cause = f"{counted(len(rows), 'partition')} {'is' if len(rows) == 1 else 'are'} {state}"
@@ -109,12 +109,14 @@ def hidden_replica_findings(snapshot: Snapshot) -> Iterator[Finding]:
     ]
     if lacking:
         awaited = sorted({number for pair in lacking for number in _waiting_for(*pair)})
+        remedy = f"start {_brokers(awaited)}, or wait while the replicas there catch up"
+        if crowded := sorted({number for _, info in lacking for number in info.offline_replicas}):
+            remedy = f"make room on the disks of {_brokers(crowded)}: a nearly full one gives up deleted topics"
         yield FindingCode.PARTITION_UNDER_REPLICATED.found(
             "trash",
             f"{counted(len(lacking), 'partition')} in the trash, such as {lacking[0][0].name}-{lacking[0][1].partition},"
             f" {'lacks' if len(lacking) == 1 else 'lack'} replicas",
-            f"start broker{'s' * (len(awaited) != 1)} {', '.join(map(str, awaited))}, or wait while the replicas there catch up."
-            " A nearly full disk gives up its trash",
+            remedy,
         )
 
 
@@ -139,6 +141,10 @@ def move_findings(moves: Sequence[MoveInProgress]) -> Iterator[Finding]:
             "start the broker, or plan again with `aquifer rebalance`",
             ((move.topic, move.partition) for move in blocked),
         )
+
+
+def _brokers(numbers: Sequence[int]) -> str:
+    return f"broker{'s' * (len(numbers) != 1)} {', '.join(map(str, numbers))}".strip()
 
 
 def _able_to_recover(snapshot: Snapshot) -> set[int]:

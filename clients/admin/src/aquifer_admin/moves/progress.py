@@ -8,7 +8,7 @@ from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicPartition
 from aquifer_admin.cluster.lookup import hosted_topics
 from aquifer_admin.moves.log_sizes import read_log_sizes, total_size
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Snapshot
+from aquifer_admin.services.metadata import IN_TRASH, Snapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +64,7 @@ async def read_moves(session: Session, snapshot: Snapshot) -> list[MoveInProgres
             target_replicas=list(partition.target_replicas),
             waiting_for=behind,
             remaining_bytes=total_size(remaining(name, partition, follower) for follower in behind),
-            blocked_by=_obstacle(partition, behind, live),
+            blocked_by=_obstacle(name, partition, behind, live),
         )
         for name, partition, behind in moving
     ]
@@ -80,7 +80,7 @@ def _out_of_sync(partition: PartitionInfo) -> list[int]:
     return [replica for replica in partition.target_replicas if replica not in partition.isr]
 
 
-def _obstacle(partition: PartitionInfo, behind: list[int], live: set[int]) -> str | None:
+def _obstacle(name: str, partition: PartitionInfo, behind: list[int], live: set[int]) -> str | None:
     """Says why a move cannot finish, if so. A replica that stays need not be in sync, unless the move would otherwise leave fewer that are."""
     if partition.leader < 0:
         return "the partition has no leader"
@@ -91,6 +91,8 @@ def _obstacle(partition: PartitionInfo, behind: list[int], live: set[int]) -> st
     possible = len(partition.target_replicas) - len(stuck)
     for broker_id in stuck:
         if broker_id not in partition.original_replicas or possible < max(1, required):
+            if broker_id in live and IN_TRASH in name:
+                return f"broker {broker_id} has no room for a deleted topic; free its disk, or see `aquifer trash empty`"
             if broker_id in live:
                 return f"a disk of broker {broker_id} has failed"
             return f"broker {broker_id} is down"

@@ -32,6 +32,7 @@ class DeletedTopic:
 
     Attributes:
         wal_bytes, disk_bytes: The records that are not tiered, in WAL files and on its leaders' disks.
+        missing_offsets: Those that it had and no broker has now, as after they were given up for space. They are not in `offsets`.
     """
 
     topic: str
@@ -46,6 +47,7 @@ class DeletedTopic:
     offsets: int = 0
     wal_bytes: int = 0
     disk_bytes: int = 0
+    missing_offsets: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -213,9 +215,14 @@ async def _with_logs(
         offsets = sum(log.log_end_offset - log.log_start_offset for log in own)
         untiered_bytes = sum(log.local_only_bytes for log in own)
         is_diskless = diskless_mode(info.configs) is not None
+        # A log that was given up is offline at first, and then begins again without a local record.
+        offline = sum(0 < len(e.replicas) == len(e.offline_replicas) for e in info.partitions)
+        is_counted = len(own) + offline == len(info.partitions)
+        has_loss = is_counted and (offline or not all(log.local_bytes for log in own))
         return replace(
             topic,
-            offsets=offsets if len(own) == len(info.partitions) else max(offsets, topic.offsets),
+            offsets=offsets if is_counted else max(offsets, topic.offsets),
+            missing_offsets=max(0, topic.offsets - offsets) if has_loss else 0,
             wal_bytes=untiered_bytes * is_diskless,
             disk_bytes=untiered_bytes * (not is_diskless),
         )

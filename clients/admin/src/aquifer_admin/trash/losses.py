@@ -5,6 +5,7 @@ It counts offsets. Those include transaction markers and records that compaction
 
 import re
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -82,6 +83,7 @@ class Loss:
         final_records: Those of them that do not go to the trash.
         compactable_records: Records that become subject to compaction.
         unknown_partitions: Partitions whose records may not all be counted, because their leader did not list all their segments.
+        crowded_brokers: Those with a replica on a disk that is nearly full.
     """
 
     topic: str
@@ -92,6 +94,7 @@ class Loss:
     unknown_partitions: int = 0
     grace_ms: int = 0
     is_whole_topic: bool = False
+    crowded_brokers: Sequence[int] = ()
 
     @property
     def text(self) -> str | None:
@@ -114,6 +117,10 @@ class Loss:
                 )
             else:
                 texts.append(f"{kept.format('them')}.")
+            texts += (
+                f"But broker {number} has a disk that is nearly full, and may erase its copy of untiered records at once."
+                for number in self.crowded_brokers
+            )
         if self.compactable_records:
             texts.append(
                 f"Compaction then deletes each of the {counted(self.compactable_records, 'record')} of {self.topic}"
@@ -216,9 +223,21 @@ async def loss_by_deletion(session: Session, snapshot: Snapshot, topic: TopicInf
         records=total,
         final_records=0 if grace_ms else total,
         is_whole_topic=True,
+        crowded_brokers=await _crowded_brokers(session, snapshot, topic) if grace_ms else (),
         unknown_partitions=unknown,
         grace_ms=grace_ms,
     )
+
+
+async def _crowded_brokers(session: Session, snapshot: Snapshot, topic: TopicInfo) -> list[int]:
+    replicas, crowded = {number for info in topic.partitions for number in info.replicas}, []
+    for broker in snapshot.brokers:
+        if broker.broker_id in replicas and broker.alive and broker.broker_log_address:
+            client = session.broker(broker.broker_log_address)
+            with suppress(AquiferError):
+                pages = await client.list_log_usage(topic=topic.name)
+                crowded += [broker.broker_id] if pages[0].is_disk_nearly_full else []
+    return crowded
 
 
 def _in_force(settings: Retention) -> Limit:

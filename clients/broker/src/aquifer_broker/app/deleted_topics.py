@@ -21,11 +21,9 @@ _IDS_PER_CALL: Final = 5_000
 
 def end_series_of_deleted_topics(view: ClusterView, change: ClusterChange) -> None:
     """Listens to the cluster view."""
-    for topic in change.deleted_topics:
+    unnamed = (topic for topic in change.unhidden_topics if view.topic(topic.name) is None)
+    for topic in (*change.deleted_topics, *unnamed):
         end_topic_series(topic.name)
-    for topic in change.unhidden_topics:
-        if view.topic(topic.name) is None:
-            end_topic_series(topic.name)
 
 
 async def ask_fates(channel: Channel, topic_ids: Collection[KafkaUuid]) -> TopicFates:

@@ -19,6 +19,7 @@ from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.presence import presence_of
 from aquifer_broker.log.synced_epoch import read_log_end
 
 _BATCH_SIZE: Final = 1_000
@@ -53,16 +54,12 @@ class ReplicaReporter:
         logs.on_given_up(from_any_thread)
 
     def _view_changed(self, change: ClusterChange) -> None:
-        for topic in (*change.deleted_topics, *change.unhidden_topics):
+        for topic in change.vacated:
             self._unsettled.pop(topic.topic_id, None)
             self._first_ends.pop(topic.topic_id, None)
             self._told_ends.pop(topic.topic_id, None)
         if self._changed is not None:
-            self._changed.update(
-                topic.topic_id
-                for topic in (*change.topics, *change.hidden_topics)
-                if self._concerns(topic, change)
-            )
+            self._changed.update(e.topic_id for e in change.hosted if self._concerns(e, change))
         self.loop.wake()
 
     def _concerns(self, topic: TopicInfo, change: ClusterChange) -> bool:
@@ -92,16 +89,15 @@ class ReplicaReporter:
 
     def _owes_end(self, topic: TopicInfo, info: PartitionInfo) -> bool:
         """Whether this leader has yet to tell where a hidden log ends. No audit looks at it, and its restore must notice a loss."""
-        if not topic.is_hidden or info.leader != self._node_id:
+        if presence_of(topic).is_audited or info.leader != self._node_id:
             return False
         told = self._told_ends.setdefault(topic.topic_id, set())
         return (info.partition, info.leader_epoch) not in told
 
     def _take_changes(self) -> None:
         changed, self._changed = self._changed, set()
-        topics = (
-            self._view.hosted_topics() if changed is None else map(self._view.hosted_topic, changed)
-        )
+        view = self._view
+        topics = view.hosted_topics() if changed is None else map(view.hosted_topic, changed)
         for topic in filter(None, topics):
             replicas = [info for info in topic.partitions if self._node_id in info.replicas]
             self._unsettled[topic.topic_id] = replicas
@@ -122,7 +118,7 @@ class ReplicaReporter:
 
     def _is_settled(self, topic: TopicInfo, info: PartitionInfo) -> bool:
         """Whether there is nothing to report until the partition changes or a log dir fails."""
-        if topic.is_hidden and not kind_of(topic.configs).is_replicated:
+        if not (presence_of(topic).has_clients or kind_of(topic.configs).is_replicated):
             return True
         awaits_leader = self._owes_end(topic, info) or info.leader_recovering or info.last_known_isr
         if (

@@ -41,6 +41,16 @@ class ClusterChange:
     hidden_topics: tuple[TopicInfo, ...] = ()
     unhidden_topics: tuple[TopicInfo, ...] = ()
 
+    @property
+    def hosted(self) -> tuple[TopicInfo, ...]:
+        """The topics that are new or have changed, whatever their `Presence`."""
+        return *self.topics, *self.hidden_topics
+
+    @property
+    def vacated(self) -> tuple[TopicInfo, ...]:
+        """The topics that are gone or have another `Presence`, as they were before."""
+        return *self.deleted_topics, *self.unhidden_topics
+
 
 class ClusterView:
     """The newest known state; lives in the event loop's thread.

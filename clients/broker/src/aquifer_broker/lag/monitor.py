@@ -102,7 +102,7 @@ class LagMonitor:
     def _note_role(self, hosted: Partition) -> None:
         identity = hosted.topic_id_partition
         led = self._led.setdefault(identity.topic_id, {})
-        if hosted.is_leader and not hosted.log.config.is_hidden:
+        if hosted.is_leader and hosted.log.config.presence.has_clients:
             led[identity.partition] = hosted
         elif led.get(identity.partition) is hosted:
             del led[identity.partition]

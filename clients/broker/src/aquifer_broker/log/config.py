@@ -8,6 +8,8 @@ from aquifer_core.config.definitions import INT_MAX, LONG_MAX
 from aquifer_core.config.topic import TOPIC_DEFINITIONS, parse_topic_defaults
 from aquifer_core.formats.batches.record_batch import TimestampType
 
+from aquifer_broker.log.presence import LIVE, Presence
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogConfig:
@@ -54,7 +56,7 @@ class LogConfig:
     remote_log_retention_bytes: int | None = None
     is_converting: bool = False
     is_linked: bool = False
-    is_hidden: bool = False
+    presence: Presence = LIVE
     has_trash: bool = False
 
     @property

@@ -46,7 +46,7 @@ class LogManagerSettings:
 
 
 class LogMaintenance:
-    """Supervised loops over all open logs while the context is open. A failing log does not block the others."""
+    """Supervised loops over the open logs while the context is open, without the idle ones in the trash. A failing log does not block the others."""
 
     def __init__(
         self,
@@ -149,13 +149,13 @@ class LogMaintenance:
 
     async def flush_due(self) -> None:
         """Flushes logs whose `flush.ms` has elapsed."""
-        for log in self._logs():
+        for log in (*self._logs(), *(self._trash.busy_logs() if self._trash else ())):
             await self._attempt(log, log.flush_if_due)
 
     async def run_retention(self) -> int:
         """Runs one retention pass over every log, and returns the number of deleted segments."""
-        deleted = 0
-        for log in (*self._logs(), *self._tails()):
+        deleted, in_trash = 0, self._trash.busy_logs(settle=True) if self._trash else ()
+        for log in (*self._logs(), *in_trash, *self._tails()):
             try:
                 deleted += await log.apply_local_retention()
             except AquiferError as error:
@@ -181,8 +181,7 @@ class LogMaintenance:
     async def write_checkpoints(self) -> None:
         """Writes recovery points, log start offsets and high watermarks of every online dir."""
         for log_dir in self._dirs.online:
-            named = (log for log in self._logs() if not log.config.is_hidden)
-            here = [log for log in named if log.directory.parent == log_dir.path]
+            here = [log for log in self._logs() if log.directory.parent == log_dir.path]
             with log_dir.guard:
                 log_dir.checkpoints.take(here)
                 await on_disk(log_dir.checkpoints.save)

@@ -27,6 +27,7 @@ from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.maintenance import LogMaintenance, LogManagerSettings
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.presence import Slot
 from aquifer_broker.log.resources import DeclareStarts, LogResources, declare_nothing
 from aquifer_broker.log.retention.file_cleaner import FileCleaner
 from aquifer_broker.log.segments.open_files import needs_free_file
@@ -38,8 +39,6 @@ logger = structlog.get_logger(__name__)
 _LOGS_CLOSED_AT_ONCE: Final = 8
 
 _Key = tuple[str, int]
-_Slot = str | KafkaUuid
-"""A topic's name, or its id while it is hidden."""
 
 
 class LogManager:
@@ -83,8 +82,8 @@ class LogManager:
             lost=lost_log_dirs,
         )
         self._logs: dict[_Key, PartitionLog] = {}
-        self._tails: dict[tuple[_Slot, int], Tail] = {}
-        self._by_topic: dict[_Slot, set[Log]] = {}
+        self._tails: dict[tuple[Slot, int], Tail] = {}
+        self._by_topic: dict[Slot, set[Log]] = {}
         self._growth_listeners: list[Callable[[int], None]] = []
         # Held while a log is opened, is deleted or starts to move.
         self._locks: KeyedLocks[_Key] = KeyedLocks()
@@ -92,13 +91,15 @@ class LogManager:
         self._cleaner = FileCleaner(self._clock)
         self._trash = ask_fates and TrashKeeper(ask_fates, self._cleaner)
         self._hidden = self._trash.open_logs if self._trash else {}
-        self._given_up = self._trash.given_up if self._trash else set()
+        self._given_up = self._trash.given_up if self._trash else {}
         self._offline_listeners: list[Callable[[Path], None]] = []
         self._config_listeners: list[Callable[[str], None]] = []
         self._maintenance = LogMaintenance(
-            logs=lambda: (*self._logs.values(), *self._hidden.values()),
+            logs=lambda: tuple(self._logs.values()),
             find=lambda tip: self._hidden.get(tip) or self._logs.get((tip.topic, tip.partition)),
-            tails=lambda: tuple(self._tails.values()),
+            tails=lambda: [
+                e for e in self._tails.values() if e.config.presence.expires or e.logical_bytes
+            ],
             trash=self._trash,
             dirs=self._dirs,
             cleaner=self._cleaner,
@@ -156,11 +157,8 @@ class LogManager:
 
     def previous_broker_epoch(self) -> int:
         """The broker epoch of the last clean shutdown; -1 if a log opened since is missing or shorter."""
-        return (
-            -1
-            if self._may_have_lost_records or self._given_up
-            else self._dirs.previous_broker_epoch()
-        )
+        may_have_lost = self._may_have_lost_records or self._given_up
+        return -1 if may_have_lost else self._dirs.previous_broker_epoch()
 
     def registered_as(self, broker_epoch: int) -> None:
         """Sets the broker epoch that a clean shutdown records (KIP-966)."""
@@ -182,10 +180,8 @@ class LogManager:
 
     def has(self, topic_id_partition: TopicIdPartition) -> bool:
         """Whether a tail or a log with exactly this topic id is open, hidden or not. Raises like `log_of`."""
-        return (
-            self._tail_key(topic_id_partition) is not None
-            or self.log_of(topic_id_partition) is not None
-        )
+        has_tail = self._tail_key(topic_id_partition) is not None
+        return has_tail or self.log_of(topic_id_partition) is not None
 
     def log_of(self, topic_id_partition: TopicIdPartition) -> PartitionLog | None:
         """Returns the open log on disk with exactly this topic id, hidden or not.
@@ -203,8 +199,18 @@ class LogManager:
     def accept_loss(self, topic_id_partition: TopicIdPartition) -> bool:
         """Lets a log begin again, and returns whether it had been given up. Call it once the cluster counts the replica as offline."""
         was_given_up = topic_id_partition in self._given_up
-        self._given_up.discard(topic_id_partition)
+        self._given_up.pop(topic_id_partition, None)
         return was_given_up
+
+    def may_begin_again(self, partition: TopicIdPartition, *, is_copy: bool) -> bool:
+        """Whether a hidden log was given up for space, and its disk now has room for a copy, or else for an empty log."""
+        shortage = self._given_up.get(partition)
+        return shortage is not None and (shortage.may_copy if is_copy else shortage.may_write)
+
+    async def begin_again(self, partition: TopicIdPartition, config: LogConfig) -> None:
+        """Like `accept_loss` for a hidden log, which stays given up until it is open. Raises like `open_log`."""
+        await self._open_hidden(partition, config)
+        self.accept_loss(partition)
 
     def logs(self) -> Iterable[PartitionLog]:
         """Every open log in an online log dir."""
@@ -212,7 +218,7 @@ class LogManager:
 
     def tails(self) -> Collection[Tail]:
         """Every tail that is not hidden."""
-        return tuple(tail for tail in self._tails.values() if not tail.config.is_hidden)
+        return tuple(tail for tail in self._tails.values() if tail.config.presence.owns_name)
 
     async def open_log(
         self,
@@ -238,7 +244,7 @@ class LogManager:
         """
         key = (topic_id_partition.topic, topic_id_partition.partition)
         self._check_not_given_up(topic_id_partition)
-        if config is not None and config.is_hidden:
+        if config is not None and not config.presence.owns_name:
             return await self._open_hidden(topic_id_partition, config)
         async with self._locks.hold(key):
             log = self._logs.get(key)
@@ -270,9 +276,9 @@ class LogManager:
     async def create_tail(self, topic_id_partition: TopicIdPartition, config: LogConfig) -> Tail:
         """Creates an empty tail, which replaces any open log of that name."""
         key = (topic_id_partition.topic, topic_id_partition.partition)
-        slot = topic_id_partition.topic_id if config.is_hidden else topic_id_partition.topic
+        slot = config.presence.slot(topic_id_partition.topic_id, topic_id_partition.topic)
         async with self._locks.hold(key):
-            if config.is_hidden:
+            if not config.presence.owns_name:
                 self._close_tail(self._tail_key(topic_id_partition))
             elif key in self._logs and self._logs[key].topic_id_partition != topic_id_partition:
                 await self._discard(key)
@@ -294,7 +300,7 @@ class LogManager:
         if (log := self.log_of(topic_id_partition)) is None:
             return
         if self._trash and (trashed := self._trash.get(topic_id_partition)):
-            await self._close_hidden(topic_id_partition, is_needed=False)
+            self._unlist_hidden(topic_id_partition)
             await self._trash.erase(trashed, log.config.file_delete_delay_ms)
         else:
             await self.delete_log(topic_id_partition.topic, topic_id_partition.partition)
@@ -312,9 +318,8 @@ class LogManager:
             if (log := self._logs.get(key)) and log.topic_id_partition == topic_id_partition:
                 await self._discard(key, is_needed=is_needed)
                 return True
-            return self._close_tail(self._tail_key(topic_id_partition)) or await self._close_hidden(
-                topic_id_partition, is_needed=is_needed
-            )
+            had_tail = self._close_tail(self._tail_key(topic_id_partition))
+            return had_tail or await self._close_hidden(topic_id_partition, is_needed=is_needed)
 
     async def delete_strays(
         self,
@@ -380,7 +385,7 @@ class LogManager:
         """Moves in progress, for DescribeLogDirs."""
         return self._moves.future_logs()
 
-    def update_topic_config(self, topic: _Slot, config: LogConfig) -> None:
+    def update_topic_config(self, topic: Slot, config: LogConfig) -> None:
         """Applies a changed configuration to the topic's open logs."""
         outdated = [log for log in self._by_topic.get(topic, ()) if log.config != config]
         for log in outdated:
@@ -410,7 +415,7 @@ class LogManager:
         self._offline_listeners.append(listener)
 
     def on_given_up(self, listener: Callable[[TopicIdPartition], None]) -> None:
-        """Calls the listener when a log in the trash is given up, as for lack of space; it must not block."""
+        """Calls the listener when a log in the trash is given up, and again when its disk's room for it changes; it must not block."""
         if self._trash:
             self._trash.listeners.append(listener)
 
@@ -426,13 +431,13 @@ class LogManager:
         for listener in self._growth_listeners:
             listener(size_bytes)
 
-    def _opened(self, slot: _Slot, log: PartitionLog) -> None:
+    def _opened(self, slot: Slot, log: PartitionLog) -> None:
         self._by_topic.setdefault(slot, set()).add(log)
         if log.recovery_point < log.active_base_offset:
             # Segments that a crash left in the page cache need a flush, like newly rolled ones.
             self._maintenance.rolled(log.topic_id_partition)
 
-    def _unlist(self, slot: _Slot, log: Log) -> None:
+    def _unlist(self, slot: Slot, log: Log) -> None:
         if (logs := self._by_topic.get(slot)) is not None:
             logs.discard(log)
             if not logs:
@@ -442,14 +447,14 @@ class LogManager:
         if topic_id_partition in self._given_up:
             raise LogStorageError(f"the log of {topic_id_partition} was given up in the trash")
 
-    def _tail_key(self, topic_id_partition: TopicIdPartition) -> tuple[_Slot, int] | None:
+    def _tail_key(self, topic_id_partition: TopicIdPartition) -> tuple[Slot, int] | None:
         for slot in (topic_id_partition.topic_id, topic_id_partition.topic):
             tail = self._tails.get(key := (slot, topic_id_partition.partition))
             if tail is not None and tail.topic_id_partition == topic_id_partition:
                 return key
         return None
 
-    def _close_tail(self, key: tuple[_Slot, int] | None) -> bool:
+    def _close_tail(self, key: tuple[Slot, int] | None) -> bool:
         if key is None or (tail := self._tails.pop(key, None)) is None:
             return False
         self._unlist(key[0], tail)
@@ -485,9 +490,9 @@ class LogManager:
             return log
 
     async def _close_hidden(self, topic_id_partition: TopicIdPartition, *, is_needed: bool) -> bool:
-        if not self._trash or (log := self._hidden.get(topic_id_partition)) is None:
+        if not self._trash or topic_id_partition not in self._hidden:
             return False
-        self._unlist(topic_id_partition.topic_id, log)
+        self._unlist_hidden(topic_id_partition)
         await self._trash.close(topic_id_partition, is_needed=is_needed)
         self._trash.loop.wake()
         return True
@@ -580,7 +585,7 @@ class LogManager:
             is_proven=is_proven,
         )
         if log is not None:
-            is_clean = is_needed and await close_for_trash(log, log_dir)
+            is_clean = is_needed and await close_for_trash(log)
             trashed = trashed.with_offsets(log, is_clean=is_clean)
         if is_proven and log_dir.guard.online:
             await on_disk(write_note, trashed)

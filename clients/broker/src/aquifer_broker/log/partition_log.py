@@ -86,6 +86,9 @@ class PartitionLog(Log):
         self._compactor = LogCompactor(
             state, self._guard, self._restructuring, lambda: self._resources
         )
+        if not state.config.presence.has_clients:
+            self._guard.on_idle = self._release
+            self._release()
 
     @classmethod
     async def open(

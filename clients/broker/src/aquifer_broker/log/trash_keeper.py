@@ -3,17 +3,19 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final, NamedTuple, TypeAlias
 
 import structlog
 from aquifer_core._concurrency.keyed_locks import KeyedLocks
+from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.process.supervised import SupervisedLoop
 
+from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs.log_dir import LogDir
-from aquifer_broker.log.dirs.trash import LogTrash, TrashedLog, lacking_bytes, write_note
+from aquifer_broker.log.dirs.space import Shortage, is_writable, space_of
+from aquifer_broker.log.dirs.trash import LogTrash, TrashedLog, write_note
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.partition_log import PartitionLog
@@ -35,12 +37,10 @@ class TopicFates(NamedTuple):
 AskFates: TypeAlias = Callable[[Collection[KafkaUuid]], Awaitable[TopicFates]]
 
 
-async def close_for_trash(log: PartitionLog, log_dir: LogDir) -> bool:
-    """Closes a log that will be opened again, and returns whether it needs no recovery then. A nearly full disk gets no write."""
+async def close_for_trash(log: PartitionLog) -> bool:
+    """Closes a log that will be opened again, and returns whether it needs no recovery then. A full disk gets no write."""
     is_clean = False
-    if log.is_online and await on_disk(
-        lambda: log.directory.exists() and not lacking_bytes(log_dir)
-    ):
+    if log.is_online and await on_disk(is_writable, log.directory):
         await log.wait_restructured()
         with suppress(LogStorageError):
             await log.close()
@@ -50,22 +50,25 @@ async def close_for_trash(log: PartitionLog, log_dir: LogDir) -> bool:
 
 
 class TrashKeeper:
-    """Owns a broker's `LogTrash`. Its owner enters `loop`, which makes no call while the trash is empty.
+    """Owns a broker's `LogTrash`. Its owner enters `loop`, which makes no call while all its logs are open.
 
     Attributes:
         open_logs: The trashed logs that are open, because their topics are hidden.
-        given_up: The partitions whose replica here is offline because of its disk, and may have lost its log.
-        listeners: Are called when a partition joins `given_up`, before its log is closed.
+        given_up: The partitions whose replica here is offline and may have lost its log. Only one with a shortage may return while it is hidden.
+        listeners: Are called when an entry of `given_up` is set, before its log is closed.
     """
 
     def __init__(self, ask: AskFates, cleaner: FileCleaner) -> None:
         self.open_logs: dict[TopicIdPartition, PartitionLog] = {}
-        self.given_up: set[TopicIdPartition] = set()
+        self.given_up: dict[TopicIdPartition, Shortage | None] = {}
         self.listeners: list[Callable[[TopicIdPartition], None]] = []
         self._ask = ask
         self._cleaner = cleaner
         self._trash = LogTrash()
-        self._turn = asyncio.Lock()
+        self._dirs: list[LogDir] = []
+        self._busy: ChangedLogs[TopicIdPartition] = ChangedLogs()
+        self._unnoted: ChangedLogs[TopicIdPartition] = ChangedLogs()
+        self._turn, self._noting = asyncio.Lock(), asyncio.Lock()
         self._locks: KeyedLocks[TopicIdPartition] = KeyedLocks()
         self.loop = SupervisedLoop("log_trash", self._erase_expired, interval_s=_INTERVAL_S)
 
@@ -75,7 +78,17 @@ class TrashKeeper:
 
     async def load(self, log_dirs: Iterable[LogDir]) -> None:
         """Finds the trashed logs that earlier processes have left."""
-        await on_disk(self._trash.load, log_dirs)
+        self._dirs = list(log_dirs)
+        await on_disk(self._trash.load, self._dirs)
+
+    def busy_logs(self, *, settle: bool = False) -> list[PartitionLog]:
+        """Returns the open logs that need periodic work. With `settle`, those with nothing to tier or flush then rest until they change."""
+        logs = [self.open_logs[e] for e in (self._busy.take() if settle else self._busy.peek())]
+        for log in logs:
+            must_flush = log.config.flush_ms < LONG_MAX and log.recovery_point < log.log_end_offset
+            if must_flush or (log.config.copied_to_remote and log.size_bytes):
+                self._busy.mark(log.topic_id_partition)
+        return logs
 
     async def add(self, log: TrashedLog) -> None:
         """Adds a log whose directory was just renamed to `*-stray`."""
@@ -83,12 +96,10 @@ class TrashKeeper:
             self._trash.add(log)
         self.loop.wake()
 
-    async def disown(
-        self, topic_ids: Container[KafkaUuid], known: Container[TopicIdPartition]
-    ) -> None:
+    async def disown(self, ids: Container[KafkaUuid], known: Container[TopicIdPartition]) -> None:
         """See `LogTrash.disown`."""
         async with self._turn:
-            await on_disk(self._trash.disown, topic_ids, known)
+            await on_disk(self._trash.disown, ids, known)
 
     async def open(
         self,
@@ -99,40 +110,37 @@ class TrashKeeper:
         """Opens a trashed log in its directory. Idempotent.
 
         Raises:
-            LogStorageError: Its log dir is offline or nearly full, or the log is gone.
+            LogStorageError: Its log dir is offline or full, or the log is gone.
         """
         async with self._locks.hold(topic_id_partition):
             if (log := self.open_logs.get(topic_id_partition)) is not None:
                 return log
             trashed = self._trash.get(topic_id_partition)
-            if trashed is None or (in_use := await on_disk(_begin_use, trashed)) is None:
-                self.give_up(topic_id_partition)
-                raise LogStorageError(
-                    f"{topic_id_partition} is in the trash, and its disk has no room for it"
-                )
-            self._trash.add(in_use)
+            if trashed is None or not await on_disk(self._trash.begin_use, trashed):
+                self.give_up(topic_id_partition, Shortage(trashed.log_dir) if trashed else None)
+                raise LogStorageError(f"{topic_id_partition} cannot be written in the trash")
+            shared = resources(trashed.log_dir)
             log = self.open_logs[topic_id_partition] = await PartitionLog.open(
-                trashed.directory,
-                topic_id_partition,
-                config,
-                resources(trashed.log_dir),
-                trashed.checkpoints,
+                trashed.directory, topic_id_partition, config, shared, trashed.checkpoints
             )
+            self._busy.watch(topic_id_partition, log.waiters)
+            self._unnoted.watch(topic_id_partition, log.waiters)
             return log
 
-    async def close(self, topic_id_partition: TopicIdPartition, *, is_needed: bool = True) -> bool:
-        """Closes a trashed log, and returns whether it was open. One that is not needed again is not flushed."""
+    async def close(self, topic_id_partition: TopicIdPartition, *, is_needed: bool) -> None:
+        """Closes a trashed log. Idempotent. One that is not needed again is not flushed."""
         async with self._locks.hold(topic_id_partition):
-            return await self._close(topic_id_partition, is_needed=is_needed)
+            await self._close(topic_id_partition, is_needed=is_needed)
 
     async def write_checkpoints(self) -> None:
-        """Updates the notes of the open logs. A log whose note cannot be written is given up."""
-        for partition in list(self.open_logs):
-            async with self._locks.hold(partition):
-                log = self.open_logs.get(partition)
-                if log and log.is_online and not await self._note(log, is_clean=False):
-                    self.give_up(partition)
-                    await self._close(partition, is_needed=False)
+        """Updates the notes of the logs that have changed. A log whose note cannot be written is given up, but not erased."""
+        async with self._noting:
+            for partition in self._unnoted.take():
+                async with self._locks.hold(partition):
+                    log, trashed = self.open_logs.get(partition), self._trash.get(partition)
+                    if log and log.is_online and not await self._note(log, is_clean=False):
+                        self.give_up(partition, Shortage(trashed.log_dir) if trashed else None)
+                        await self._close(partition, is_needed=False)
 
     async def put_back(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
         """Renames a partition's log into place if the trash has it, and returns it.
@@ -160,15 +168,15 @@ class TrashKeeper:
                 if path := await on_disk(self._trash.give_up, log):
                     self._cleaner.schedule([path], delay_ms)
 
-    async def _close(self, partition: TopicIdPartition, *, is_needed: bool) -> bool:
-        log, trashed = self.open_logs.pop(partition, None), self._trash.get(partition)
-        if log is None:
-            return False
-        if trashed and is_needed:
-            await self._note(log, is_clean=await close_for_trash(log, trashed.log_dir))
+    async def _close(self, partition: TopicIdPartition, *, is_needed: bool) -> None:
+        if (log := self.open_logs.pop(partition, None)) is None:
+            return
+        self._busy.forget(partition)
+        self._unnoted.forget(partition)
+        if is_needed and self._trash.get(partition):
+            await self._note(log, is_clean=await close_for_trash(log))
         else:
             await log.retire()
-        return True
 
     async def _note(self, log: PartitionLog, *, is_clean: bool) -> bool:
         if (before := self._trash.get(log.topic_id_partition)) is None:
@@ -176,40 +184,50 @@ class TrashKeeper:
         self._trash.add(after := before.with_offsets(log, is_clean=is_clean))
         return after == before or await on_disk(write_note, after)
 
-    def give_up(self, partition: TopicIdPartition) -> None:
+    def give_up(self, partition: TopicIdPartition, shortage: Shortage | None = None) -> None:
         """Takes a partition's replica offline until the loss is accepted."""
-        self.given_up.add(partition)
+        self.given_up[partition] = shortage
         for listener in self.listeners:
             listener(partition)
 
     async def _erase_expired(self) -> None:
         # An answer says nothing about a log that is added while it is on its way.
-        asked = self._trash.of_topics(self._trash.topic_ids())
-        closed = [log for log in asked if log.topic_id_partition not in self.open_logs]
+        closed = self._trash.without(self.open_logs)
         try:
             if closed or self.given_up:
                 await self._apply_fates(closed)
         finally:
-            for log in await on_disk(self._trash.evictions_for_space) if asked else ():
-                logger.warning("trash_given_up_for_space", partition=str(log.topic_id_partition))
-                if self._trash.get(log.topic_id_partition):
-                    self.give_up(log.topic_id_partition)
-                    await self.erase(log, 0)
+            for log_dir in (each for each in self._dirs if each.guard.online):
+                await self._review_space(log_dir)
+
+    async def _review_space(self, log_dir: LogDir) -> None:
+        """Lets the logs return that a disk has room for again, and erases those whose space it needs."""
+        space = await on_disk(space_of, log_dir.path)
+        for partition, shortage in list(self.given_up.items()):
+            if shortage and shortage.log_dir is log_dir and shortage != shortage.given(space):
+                self.give_up(partition, shortage.given(space))
+        logs = self._trash.erasable_in(log_dir) if space.spare_bytes < 0 else ()
+        sizes = await on_disk(lambda: {e: self._size_of(e) for e in logs}) if logs else {}
+        for log in space.worth_erasing(sizes):
+            if self._trash.get(partition := log.topic_id_partition):
+                logger.warning("trash_given_up_for_space", partition=str(partition))
+                self.give_up(partition, Shortage(log_dir, sizes[log]))
+                await self.erase(log, 0)
+
+    def _size_of(self, log: TrashedLog) -> int:
+        if (opened := self.open_logs.get(log.topic_id_partition)) is not None:
+            return opened.size_bytes
+        with suppress(OSError):
+            return sum(e.stat().st_size for e in log.directory.glob("*.log"))
+        return 0
 
     async def _apply_fates(self, logs: Collection[TrashedLog]) -> None:
-        given_up = list(self.given_up)
-        partitions = (*(log.topic_id_partition for log in logs), *given_up)
+        partitions = (*(log.topic_id_partition for log in logs), *self.given_up)
         fates = await self._ask({partition.topic_id for partition in partitions})
         for log in logs:
             if log.topic_id_partition.topic_id in fates.gone:
                 await self.erase(log, log.delete_delay_ms)
-        self.given_up.difference_update(each for each in given_up if each.topic_id in fates.gone)
+        for partition in (each for each in partitions if each.topic_id in fates.gone):
+            self.given_up.pop(partition, None)
         async with self._turn:
             await on_disk(self._trash.prove, fates.kept)
-
-
-def _begin_use(log: TrashedLog) -> TrashedLog | None:
-    """Notes that a log is open, and returns it as such. Returns None if its disk does not allow that. Blocks."""
-    in_use = replace(log, is_clean=False, is_proven=True)
-    has_room = log.log_dir.guard.online and not lacking_bytes(log.log_dir)
-    return in_use if has_room and write_note(in_use) else None

@@ -199,7 +199,7 @@ class FollowerLog:
 
     async def _local_start(self, leader: Peer) -> tuple[int, int]:
         """Asks for the fields of `LOCAL_START_ANSWER`. Kafka's requests do that by name, which a hidden topic does not own."""
-        if self.log.config.is_hidden:
+        if not self.log.config.presence.owns_name:
             tip = self.log.topic_id_partition
             request = LOCAL_START_REQUEST.pack(tip.topic_id.raw, tip.partition, self.leader_epoch)
             answer = await leader.call(RequestKind.FIND_LOCAL_START, request)

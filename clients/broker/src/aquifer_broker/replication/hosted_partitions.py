@@ -23,11 +23,11 @@ from aquifer_broker.cluster.metadata_link import BrokerLease
 from aquifer_broker.cluster.topic_kind import kind_of
 from aquifer_broker.cluster.view import ClusterChange, ClusterView
 from aquifer_broker.config.topic_config import effective_log_config
-from aquifer_broker.log.base import Log
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
+from aquifer_broker.log.presence import DELETED, LIVE, Presence, Slot, presence_of
 from aquifer_broker.log.tail.remote_only import RemoteOnlyLog
 from aquifer_broker.replication import metrics
 from aquifer_broker.replication.awaited_logs import AwaitedLog, AwaitedLogs
@@ -50,8 +50,7 @@ _PARTITIONS_PER_STEP: Final = 32
 _CONCURRENT_LOGS: Final = 16
 """Opening a log mostly waits for fsync, and concurrent calls share journal commits."""
 
-_Slot = str | KafkaUuid
-"""What a topic is hosted under: its name, or its id while it is hidden. No request can name the latter."""
+_Topic = tuple[Presence, KafkaUuid]
 
 CatchUp = Callable[[Collection[TopicIdPartition]], Awaitable[Collection[TopicIdPartition]]]
 """Waits until followed logs have all that the journal had at the call; returns the partitions that do not."""
@@ -109,11 +108,11 @@ class HostedPartitions:
         self._view = view
         self._logs = logs
         self._defaults = defaults
-        self._hosted: dict[tuple[_Slot, int], Partition] = {}
+        self._hosted: dict[tuple[Slot, int], Partition] = {}
         # What each active partition was last brought in line with.
         self._applied: dict[TopicIdPartition, tuple[PartitionInfo, LogConfig]] = {}
         # By topic, the partitions to apply; None for all.
-        self._dirty: dict[_Slot, set[int] | None] = {}
+        self._dirty: dict[_Topic, set[int] | None] = {}
         # Followed logs to open although their home is elsewhere.
         self._demanded: set[TopicIdPartition] = set()
         # Topics as they were before they left their slots.
@@ -169,12 +168,8 @@ class HostedPartitions:
 
     def find(self, topic_id_partition: TopicIdPartition) -> Partition | None:
         """The partition with exactly this topic id, hidden or not."""
-        topic_id, topic, partition = (
-            topic_id_partition.topic_id,
-            topic_id_partition.topic,
-            topic_id_partition.partition,
-        )
-        hosted = self._hosted.get((topic_id, partition)) or self._hosted.get((topic, partition))
+        tip, get = topic_id_partition, self._hosted.get
+        hosted = get((tip.topic_id, tip.partition)) or get((tip.topic, tip.partition))
         return hosted if hosted and hosted.topic_id_partition == topic_id_partition else None
 
     def hosted_leader(
@@ -255,19 +250,16 @@ class HostedPartitions:
     async def start(self) -> None:
         """Opens the logs that the view assigns to this broker and puts all others aside."""
         topics = self._view.hosted_topics()
-        known = {
-            topic.id_of(info.partition): topic.is_hidden
+        named = {topic.topic_id for topic in topics if presence_of(topic).owns_name}
+        self._known_at_start = frozenset(
+            topic.id_of(info.partition)
             for topic in topics
             if kind_of(topic.configs).is_replicated
             for info in topic.partitions
             if self._node_id in info.replicas
-        }
-        self._known_at_start = frozenset(known)
-        await self._logs.delete_strays(
-            (partition for partition, is_hidden in known.items() if not is_hidden),
-            {topic.topic_id for topic in topics if not topic.is_hidden},
-            {topic.topic_id for topic in topics if topic.is_hidden},
         )
+        known = (partition for partition in self._known_at_start if partition.topic_id in named)
+        await self._logs.delete_strays(known, named, {topic.topic_id for topic in topics} - named)
         self._mark_all()
         await self._apply()
 
@@ -305,13 +297,13 @@ class HostedPartitions:
             self._settled.clear()
             self.awaited.discard(tip)
             self._applied.pop(tip, None)
-            self._dirty[_slot_of_log(awaited.log)] = None
+            self._dirty[awaited.log.config.presence, tip.topic_id] = None
             self.loop.wake()
 
     def host_read_only(self, log: RemoteOnlyLog) -> ReadOnlyPartition | None:
         """Adds an inactive partition of a read replica, until `discard_followed`; None if its topic is gone."""
         tip = log.topic_id_partition
-        if (info := self._current(tip, is_hidden=False)) is None:
+        if (info := self._current(tip, LIVE)) is None:
             return None
         hosted = ReadOnlyPartition(log, info, self._context)
         self._hosted[tip.topic, tip.partition] = hosted
@@ -330,10 +322,9 @@ class HostedPartitions:
         tip = hosted.topic_id_partition
         if self.find(tip) is hosted:
             self._notify_stopped(tip, was_hosted=self._forget(tip), deleted=False)
-            if reopen and not hosted.log.config.is_hidden:
+            if reopen and hosted.log.config.presence.has_clients:
                 self._demanded.add(tip)
-            self._mark(_slot_of_log(hosted.log), [tip.partition])
-            self.loop.wake()
+            self._retry(tip, hosted.log.config.presence)
 
     async def write_checkpoints(self) -> None:
         """Writes the checkpoints, as needed after shortening a held-back log: a stale recovery point would exempt its next records from crash recovery."""
@@ -345,19 +336,24 @@ class HostedPartitions:
             hosted.was_read = True
         elif topic_id_partition not in self._demanded:
             self._demanded.add(topic_id_partition)
-            self._mark(topic_id_partition.topic, [topic_id_partition.partition])
-            self.loop.wake()
+            self._retry(topic_id_partition, LIVE)
 
-    def _mark(self, slot: _Slot, partitions: Iterable[int]) -> None:
-        if (marked := self._dirty.setdefault(slot, set())) is not None:
+    def _retry(self, topic_id_partition: TopicIdPartition, presence: Presence) -> None:
+        self._mark((presence, topic_id_partition.topic_id), [topic_id_partition.partition])
+        self.loop.wake()
+
+    def _mark(self, topic: _Topic, partitions: Iterable[int]) -> None:
+        if (marked := self._dirty.setdefault(topic, set())) is not None:
             marked.update(partitions)
 
     def _mark_all(self) -> None:
-        self._dirty.update(dict.fromkeys(map(_slot_of, self._view.hosted_topics())))
+        self._dirty.update({(presence_of(e), e.topic_id): None for e in self._view.hosted_topics()})
 
     def _given_up(self, topic_id_partition: TopicIdPartition) -> None:
         was_hosted = self._forget(topic_id_partition)
         self._notify_stopped(topic_id_partition, was_hosted=was_hosted, deleted=False)
+        if self._logs.may_begin_again(topic_id_partition, is_copy=False):
+            self._retry(topic_id_partition, DELETED)
 
     def _has_unreported_recovery(self) -> bool:
         return any(
@@ -382,17 +378,14 @@ class HostedPartitions:
 
     def _changed(self, change: ClusterChange) -> None:
         self._settled.clear()
-        for topic in (*change.deleted_topics, *change.unhidden_topics):
+        for topic in change.vacated:
             self._deleted.append(topic)
             for info in topic.partitions:
                 self._demanded.discard(topic.id_of(info.partition))
                 self._forget(topic.id_of(info.partition))
         if change.defaults_changed:
             self._mark_all()
-        topics, changed_partitions = (
-            [*change.topics, *change.hidden_topics],
-            change.changed_partitions,
-        )
+        topics, changed_partitions = list(change.hosted), change.changed_partitions
         if self._broker_epoch != self._view.broker_epoch:
             self._broker_epoch = self._view.broker_epoch
             topics, changed_partitions = self._view.hosted_topics(), {}
@@ -406,11 +399,11 @@ class HostedPartitions:
 
     def _update(self, topic: TopicInfo, changed: Sequence[PartitionInfo] | None) -> None:
         """Passes on the `changed` partitions of a topic, or all if anything may have changed."""
-        slot = _slot_of(topic)
+        slot = (presence := presence_of(topic)).slot(topic.topic_id, topic.name)
         if changed is None:
-            self._dirty[slot] = None
+            self._dirty[presence, topic.topic_id] = None
         else:
-            self._mark(slot, (info.partition for info in changed))
+            self._mark((presence, topic.topic_id), (info.partition for info in changed))
         for info in changed or topic.partitions:
             if (hosted := self._hosted.get((slot, info.partition))) is not None:
                 hosted.update(info)
@@ -475,13 +468,13 @@ class HostedPartitions:
                 await _for_each((topic.id_of(e.partition) for e in topic.partitions), self._vacate)
                 self._deleted.pop(0)
                 # It may have returned, and its logs opened, before their removal.
-                self._dirty |= dict.fromkeys((topic.name, topic.topic_id))
+                self._dirty |= dict.fromkeys((each, topic.topic_id) for each in (LIVE, DELETED))
                 await asyncio.sleep(0)
                 continue
             # A topic that changes while it is applied has to be applied again.
             is_overdue = self._context.now_s() >= overdue_s
-            slots = (not is_overdue and self._live_slots()) or list(self._dirty)
-            names = {slot: self._dirty.pop(slot) for slot in slots}
+            topics = (not is_overdue and self._urgent()) or list(self._dirty)
+            names = {topic: self._dirty.pop(topic) for topic in topics}
             try:
                 await self._apply_topics(names, may_postpone=not is_overdue)
             except BaseException:
@@ -492,54 +485,53 @@ class HostedPartitions:
         self._settled.set()
 
     async def _apply_topics(
-        self, names: Mapping[_Slot, Collection[int] | None], *, may_postpone: bool
+        self, names: Mapping[_Topic, Collection[int] | None], *, may_postpone: bool
     ) -> None:
         """Applies topics. With `may_postpone`, hidden ones are left for later once there is work that a client may be waiting for."""
 
         def pending() -> Iterator[tuple[TopicIdPartition, LogConfig]]:
             for topic_id_partition, config in self._configured_partitions(names):
-                if may_postpone and config.is_hidden and (self._deleted or self._live_slots()):
+                may_wait = may_postpone and not config.presence.has_clients
+                if may_wait and (self._deleted or self._urgent()):
                     self._dirty |= dict.fromkeys(names)
                     return
                 yield topic_id_partition, config
 
         await _for_each(pending(), lambda pair: self._apply_partition(*pair))
 
-    def _live_slots(self) -> list[_Slot]:
-        return [slot for slot in self._dirty if isinstance(slot, str)]
+    def _urgent(self) -> list[_Topic]:
+        return [topic for topic in self._dirty if topic[0].has_clients]
 
     def _configured_partitions(
-        self, names: Mapping[_Slot, Collection[int] | None]
+        self, names: Mapping[_Topic, Collection[int] | None]
     ) -> Iterator[tuple[TopicIdPartition, LogConfig]]:
-        view = self._view
-        for slot, numbers in names.items():
-            topic = view.topic(slot) if isinstance(slot, str) else view.hosted_topic(slot)
-            if topic is None or _slot_of(topic) != slot or is_replica_topic(topic.configs):
+        for (presence, topic_id), numbers in names.items():
+            topic = self._view.hosted_topic(topic_id)
+            if not topic or presence_of(topic) is not presence or is_replica_topic(topic.configs):
                 continue
-            if topic.is_hidden and is_being_copied(topic.configs):
+            if not presence.has_clients and is_being_copied(topic.configs):
                 continue  # All its records are in the bucket.
             config = self._log_config(topic)
-            self._logs.update_topic_config(
-                topic.topic_id if topic.is_hidden else topic.name, config
-            )
+            self._logs.update_topic_config(presence.slot(topic_id, topic.name), config)
             every = (info.partition for info in topic.partitions)
             for number in every if numbers is None else sorted(numbers):
                 yield topic.id_of(number), config
 
     def _log_config(self, topic: TopicInfo) -> LogConfig:
         config = effective_log_config(topic.configs, self._defaults, self._view.defaults)
+        presence = presence_of(topic)
         return replace(
             config,
             has_trash=self._view.trash.grace_ms_of(topic.name, topic.configs) > 0,
-            is_hidden=topic.is_hidden,
-            aquifer_expiration_paused=config.aquifer_expiration_paused or topic.is_hidden,
+            presence=presence,
+            aquifer_expiration_paused=config.aquifer_expiration_paused or not presence.expires,
         )
 
     async def _apply_partition(
         self, topic_id_partition: TopicIdPartition, config: LogConfig
     ) -> None:
         # The view moves on while logs are opened, and a replica must never be deleted on a stale assignment.
-        info = self._current(topic_id_partition, is_hidden=config.is_hidden)
+        info = self._current(topic_id_partition, config.presence)
         if info is None or self._applied.get(topic_id_partition) == (info, config):
             return
         now = self._configs_of(topic_id_partition)
@@ -547,8 +539,9 @@ class HostedPartitions:
             return  # It was converted or promoted meanwhile, and will be applied again.
         self._applied.pop(topic_id_partition, None)
         key = _key_of(topic_id_partition, config)
-        is_loss_known = self._node_id in info.offline_replicas or self._node_id not in info.replicas
-        if may_begin_again := is_loss_known and not config.is_hidden:
+        is_offline = self._node_id in info.offline_replicas
+        is_needed_now = is_offline and config.presence.has_clients
+        if may_begin_again := is_needed_now or self._node_id not in info.replicas:
             self._logs.accept_loss(topic_id_partition)
         has_log = isinstance(self._hosted.get(key), Replica) or topic_id_partition in self.awaited
         was_linked = isinstance(self._hosted.get(key), LinkedPartition) and not config.is_linked
@@ -562,13 +555,17 @@ class HostedPartitions:
             return
         host = self._host_followed if config.is_coordinated else self._host
         try:
+            # Without a leader there is nothing to copy, and an election or a move may be waiting for it.
+            is_copy = info.leader != NO_LEADER
+            if is_offline and self._logs.may_begin_again(topic_id_partition, is_copy=is_copy):
+                await self._logs.begin_again(topic_id_partition, config)
             if await host(topic_id_partition, info, config):
                 self._applied[topic_id_partition] = (info, config)
         except LogStorageError as error:
             logger.warning("partition_offline", partition=str(topic_id_partition), error=str(error))
             # The replica is offline already, so no change of the cluster will bring another attempt.
             if may_begin_again and self._logs.accept_loss(topic_id_partition):
-                self._mark(key[0], [key[1]])
+                self._retry(topic_id_partition, config.presence)
 
     async def _host_followed(
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
@@ -577,7 +574,7 @@ class HostedPartitions:
         key = _key_of(topic_id_partition, config)
         if (hosted := self._hosted.get(key)) is None:
             log = await self._logs.create_tail(topic_id_partition, config)
-            if (current := self._current(topic_id_partition, is_hidden=config.is_hidden)) is None:
+            if (current := self._current(topic_id_partition, config.presence)) is None:
                 return False
             log.losses.gaps = partial(self._gaps_of, topic_id_partition)
             kind = LinkedPartition if config.is_linked else CoordinatedPartition
@@ -603,10 +600,7 @@ class HostedPartitions:
             )
             log.losses.gaps = partial(self._gaps_of, topic_id_partition)
         await log.wait_restructured()
-        if (
-            self._current(topic_id_partition, is_hidden=config.is_hidden) != info
-            or not log.is_online
-        ):
+        if self._current(topic_id_partition, config.presence) != info or not log.is_online:
             # It changed concurrently and will be applied again.
             return False
         hosted = self._hosted.get(key)
@@ -647,13 +641,11 @@ class HostedPartitions:
         topic = self._view.hosted_topic(topic_id_partition.topic_id)
         return {} if topic is None else topic.configs
 
-    def _current(
-        self, topic_id_partition: TopicIdPartition, *, is_hidden: bool
-    ) -> PartitionInfo | None:
-        topic = self._view.hosted_topic(topic_id_partition.topic_id)
-        if topic is None or topic.is_hidden != is_hidden:
+    def _current(self, partition: TopicIdPartition, presence: Presence) -> PartitionInfo | None:
+        topic = self._view.hosted_topic(partition.topic_id)
+        if topic is None or presence_of(topic) is not presence:
             return None
-        return topic.partition(topic_id_partition.partition)
+        return topic.partition(partition.partition)
 
     async def _remove(self, topic_id_partition: TopicIdPartition) -> None:
         """Deletes the log of a partition that is no longer on this broker."""
@@ -684,7 +676,7 @@ class HostedPartitions:
         self._applied.pop(topic_id_partition, None)
         if (hosted := self.find(topic_id_partition)) is None:
             return False
-        del self._hosted[_slot_of_log(hosted.log), topic_id_partition.partition]
+        del self._hosted[_key_of(topic_id_partition, hosted.log.config)]
         hosted.close()
         return True
 
@@ -700,16 +692,8 @@ async def _for_each(items: Iterator[_T], apply: Callable[[_T], Awaitable[None]])
     await gather_all(work() for _ in range(_CONCURRENT_LOGS))
 
 
-def _slot_of(topic: TopicInfo) -> _Slot:
-    return topic.topic_id if topic.is_hidden else topic.name
-
-
-def _slot_of_log(log: Log) -> _Slot:
-    return _key_of(log.topic_id_partition, log.config)[0]
-
-
-def _key_of(partition: TopicIdPartition, config: LogConfig) -> tuple[_Slot, int]:
-    return partition.topic_id if config.is_hidden else partition.topic, partition.partition
+def _key_of(partition: TopicIdPartition, config: LogConfig) -> tuple[Slot, int]:
+    return config.presence.slot(partition.topic_id, partition.topic), partition.partition
 
 
 def _in_epoch(hosted: _P, expected_epoch: int) -> _P | ErrorCode:

@@ -129,17 +129,18 @@ class LedPartitions:
     def _hidden_findings(self) -> Iterator[Finding]:
         """Yields what tiering cannot read in the trash. No consumer would notice, and the WAL files of that time would stay."""
         for hosted in self._partitions.hosted():
-            if hosted.is_leader and hosted.log.config.is_hidden:
+            if hosted.is_leader and not hosted.log.config.presence.is_audited:
                 yield from _unreadable(hosted.log)
 
 
 def _unreadable(log: Log) -> Iterator[Finding]:
     if failure := log.losses.unreadable(log.log_start_offset):
-        (offset, reason), where, is_hidden = failure, log.topic_id_partition, log.config.is_hidden
-        accept = accept_command(where.topic, where.partition, where.topic_id if is_hidden else None)
+        (offset, reason), where = failure, log.topic_id_partition
+        topic_id = None if log.config.presence.owns_name else where.topic_id
+        accept = accept_command(where.topic, where.partition, topic_id)
         yield FindingCode.OFFSETS_UNREADABLE.found_in(
             where,
-            f"offset {offset} of {where.topic}-{where.partition}{' in the trash' * is_hidden} cannot be read: {reason}",
+            f"offset {offset} of {where.topic}-{where.partition}{' in the trash' if topic_id else ''} cannot be read: {reason}",
             f"restore the object, or give up its records with {accept}",
         )
 

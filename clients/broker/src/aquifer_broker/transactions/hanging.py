@@ -144,7 +144,7 @@ class HangingTransactions:
     async def _behind(self, transactions: set[OpenTransaction]) -> set[OpenTransaction]:
         """The transactions that cannot be judged now: in tails that cannot catch up with their journal, and in hidden topics."""
         hosted = {txn: self._partitions.find(txn.partition) for txn in transactions}
-        hidden = {txn for txn, found in hosted.items() if found and found.log.config.is_hidden}
+        hidden = {txn for txn, e in hosted.items() if e and not e.log.config.presence.owns_name}
         names = {
             txn: (txn.partition.topic, txn.partition.partition) for txn in transactions - hidden
         }

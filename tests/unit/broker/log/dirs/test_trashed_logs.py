@@ -1,30 +1,38 @@
 """A broker keeps the logs of deleted topics for as long as the cluster does, through crashes and full disks."""
 
+import asyncio
 import errno
+import os
 import shutil
 from collections import namedtuple
 from dataclasses import replace
 from pathlib import Path
 
+import psutil
 import pytest
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs import trash
+from aquifer_broker.log.dirs.space import Space
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
+from aquifer_broker.log.presence import DELETED
 from aquifer_broker.log.trash_keeper import TopicFates
 from aquifer_core.errors import UnavailableError
+from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from fixtures.broker.logs import TOPIC_ID, client_batch
 
 OLD = TopicIdPartition(TOPIC_ID, "events", 0)
 NEW = TopicIdPartition(KafkaUuid(bytes(range(1, 17))), "events", 0)
 CONFIG = LogConfig(file_delete_delay_ms=0)
+HIDDEN = replace(CONFIG, presence=DELETED, aquifer_expiration_paused=True)
 Usage = namedtuple("Usage", "total free")
 
 
 @pytest.fixture(autouse=True)
 def roomy_disk(monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(total=1000, free=1000))
+    monkeypatch.setattr(trash, "_REPORTING_S", 0)
 
 
 def manager_of(*dirs, fate="kept"):
@@ -166,10 +174,9 @@ async def test_a_crowded_disk_gives_up_the_oldest_log_even_without_metadata(tmp_
 
 
 async def test_a_hidden_log_takes_writes_beside_its_namesake_and_survives_a_restart(tmp_path):
-    hidden = replace(CONFIG, is_hidden=True)
     async with manager_of(tmp_path) as manager:
         await write(manager, OLD)
-        log = await manager.open_log(OLD, hidden)
+        log = await manager.open_log(OLD, HIDDEN)
         await write(manager, NEW, 15)
         await log.append(client_batch(5), leader_epoch=1)
         await tidy(manager)
@@ -189,7 +196,7 @@ async def test_a_hidden_log_that_a_crowded_disk_gives_up_never_returns_empty_una
     async with manager_of(tmp_path) as manager:
         manager.on_given_up(given_up.append)
         await write(manager)
-        await manager.open_log(OLD, replace(CONFIG, is_hidden=True))
+        await manager.open_log(OLD, HIDDEN)
         monkeypatch.setattr(
             shutil, "disk_usage", lambda _: Usage(1000, 99 if strays(tmp_path) else 1000)
         )
@@ -198,3 +205,126 @@ async def test_a_hidden_log_that_a_crowded_disk_gives_up_never_returns_empty_una
         assert (given_up, strays(tmp_path)) == ([OLD], [])
         with pytest.raises(LogStorageError, match="given up"):
             await bounds(manager)
+
+
+def files_held_in(root):
+    process = psutil.Process(os.getpid())
+    held = [each.path for each in (*process.open_files(), *process.memory_maps())]
+    return [path for path in held if path.startswith(f"{root}/events")]
+
+
+async def test_a_hidden_log_holds_no_file_between_its_uses_or_after_a_restart(tmp_path):
+    config = replace(HIDDEN, index_interval_bytes=1)
+    async with manager_of(tmp_path) as manager:
+        await write(manager)
+        assert files_held_in(tmp_path)
+        log = await manager.open_log(OLD, config)
+        assert not files_held_in(tmp_path)
+
+        for _ in range(4):
+            await log.append(client_batch(5), leader_epoch=1)
+        log.set_high_watermark(await log.roll_active())
+        reads = await asyncio.gather(log.flush(), log.read(55, 1), log.read(60, 1), log.flush())
+        assert [next(iter_batches(each.records)).base_offset for each in reads[1:3]] == [55, 60]
+        async with log.segment_data(0) as data:
+            assert [piece async for piece in data.log_segment.chunks()]
+        assert not files_held_in(tmp_path)
+        await log.truncate_to(60)
+        assert not files_held_in(tmp_path)
+
+    async with manager_of(tmp_path) as manager:
+        assert (await manager.open_log(OLD, config)).log_end_offset == 60
+        assert not files_held_in(tmp_path)
+
+
+@pytest.mark.parametrize("is_tiered", [False, True])
+async def test_a_hidden_log_rests_until_it_changes_unless_it_has_records_to_tier(
+    tmp_path, is_tiered
+):
+    async with manager_of(tmp_path / "a") as manager:
+        await write(manager)
+        log = await manager.open_log(OLD, replace(HIDDEN, remote_storage_enable=is_tiered))
+        await manager._maintenance.run_retention()
+        await manager.write_checkpoints()
+        assert manager._trash.busy_logs() == [log] * is_tiered
+
+        await log.increase_log_start_offset(45)
+        assert manager._trash.busy_logs() == [log]
+        await manager.write_checkpoints()
+        crashed = shutil.copytree(tmp_path / "a", tmp_path / "b")
+
+    async with manager_of(crashed) as manager:
+        assert await bounds(manager) == (45, 50)
+
+
+@pytest.mark.parametrize(
+    ("free", "sizes", "erased"),
+    [
+        pytest.param(10_000, [50_000], [], id="a tenth is free"),
+        pytest.param(8_000, [1, 700], [], id="all of it would hardly help"),
+        pytest.param(8_000, [1, 1_500, 1_500, 1_500], [1, 2], id="the oldest that help"),
+        pytest.param(8_000, [500, 500, 500], [0, 1], id="small ones help together"),
+        pytest.param(500, [700], [0], id="less helps on a fuller disk"),
+        pytest.param(0, [10, 10], [], id="next to nothing does not help a full disk"),
+    ],
+)
+def test_logs_are_given_up_only_if_that_helps(free, sizes, erased):
+    assert Space(100_000, free).worth_erasing(dict(enumerate(sizes))) == erased
+
+
+async def test_a_log_is_not_given_up_before_its_leader_can_have_told_its_end(tmp_path, monkeypatch):
+    monkeypatch.setattr(trash, "_REPORTING_S", 3600)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(1000, 50))
+    async with manager_of(tmp_path) as manager:
+        await write(manager)
+        log = await manager.open_log(OLD, HIDDEN)
+        await tidy(manager)
+
+        assert manager.log_of(OLD) is log
+
+
+async def test_a_log_that_was_given_up_is_copied_again_only_once_it_fits(tmp_path, monkeypatch):
+    async def tidy_with(free):
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(10_000, free))
+        await tidy(manager)
+        return [manager.may_begin_again(OLD, is_copy=each) for each in (True, False)]
+
+    async with manager_of(tmp_path) as manager:
+        await write(manager)
+        await manager.open_log(OLD, HIDDEN)
+
+        assert await tidy_with(900) == [False, False]
+        assert await tidy_with(0) == [False, False]
+        assert await tidy_with(1_100) == [False, True]
+        assert await tidy_with(2_000) == [True, True]
+        await manager.begin_again(OLD, HIDDEN)
+
+        await tidy_with(0)  # Erasing an empty log never helps.
+        assert manager.log_of(OLD).log_end_offset == 0
+
+
+async def test_a_small_log_waits_on_a_full_disk_and_returns_whole(tmp_path, monkeypatch):
+    async with manager_of(tmp_path) as manager:
+        await write(manager)
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(10**9, 0))
+        with pytest.raises(LogStorageError):
+            await manager.open_log(OLD, HIDDEN)
+        await tidy(manager)
+        assert not manager.may_begin_again(OLD, is_copy=True)
+
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(10**9, 10**7))
+        await tidy(manager)
+        assert manager.may_begin_again(OLD, is_copy=True)
+        await manager.begin_again(OLD, HIDDEN)
+
+        assert manager.log_of(OLD).log_end_offset == 50
+
+
+async def test_a_log_that_may_be_on_a_failed_disk_does_not_begin_again(tmp_path):
+    async with manager_of(tmp_path) as manager:
+        await write(manager)
+        manager._dirs.online[0].guard.fail(OSError(errno.EIO, "Input/output error"))
+        with pytest.raises(LogStorageError):
+            await manager.open_log(OLD, HIDDEN)
+
+        assert not manager.may_begin_again(OLD, is_copy=False)

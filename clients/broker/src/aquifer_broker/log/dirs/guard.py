@@ -80,13 +80,15 @@ def _disk_failure(error: BaseException | None) -> OSError | None:
 
 
 class LogGuard:
-    """Extends the log dir's guard to reject access to a removed log."""
+    """Extends the log dir's guard to reject access to a removed log. It calls `on_idle` whenever its last block ends, when no thread has the log's files."""
 
-    __slots__ = ("_dir_guard", "_name", "retired")
+    __slots__ = ("_dir_guard", "_name", "_users", "on_idle", "retired")
 
     def __init__(self, dir_guard: StorageGuard, name: str) -> None:
         self._dir_guard = dir_guard
         self._name = name
+        self._users = 0
+        self.on_idle: Callable[[], None] | None = None
         self.retired = False
 
     def move_to(self, dir_guard: StorageGuard) -> None:
@@ -106,6 +108,7 @@ class LogGuard:
 
     def __enter__(self) -> "LogGuard":
         self.check()
+        self._users += 1
         return self
 
     def __exit__(
@@ -114,6 +117,9 @@ class LogGuard:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
+        self._users -= 1
+        if self.on_idle is not None and not self._users:
+            self.on_idle()
         if error is None:
             return
         if self.retired and (failure := _disk_failure(error)) is not None:

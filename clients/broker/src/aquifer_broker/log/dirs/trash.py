@@ -5,14 +5,12 @@ is written before the directory leaves its place and removed after it has return
 """
 
 import json
-import shutil
 import time
-from collections import defaultdict
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import structlog
 from aquifer_core.formats.log_dir.segment_files import partition_directory
@@ -21,14 +19,14 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_broker.log.atomic_file import fsync_directory, write_atomically
 from aquifer_broker.log.dirs.checkpoints import CheckpointedLog
 from aquifer_broker.log.dirs.log_dir import DELETE_SUFFIX, STRAY_SUFFIX, LogDir, read_topic_id
+from aquifer_broker.log.dirs.space import is_writable
 from aquifer_broker.log.errors import LogStorageError, TooManyOpenFilesError
 from aquifer_broker.log.recovery.loader import LogCheckpoints
 
 logger = structlog.get_logger(__name__)
 
 NOTE_NAME: Final = "aquifer-trash"
-_MIN_FREE: Final = 0.1
-"""Below this share of free space, a disk gives up its trash."""
+_REPORTING_S: Final = 15.0
 _NOTED: Final = {
     "log_start_offset": int,
     "checkpointed_recovery_point": int,
@@ -97,28 +95,21 @@ def write_note(log: TrashedLog) -> bool:
     return True
 
 
-def lacking_bytes(log_dir: LogDir) -> float:
-    """Returns how much a disk lacks of the free space below which it gives up its trash. Blocks."""
-    try:
-        usage = shutil.disk_usage(log_dir.path)
-    except OSError:
-        return 0
-    return max(0, usage.total * _MIN_FREE - usage.free)
-
-
 class LogTrash:
     """The trashed logs of a broker, oldest first. Methods that block say so; the owner calls them one at a time."""
 
     def __init__(self) -> None:
         self._logs: dict[TopicIdPartition, TrashedLog] = {}
 
-    def topic_ids(self) -> set[KafkaUuid]:
-        """Returns the topics that have a log here."""
-        return {partition.topic_id for partition in tuple(self._logs)}
+    def without(self, others: dict[TopicIdPartition, Any]) -> list[TrashedLog]:
+        """Returns the logs of all other partitions. It is quick even with thousands of those."""
+        return list(filter(None, map(self._logs.get, set(self._logs).difference(others))))
 
-    def of_topics(self, topic_ids: Collection[KafkaUuid]) -> list[TrashedLog]:
-        """Returns the trashed logs of these topics."""
-        return [log for key, log in tuple(self._logs.items()) if key.topic_id in topic_ids]
+    def erasable_in(self, log_dir: LogDir) -> list[TrashedLog]:
+        """Returns the logs of a dir whose topics are known to be deleted, and whose leaders have had time to tell where they end."""
+        now_s, logs = time.time(), tuple(self._logs.values())
+        own = (log for log in logs if log.is_proven and log.log_dir is log_dir)
+        return [log for log in own if abs(now_s - log.since_s) >= _REPORTING_S]
 
     def get(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
         """Returns a partition's log, if it has one here."""
@@ -139,10 +130,15 @@ class LogTrash:
         """Adds a directory that was just set aside, with its note if it is proven."""
         self._logs[log.topic_id_partition] = log
 
-    def prove(self, topic_ids: Collection[KafkaUuid]) -> None:
+    def begin_use(self, log: TrashedLog) -> bool:
+        """Notes that a log is open, and returns whether its disk allows that. Blocks."""
+        self.add(log := replace(log, is_clean=False, is_proven=True))
+        return log.log_dir.guard.online and is_writable(log.directory) and write_note(log)
+
+    def prove(self, topic_ids: Container[KafkaUuid]) -> None:
         """Marks the logs of these topics as proven, because the topics are in the cluster's trash. Blocks."""
-        for log in self.of_topics(topic_ids):
-            if not log.is_proven:
+        for log in tuple(self._logs.values()):
+            if not log.is_proven and log.topic_id_partition.topic_id in topic_ids:
                 write_note(log)
                 self.add(replace(log, is_proven=True))
 
@@ -186,23 +182,6 @@ class LogTrash:
                 name = log.directory.name.removesuffix(STRAY_SUFFIX)
                 return log.directory.rename(log.directory.with_name(name[:248] + DELETE_SUFFIX))
         return None
-
-    def evictions_for_space(self) -> list[TrashedLog]:
-        """Returns the oldest logs that must go for each disk to have its share of free space. Blocks."""
-        by_dir: defaultdict[LogDir, list[TrashedLog]] = defaultdict(list)
-        for log in tuple(self._logs.values()):
-            if log.is_proven:
-                by_dir[log.log_dir].append(log)
-        chosen = []
-        for log_dir, logs in by_dir.items():
-            with suppress(OSError):
-                lacking = lacking_bytes(log_dir)
-                for log in logs:
-                    if lacking <= 0:
-                        break
-                    chosen.append(log)
-                    lacking -= sum(file.stat().st_size for file in log.directory.glob("*"))
-        return chosen
 
 
 def _read(log_dir: LogDir, path: Path) -> TrashedLog | None:

@@ -9,6 +9,9 @@ from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer_broker.diskless.reads.cache import WalCache
 from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.log.base import Log
+from aquifer_broker.log.dirs.space import space_of
+from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.protocol.recent_traffic import PERIOD_MS, RECENT
 from aquifer_broker.replication.partition import Partition
 
@@ -41,11 +44,14 @@ class LogUsages:
             partition.log
             for partition in self._hosted()
             if topic in ("", partition.topic_id_partition.topic)
-            and not partition.log.config.is_hidden
+            and partition.log.config.presence.has_clients
         ]
         cached_share = self._cached_share()
+        log_dirs = {log.log_dir for log in logs if isinstance(log, PartitionLog)}
+        is_nearly_full = await on_disk(lambda: any(space_of(e).spare_bytes < 0 for e in log_dirs))
         for start in range(0, len(logs) or 1, _PAGE_LOGS):
             page = pb.ListLogUsageResponse(wal_limits=self._wal_limits)
+            page.is_disk_nearly_full = is_nearly_full
             if not (start or topic):
                 _add_traffic(page.traffic)
             for log in logs[start : start + _PAGE_LOGS]:

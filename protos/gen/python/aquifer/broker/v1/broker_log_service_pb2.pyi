@@ -699,6 +699,11 @@ class ListLogUsageResponse(_message.Message):
     LOGS_FIELD_NUMBER: _builtins.int
     WAL_LIMITS_FIELD_NUMBER: _builtins.int
     TRAFFIC_FIELD_NUMBER: _builtins.int
+    IS_DISK_NEARLY_FULL_FIELD_NUMBER: _builtins.int
+    is_disk_nearly_full: _builtins.bool
+    """One of the requested logs is on a disk of which less than a tenth is free, where deleted topics may be erased early. Earlier
+    releases omit it.
+    """
     @_builtins.property
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogUsage]:
         """At most 500."""
@@ -717,10 +722,11 @@ class ListLogUsageResponse(_message.Message):
         logs: _abc.Iterable[Global___LogUsage] | None = ...,
         wal_limits: Global___WalLimits | None = ...,
         traffic: Global___RecentTraffic | None = ...,
+        is_disk_nearly_full: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_traffic", b"_traffic", "_wal_limits", b"_wal_limits", "traffic", b"traffic", "wal_limits", b"wal_limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_traffic", b"_traffic", "_wal_limits", b"_wal_limits", "logs", b"logs", "traffic", b"traffic", "wal_limits", b"wal_limits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_traffic", b"_traffic", "_wal_limits", b"_wal_limits", "is_disk_nearly_full", b"is_disk_nearly_full", "logs", b"logs", "traffic", b"traffic", "wal_limits", b"wal_limits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__traffic: _TypeAlias = _typing.Literal["traffic"]  # noqa: Y015
     _WhichOneofArgType__traffic: _TypeAlias = _typing.Literal["_traffic", b"_traffic"]  # noqa: Y015

@@ -1,0 +1,37 @@
+"""What it means to a broker that a topic is in the trash. Other modules do not test for that, and use a `Presence` instead."""
+
+from typing import Final, NamedTuple, TypeAlias
+
+from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.ids import KafkaUuid
+
+Slot: TypeAlias = str | KafkaUuid
+
+
+class Presence(NamedTuple):
+    """`LIVE` or `DELETED`. Both are replicated, elect leaders, move and are tiered.
+
+    Attributes:
+        owns_name: Requests, directories and checkpoint files find it by name. Otherwise another topic may have that.
+        has_clients: Its logs count in lag and usage. Otherwise they open after others, and hold no file between two uses.
+        expires: Retention and compaction apply.
+        is_audited: The manager's audit records where its logs end, and what cannot be read. Otherwise its leaders tell.
+    """
+
+    owns_name: bool
+    has_clients: bool
+    expires: bool
+    is_audited: bool
+
+    def slot(self, topic_id: KafkaUuid, name: str) -> Slot:
+        """Returns what a topic is hosted under: its name, or else its id, where no client finds it."""
+        return name if self.owns_name else topic_id
+
+
+LIVE: Final = Presence(owns_name=True, has_clients=True, expires=True, is_audited=True)
+DELETED: Final = Presence(owns_name=False, has_clients=False, expires=False, is_audited=False)
+
+
+def presence_of(topic: TopicInfo) -> Presence:
+    """Returns a topic's presence. A log has it in its config."""
+    return DELETED if topic.is_hidden else LIVE
