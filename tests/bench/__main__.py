@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manual          the run for docs/internals/performance.md, which replaces all figures in the file
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
@@ -55,6 +55,7 @@ from bench.near import PARTS as NEAR_PARTS
 from bench.operations.audit import measure as measure_audit
 from bench.operations.console import measure as measure_console
 from bench.operations.conversion import measure as measure_conversion
+from bench.operations.deleted_topics import measure as measure_deleted_topics
 from bench.operations.deletion import measure as measure_deletion
 from bench.operations.link import measure as measure_link
 from bench.operations.merge import PARTS as MERGE_PARTS
@@ -100,6 +101,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "new_broker": {"": measure_new_broker},
     "pauses": {"": measure_pauses},
     "transactions": {"": measure_transactions},
+    "deleted_topics": {"": measure_deleted_topics},
     "deletion": {"": measure_deletion},
     "trash": {"": measure_trash},
     "rebuild": {"": measure_rebuild},
@@ -143,6 +145,7 @@ LONG = frozenset(
         "transactions",
         "trash",
         "deletion",
+        "deleted_topics",
     }
 )
 """Only measured when named, so that the others finish within ten minutes."""
