@@ -5,7 +5,7 @@ import json
 import shutil
 
 import pytest
-from aquifer_admin.commands import trash
+from aquifer_admin.recovery import deleted_topic
 from aquifer_admin.trash import arriving
 from aquifer_broker.log.presence import DELETED
 from aquifer_broker.log.trash_keeper import TrashKeeper
@@ -107,7 +107,7 @@ async def test_a_restore_fails_if_the_store_has_lost_a_segment(cluster, suffix):
     done = await cluster.run("aquifer trash restore coordinated")
 
     assert done.code == 1
-    assert "the store lacks 1 segment" in done.err
+    assert "the store lacks 1 range of offsets" in done.err
 
 
 @pytest.mark.wide
@@ -179,7 +179,7 @@ async def test_a_restore_fails_if_it_cannot_look_for_the_segments(cluster, monke
 
     await cluster.create("tiered")
     await cluster.delete("tiered")
-    monkeypatch.setattr(trash, "find_missing_objects", refused)
+    monkeypatch.setattr(deleted_topic, "_not_stored", refused)
 
     await cluster.json("aquifer trash restore tiered", exit_code=1)
 

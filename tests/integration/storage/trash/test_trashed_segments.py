@@ -7,12 +7,14 @@ from types import SimpleNamespace
 
 import builders
 import pytest
+from aquifer.storage.v1.segment_trash_service_pb2 import ListTrashRequest
 from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.segment import IndexType
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_rpc.convert import tip_from_pb
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.adapters.keys.file_key_ring import FileKeyRing
 from aquifer_storage.app import leftover_sweeping
@@ -28,7 +30,7 @@ from aquifer_storage.domain.trash.entries import TrashEntries
 from aquifer_storage.domain.trash.intake import TrashIntake
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
-from aquifer_storage.domain.trash.totals import totals_of
+from aquifer_storage.servicer.trash import SegmentTrashServicer
 from aquifer_storage.settings import CopySettings, StorageSettings
 from contract.remote_storage_manager import copied, joined
 from fixtures.faults.wrong_clocks import DAY_MS, ShiftedClock
@@ -67,6 +69,11 @@ class Store:
         )
         self.closing.push_async_callback(made.close)
         return made
+
+    async def totals(self, topic):
+        servicer = SegmentTrashServicer(self.process(), self.entries, None, None)
+        pages = servicer.ListTrash(ListTrashRequest(topic=topic), None)
+        return [each async for page in pages for each in page.entries]
 
     async def ask(self, _segment_id):
         if isinstance(self.disposal, Exception):
@@ -162,11 +169,12 @@ async def test_a_deleted_segment_is_hidden_and_listed_with_its_reason(store):
     assert not [each async for each in store.process().list_stored_segments()]
     with pytest.raises(RemoteResourceNotFoundError):
         await store.process().describe_segment(metadata)
-    [totals] = [each async for each in totals_of(store.entries, "")]
-    assert (totals.partition, totals.reason, totals.segments) == (PARTITION, "retention_time", 1)
+    [totals] = await store.totals("")
+    assert tip_from_pb(totals.partition) == PARTITION
+    assert (totals.reason, totals.segments) == ("retention_time", 1)
     assert totals.offsets == metadata.end_offset - metadata.start_offset + 1
     assert totals.kept_until_ms == totals.last_deleted_ms + DAY_MS
-    assert not [each async for each in totals_of(store.entries, PARTITION.topic[:-1])]
+    assert not await store.totals(PARTITION.topic[:-1])
 
 
 async def test_it_is_erased_only_when_both_clocks_say_so(store):

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import typer
 from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import offsets_text
-from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
+from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.health.findings import FindingCode
 from aquifer_core.text.amounts import as_bytes
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
@@ -19,8 +19,7 @@ from aquifer_admin.recovery.deleted_topic import (
     audit_once_served,
     check_groups,
     choose_topic,
-    find_missing_files,
-    find_missing_objects,
+    find_losses,
     restore_topic,
     resume_notice,
 )
@@ -79,6 +78,23 @@ _RESTORED: Final = (PARTITION, _COUNT, *_RANGE, Column(key="gaps", header="GAPS"
 _MAX_FAILURES: Final = 20
 
 AnyTopic = Annotated[str | None, typer.Argument(metavar="[TOPIC]", help="Default: all topics.")]
+NewName = Annotated[
+    str | None,
+    typer.Option(
+        "--as", metavar="NAME", help="Give TOPIC's deleted records to a new topic of this name."
+    ),
+]
+Reasons = Annotated[
+    list[TrashReason] | None,
+    typer.Option(
+        "--reason",
+        metavar="REASON",
+        help="With --as, only segments deleted for this reason; repeatable.",
+    ),
+]
+Replace = Annotated[
+    bool, typer.Option("--replace", help="Delete a newer topic that has taken the name.")
+]
 
 
 @command(app, "list")
@@ -103,25 +119,9 @@ async def restore(
     topic: TopicArgument,
     *,
     topic_id: TopicIdOption = None,
-    new_name: Annotated[
-        str | None,
-        typer.Option(
-            "--as",
-            metavar="NAME",
-            help="Give TOPIC's deleted records to a new topic of this name.",
-        ),
-    ] = None,
-    reasons: Annotated[
-        list[TrashReason] | None,
-        typer.Option(
-            "--reason",
-            metavar="REASON",
-            help="With --as, only segments deleted for this reason; repeatable.",
-        ),
-    ] = None,
-    replace: Annotated[
-        bool, typer.Option("--replace", help="Delete a newer topic that has taken the name.")
-    ] = False,
+    new_name: NewName = None,
+    reasons: Reasons = None,
+    replace: Replace = False,
     yes: YesOption = False,
 ) -> Report:
     """Bring a deleted topic back with its settings and group offsets, or with --as the records that a topic has lost.
@@ -185,16 +185,12 @@ async def empty(
     done = await requests.follow(session, [*unfinished, *submitted])
     segments = sum(each.erasure.segments for each in done)
     stored_bytes = sum(each.erasure.stored_bytes for each in done)
-    errors = (
-        [f"the erasure lacks {late}, and repeat"]
-        if late
-        else [e for each in done for e in each.failures]
-    )
-    texts = (
-        [f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}."]
-        if segments
-        else []
-    )
+    errors = [failure for each in done for failure in each.failures]
+    if late and not errors:
+        errors.append(f"the erasure lacks {late}, and repeat")
+    texts = []
+    if segments:
+        texts.append(f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}.")
     if topics:
         texts.append(
             f"Managers and brokers now erase the records of {counted(len(topics), 'deleted topic')}."
@@ -251,55 +247,26 @@ async def _restore_topic(
     )
     report = with_notices(report, list(filter(None, [resume_notice(snapshot, made)])))
     report = await _checked(session, report, deleted.topic, deleted.topic_id)
-    hidden = (topic for topic in snapshot.hidden_topics if topic.topic_id == made.topic_id)
-    if gaps := [gap for topic in hidden for gap in topic.gaps if gap.accepted]:
-        report = _failed(
-            report,
-            f"{made.name} is restored without {counted(len(gaps), 'range')} of offsets whose loss was accepted, such as"
-            f" {offsets_text(gaps[0].offsets)} of partition {gaps[0].partition}; consumers skip them",
-        )
-    scrub = f"`aquifer scrub {shell_arguments(made.name)}`"
-    try:
-        # Files first, because their records move to segments.
-        files = await find_missing_files(session, deleted.topic_id)
-        missing = await find_missing_objects(session, made)
-    except AquiferError as error:
-        unchecked = f"{made.name} is restored, but it could not be compared with the store ({error.message}); run {scrub}"
-        return _failed(report, unchecked)
-    if files:
-        count = counted(len({each.damage.file for each in files}), "WAL file")
-        report = _failed(
-            report,
-            f"{made.name} is restored, but the store lacks {count} with records of it, such as those of partition"
-            f" {files[0].damage.partition}; see {scrub}",
-        )
-    if not missing:
-        return report
-    first = missing[0]
-    lacking = (
-        f"{made.name} is restored, but the store lacks {counted(len(missing), 'segment')} of it, such as that with offsets"
-        f" {first.start_offset}-{first.end_offset} of partition {first.topic_id_partition.partition}; see {scrub}"
-    )
-    return _failed(report, lacking)
+    return _failed(report, made.name, [each async for each in find_losses(session, made.topic_id)])
 
 
-def _failed(report: Report, error: str) -> Report:
-    return dataclasses.replace(report, exit_code=1, errors=[*report.errors, error])
+def _failed(report: Report, topic: str, causes: list[str]) -> Report:
+    errors = [*report.errors, *(f"{topic} is restored, but {cause}" for cause in causes)]
+    return dataclasses.replace(report, exit_code=1, errors=errors) if causes else report
 
 
 async def _checked(session: Session, report: Report, topic: str, topic_id: str) -> Report:
     """Adds the audit of a restored topic. A partition without a leader cannot be audited, and its records count as missing."""
     findings, waiting = await audit_once_served(session, topic, topic_id)
+    causes = []
     if waiting:
-        error = (
-            f"{topic} is restored, but {counted(len(waiting), 'partition')} of it, such as {waiting[0]}, cannot be read,"
+        causes.append(
+            f"{counted(len(waiting), 'partition')} of it, such as {waiting[0]}, cannot be read,"
             " so records may be missing; `aquifer status` names the brokers to start, and then reports any loss"
         )
-        report = _failed(report, error)
     if any(each.code == FindingCode.CHECK_FAILED for each in findings):
-        unaudited = f"{topic} is restored, but it could not be audited, so records may be missing; run `aquifer status`"
-        report = _failed(report, unaudited)
-    return with_audit(report, findings)
+        causes.append("it could not be audited, so records may be missing; run `aquifer status`")
+    return with_audit(_failed(report, topic, causes), findings)
 
 
 async def _restore_records(
@@ -310,27 +277,22 @@ async def _restore_records(
             session, topic, topic_id, new_name=new_name, reasons=reasons, progress=progress
         )
     done, failures = request.restore.target, list(request.failures)
-    rows = [
-        {column.key: getattr(each, column.key) for column in _RESTORED[:-1]}
-        | {
-            "gaps": [
-                offsets_text(range(gap.start_offset, gap.end_offset))
-                for gap in request.restore.gaps
-                if gap.partition == each.partition
-            ]
-        }
+    rows = {
+        each.partition: {column.key: getattr(each, column.key, []) for column in _RESTORED}
         for each in request.restore.partitions
-    ]
+    }
+    for gap in request.restore.gaps:
+        rows[gap.partition]["gaps"].append(offsets_text(range(gap.start_offset, gap.end_offset)))
     errors = [f"not restored: {failure}" for failure in failures[:_MAX_FAILURES]]
     report = Report(
         document={
             "topic": new_name,
             "topic_id": done.topic_id,
             "kafka_cluster_id": done.kafka_cluster_id or None,
-            "partitions": rows,
+            "partitions": list(rows.values()),
             "failures": failures,
         },
-        body=table(f"Restored as {new_name}", _RESTORED, rows),
+        body=table(f"Restored as {new_name}", _RESTORED, list(rows.values())),
         exit_code=int(bool(errors) or not rows),
         errors=errors or ([] if rows else ["nothing was restored; see `aquifer trash list`"]),
     )

@@ -2,15 +2,16 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator
-from typing import Any, Final, NamedTuple
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
 
-from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.cluster_metadata.gaps import Gap, offsets_text, without
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NO_LEADER, NewTopic, TopicInfo
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true, may_have_placeholders
 from aquifer_core.errors import (
     AlreadyExistsError,
+    AquiferError,
     ErrorReason,
     InvalidRequestError,
     PreconditionError,
@@ -18,18 +19,13 @@ from aquifer_core.errors import (
     UnavailableError,
 )
 from aquifer_core.health.findings import Finding
-from aquifer_core.ids import TopicIdPartition
-from aquifer_core.remote_log.local_log import LogQuery
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.runtime.backoff import Backoff
-from aquifer_core.segment import RemoteLogSegmentMetadata as Segment
-from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 
-from aquifer_admin.cluster.logs import describe_logs
-from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused, partitions_of
-from aquifer_admin.metadata_topic.state import read_topic_in_use
+from aquifer_admin.cluster.lookup import is_expiration_paused, partitions_of
 from aquifer_admin.output.values import as_time, counted
-from aquifer_admin.recovery.losses import LostRecords, TopicLosses
+from aquifer_admin.recovery.losses import TopicLosses
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
@@ -40,7 +36,7 @@ from aquifer_admin.trash.contents import (
     nothing_in_trash,
     restore_command,
 )
-from aquifer_admin.trash.in_place import read_starts
+from aquifer_admin.trash.in_place import describe_leaders
 from aquifer_admin.views.groups import MeasuredGroup, find_group_clusters
 
 _REPLACE_ATTEMPTS: Final = 5
@@ -178,96 +174,57 @@ async def _leader_epochs(session: Session, topic_id: str) -> dict[int, int | Non
     }
 
 
-class MissingOffsets(NamedTuple):
-    """Tiered offsets that the store lacks. The end is inclusive."""
-
-    topic_id_partition: TopicIdPartition
-    start_offset: int
-    end_offset: int
-
-
-async def find_missing_objects(session: Session, topic: TopicInfo) -> list[MissingOffsets]:
-    """Returns the offsets of each segment of a topic that the store has lost, which an audit learns only from a reader."""
-    if not is_true(topic.configs, REMOTE_STORAGE_ENABLE):
-        return []
-    if await read_topic_in_use(session.metadata):
-        return await _missing_below_leaders(session, topic)
-
-    async def read(where: TopicIdPartition) -> dict[str, Segment]:
-        return {
-            str(segment.segment_id.id): segment
-            for segment in await session.metadata.segments(where)
-            if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-        }
-
-    recorded = await in_parallel(map(read, partitions_of(topic)))
-    missing = {name: segment for segments in recorded for name, segment in segments.items()}
-    if not missing:
-        return []
-    async for stored in _whole_segments(session, topic):
-        missing.pop(stored.segment_id.id, None)
-    if not missing:
-        return []
-    # A merge may have replaced some meanwhile, and those below the log start are deleted.
-    starts = await read_starts(session, await session.metadata.snapshot(), topic.name)
-    offsets = {each.where: each.log_start_offset for each in starts}
-    affected = dict.fromkeys(segment.topic_id_partition for segment in missing.values())
-    return [
-        MissingOffsets(segment.topic_id_partition, segment.start_offset, segment.end_offset)
-        for segments in await in_parallel(map(read, affected))
-        for name, segment in segments.items()
-        if name in missing and segment.end_offset >= offsets.get(segment.topic_id_partition, 0)
-    ]
-
-
-async def _missing_below_leaders(session: Session, topic: TopicInfo) -> list[MissingOffsets]:
-    """Compares the store with what the leaders have tiered, because only they read the metadata topic."""
+async def find_losses(session: Session, topic_id: KafkaUuid) -> AsyncIterator[str]:
+    """Yields a clause for each kind of record that a restored topic lacks, which an audit learns only from a reader."""
     snapshot = await session.metadata.snapshot()
-    topic = snapshot.hosted(topic.topic_id) or topic
-    queries = (
-        (e.leader, LogQuery(topic_id_partition=topic.id_of(e.partition))) for e in topic.partitions
-    )
-    answers = await describe_logs(session, snapshot, queries, logs_per_request=500)
-    logs = [log for _, log in answers if log.leader]
+    if (topic := snapshot.hosted(topic_id)) is None:
+        return
+    scrub = f"`aquifer scrub {shell_arguments(topic.name)}`"
+    if gaps := [gap for gap in topic.gaps if gap.accepted]:
+        yield f"it lacks {_ranges(gaps)}, whose loss was accepted; consumers skip them"
+    try:
+        # Files first, because their records move to segments.
+        if may_have_placeholders(topic.configs):
+            losses = TopicLosses(session, snapshot, topic, partitions_of(topic))
+            if files := await losses.damaged_files(shallow=True):
+                count = counted(len({each.damage.file for each in files}), "WAL file")
+                yield f"the store lacks {count} with records of it, such as those of partition {files[0].damage.partition}; see {scrub}"
+        if is_true(topic.configs, REMOTE_STORAGE_ENABLE) and (
+            missing := await _not_stored(session, snapshot, topic)
+        ):
+            yield f"the store lacks {_ranges(missing)}; see {scrub}"
+    except AquiferError as error:
+        yield f"it could not be compared with the store ({error.message}); run {scrub}"
+
+
+async def _not_stored(session: Session, snapshot: Snapshot, topic: TopicInfo) -> list[Gap]:
+    """Returns the tiered offsets that no whole segment has. It asks the leaders, because only they read the metadata topic."""
+    logs = await describe_leaders(session, snapshot, partitions_of(topic))
     if len(logs) < len(topic.partitions):
         raise UnavailableError("a partition's leader does not answer")
     held = defaultdict[int, list[range]](list)
-    async for stored in _whole_segments(session, topic):
-        number = stored.segment_id.topic_id_partition.partition
-        held[number].append(range(stored.start_offset, stored.end_offset + 1))
-    return [
-        MissingOffsets(log.topic_id_partition, offsets.start, offsets[-1])
-        for log in logs
-        for offsets in without(
-            [
-                range(
-                    log.log_start_offset,
-                    max(log.local_log_start_offset, log.highest_remote_offset + 1),
-                )
-            ],
-            held[log.topic_id_partition.partition],
-        )
-    ]
-
-
-async def _whole_segments(session: Session, topic: TopicInfo) -> AsyncIterator[Any]:
-    """Yields the metadata of a topic's stored segments that lack no object."""
+    for gap in topic.gaps:
+        held[gap.partition] += [gap.offsets] if gap.accepted else []
     listing = session.storage.list_stored_segments.within(WHOLE_TRASH_S)
     async with listing.open(prefix=f"{topic.name}-{topic.topic_id}/", in_bulk=True) as pages:
         async for page in pages:
             for stored in (each.segment for each in page.batch or [page]):
                 if not stored.missing_keys:
-                    yield stored.metadata
+                    offsets = range(stored.metadata.start_offset, stored.metadata.end_offset + 1)
+                    held[stored.metadata.segment_id.topic_id_partition.partition].append(offsets)
+    missing = []
+    for where, log in logs.items():
+        tiered = range(
+            log.log_start_offset, max(log.local_log_start_offset, log.highest_remote_offset + 1)
+        )
+        missing += [
+            Gap(where.partition, e.start, e.stop) for e in without([tiered], held[where.partition])
+        ]
+    return missing
 
 
-async def find_missing_files(session: Session, topic_id: str) -> list[LostRecords]:
-    """Returns a topic's records in WAL files that the store has lost, unless their loss is accepted."""
-    snapshot = await session.metadata.snapshot()
-    for topic in snapshot.topics:
-        if str(topic.topic_id) == topic_id and may_have_placeholders(topic.configs):
-            losses = TopicLosses(session, snapshot, topic, partitions_of(topic))
-            return await losses.damaged_files(shallow=True)
-    return []
+def _ranges(gaps: Sequence[Gap]) -> str:
+    return f"{counted(len(gaps), 'range')} of offsets, such as {offsets_text(gaps[0].offsets)} of partition {gaps[0].partition}"
 
 
 def resume_notice(snapshot: Snapshot, topic: TopicInfo) -> str | None:

@@ -2,8 +2,8 @@
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
-from typing import Final
+from dataclasses import dataclass, fields, replace
+from typing import Any, Final, TypeVar
 
 from aquifer.metadata.v1 import trash_service_pb2 as topics_pb2
 from aquifer.storage.v1.segment_trash_service_pb2 import TrashedSegments
@@ -11,6 +11,7 @@ from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 from aquifer_core.config.topic import diskless_mode
 from aquifer_core.errors import AquiferError, PreconditionError, RemoteResourceNotFoundError
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments, shell_word
 
@@ -21,6 +22,7 @@ from aquifer_admin.services.metadata import Metadata, Snapshot
 from aquifer_admin.services.peer import is_unsupported
 from aquifer_admin.trash.in_place import Starts, describe_leaders, read_starts
 
+_T = TypeVar("_T", "DeletedTopic", "DeletedSegments")
 GRACE_VARIABLE: Final = "AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S"
 WHOLE_TRASH_S: Final = 24 * 3600.0
 """The deadline of a call that goes through all entries."""
@@ -119,20 +121,9 @@ async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[Delete
     """Returns the deleted topics with a name, or all, the latest first."""
     pages = await metadata.list_trashed_topics(topic=name, with_sizes=True)
     found = (
-        DeletedTopic(
-            topic=topic.name,
-            topic_id=topic.topic_id,
-            partitions=topic.partitions,
-            groups=topic.groups,
-            segments=topic.segments,
-            size_bytes=topic.size_bytes,
-            deleted_ms=topic.deleted_ms,
-            kept_until_ms=topic.kept_until_ms,
-            restored_from=topic.restored_from or None,
-            offsets=topic.offsets,
-        )
+        _converted(DeletedTopic, each, topic=each.name, restored_from=each.restored_from or None)
         for page in pages
-        for topic in page.topics
+        for each in page.topics
     )
     return sorted(found, key=lambda topic: -topic.deleted_ms)
 
@@ -201,10 +192,8 @@ async def _with_logs(
     session: Session, snapshot: Snapshot, topics: Sequence[DeletedTopic]
 ) -> list[DeletedTopic]:
     """Adds what the leaders of hidden topics know. The metadata service has only the offsets of the last audit or checkpoint."""
-    listed = {topic.topic_id for topic in topics}
-    hidden = {
-        str(each.topic_id): each for each in snapshot.hidden_topics if str(each.topic_id) in listed
-    }
+    found = {each.topic_id: snapshot.hosted(KafkaUuid.parse(each.topic_id)) for each in topics}
+    hidden = {topic_id: info for topic_id, info in found.items() if info}
     partitions = (where for topic in hidden.values() for where in partitions_of(topic))
     logs = await describe_leaders(session, snapshot, partitions)
 
@@ -239,10 +228,10 @@ def _in_place(starts: Starts) -> DeletedSegments:
             * len(starts.untiered)
             // (log.log_end_offset - log.kept_start_offset)
         )
-    return DeletedSegments(
-        topic=starts.where.topic,
-        topic_id=str(starts.where.topic_id),
-        partition=starts.where.partition,
+    return _converted(
+        DeletedSegments,
+        recorded,
+        **_place(recorded.partition),
         reason=TrashReason.BELOW_LOG_START,
         is_own=True,
         segments=0,
@@ -250,9 +239,6 @@ def _in_place(starts: Starts) -> DeletedSegments:
         offsets=len(offsets),
         start_offset=offsets.start,
         end_offset=offsets.stop - 1,
-        first_deleted_ms=recorded.first_deleted_ms,
-        last_deleted_ms=recorded.last_deleted_ms,
-        kept_until_ms=recorded.kept_until_ms,
     )
 
 
@@ -262,30 +248,29 @@ def _segments(
     """Leaves out the first records of a segment that were restored or erased before it was deleted."""
     start = kept_starts.get((found.partition.topic_id, found.partition.partition), 0)
     start = start if found.start_offset < start <= found.end_offset else found.start_offset
-    return DeletedSegments(
-        topic=found.partition.topic,
-        topic_id=found.partition.topic_id,
-        partition=found.partition.partition,
-        reason=found.reason,
-        is_own=found.cluster_digest == own_digest,
-        segments=found.segments,
-        stored_bytes=found.stored_bytes,
-        offsets=max(0, found.offsets - (start - found.start_offset)),
-        start_offset=start,
-        end_offset=found.end_offset,
-        first_deleted_ms=found.first_deleted_ms,
-        last_deleted_ms=found.last_deleted_ms,
-        kept_until_ms=found.kept_until_ms,
-    )
+    offsets = max(0, found.offsets - (start - found.start_offset))
+    changed = {
+        "is_own": found.cluster_digest == own_digest,
+        "offsets": offsets,
+        "start_offset": start,
+    }
+    return _converted(DeletedSegments, found, **changed, **_place(found.partition))
+
+
+def _converted(kind: type[_T], message: Any, **values: Any) -> _T:
+    """Builds a value from the given fields, and from those that a message has under the same names."""
+    names = (each.name for each in fields(kind) if hasattr(message, each.name))
+    return kind(**{name: getattr(message, name) for name in names} | values)
+
+
+def _place(where: Any) -> dict[str, Any]:
+    return {"topic": where.topic, "topic_id": where.topic_id, "partition": where.partition}
 
 
 def _total(rows: Sequence[DeletedSegments]) -> DeletedSegments:
-    return DeletedSegments(
-        topic=rows[0].topic,
-        topic_id=rows[0].topic_id,
+    return replace(
+        rows[0],
         partition=None,
-        reason=rows[0].reason,
-        is_own=rows[0].is_own,
         segments=sum(row.segments for row in rows),
         stored_bytes=sum(row.stored_bytes for row in rows),
         offsets=sum(row.offsets for row in rows),

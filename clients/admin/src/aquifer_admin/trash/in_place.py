@@ -57,21 +57,20 @@ class Starts:
 
 async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> list[Starts]:
     """Returns the tiered partitions of the topics with a name or, without one, all that have deleted records in place."""
-    recorded = await read_recorded(session.metadata, name)
+    recorded = await _read_recorded(session.metadata, name)
     asked = [
         where for where, row in recorded.items() if name or row.tiered_offset < row.log_start_offset
     ]
     logs = await describe_leaders(session, snapshot, asked)
     if any(recorded[where].tiered_offset < log.kept_start_offset for where, log in logs.items()):
         # Records that were tiered between the two questions are in neither answer.
-        recorded = await read_recorded(session.metadata, name)
+        recorded = await _read_recorded(session.metadata, name)
     return [
         Starts(where=where, recorded=row, log=logs.get(where)) for where, row in recorded.items()
     ]
 
 
-async def read_recorded(metadata: Metadata, name: str) -> dict[TopicIdPartition, pb.KeptRecords]:
-    """Returns what the metadata service knows of the partitions that `read_starts` returns."""
+async def _read_recorded(metadata: Metadata, name: str) -> dict[TopicIdPartition, pb.KeptRecords]:
     pages = await if_supported(metadata.list_kept_records.within(_LISTING_S)(topic=name))
     return {tip_from_pb(row.partition): row for page in pages or () for row in page.partitions}
 
@@ -80,11 +79,10 @@ async def describe_leaders(
     session: Session, snapshot: Snapshot, partitions: Iterable[TopicIdPartition]
 ) -> dict[TopicIdPartition, LogDescription]:
     """Describes the partitions whose leaders answer, hidden ones too."""
-    topics = {topic.topic_id: topic for topic in (*snapshot.topics, *snapshot.hidden_topics)}
     queries = (
         (info.leader, LogQuery(topic_id_partition=where))
         for where in partitions
-        if (topic := topics.get(where.topic_id)) and (info := topic.partition(where.partition))
+        if (topic := snapshot.hosted(where.topic_id)) and (info := topic.partition(where.partition))
     )
     logs = await describe_logs(
         session, snapshot, queries, logs_per_request=_LOGS_PER_REQUEST, retry=False

@@ -1,19 +1,18 @@
 """Decides what the trash keeps, and for how long."""
 
 import re
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
-from aquifer_core.cluster_metadata._trash import TRASH_ENABLE, Disposal, TrashReason, TrashRules
+from aquifer_core.cluster_metadata._trash import TRASH_ENABLE, TrashReason, TrashRules
 from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.replacement import REPLACED
 from aquifer_core.remote_log.retention_values import RetentionReason
-from aquifer_core.segment import RemoteLogSegmentMetadata
 
 DEFAULT_GRACE_MS: Final = 24 * 3_600_000
 KAFKA_TOPIC_DELETED: Final = "TOPIC_DELETED"
@@ -134,33 +133,6 @@ def reason_of(segment: DeletedSegment) -> TrashReason:
     return of_nodes.get(reason, reason)
 
 
-class TrashState(NamedTuple):
-    """The cluster's grace period and where it comes from; see `DescribeTrashResponse`."""
-
-    grace_ms: int
-    is_chosen: bool
-    cluster_id: str
-    is_on_by_default: bool
-    final_topics: str
-    topic_keep_ms: int = 0
-    records_keep_ms: int = 0
-
-
-class DeletedTopic(NamedTuple):
-    """A topic in the trash; see the message `DeletedTopic`."""
-
-    topic_id: str
-    restored_from: str
-    name: str
-    partitions: int
-    groups: int
-    deleted_ms: int
-    kept_until_ms: int
-    segments: int
-    size_bytes: int
-    offsets: int
-
-
 class KeptRecords(NamedTuple):
     """The two starts of a partition; see the message `KeptRecords`."""
 
@@ -175,56 +147,3 @@ class KeptRecords(NamedTuple):
     last_deleted_ms: int
     kept_until_ms: int
     deleting_offset: int | None
-
-
-class Reservation(NamedTuple):
-    """The topic id that is reserved for restored segments; see `ReserveRestoredTopicResponse`."""
-
-    topic_id: str
-    source_topic_id: str
-    kafka_cluster_id: str = ""
-
-
-class TrashStore(Protocol):
-    """Keeps deleted topics, and decides what happens to deleted segments. Errors are those of `TrashService`."""
-
-    async def describe(
-        self,
-        name: str = "",
-        topic_id: KafkaUuid | None = None,
-        configs: Mapping[str, str] | None = None,
-    ) -> TrashState:
-        """Returns the cluster's grace period, and what it would keep of a topic with these configs."""
-
-    async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
-        """Returns what to do with each of the segments that are being deleted."""
-
-    def deleted_topics(
-        self, name: str, *, with_sizes: bool
-    ) -> AsyncIterator[Sequence[DeletedTopic]]:
-        """Yields pages of the deleted topics with a name, or of all."""
-
-    async def fates(self, topic_ids: Collection[KafkaUuid]) -> Mapping[KafkaUuid, bool]:
-        """Returns, for each of the topics that does not exist, whether it is in the trash."""
-
-    async def release(self, deleted_ms: Mapping[KafkaUuid, int | None]) -> None:
-        """Ends the grace period of the topics that were last deleted at these times. None stands for any time."""
-
-    async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
-        """Reserves the id of a topic for restored segments."""
-
-    async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
-        """Appends finished segments to a partition of such a topic, if they simply continue it."""
-
-
-class KeptStartStore(Protocol):
-    """Keeps the second start of tiered logs. Errors are those of `TrashService`."""
-
-    async def kept_start(self, partition: TopicIdPartition, log_start_offset: int) -> int:
-        """Returns the offset from which a partition with this log start must keep its records."""
-
-    def kept_records(self, name: str) -> AsyncIterator[Sequence[KeptRecords]]:
-        """Yields pages of the partitions that `ListKeptRecords` lists."""
-
-    async def raise_to(self, offsets: Mapping[TopicIdPartition, int]) -> None:
-        """Raises kept starts."""

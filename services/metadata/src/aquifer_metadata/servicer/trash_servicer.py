@@ -1,21 +1,50 @@
 """gRPC front end of `TrashStore`."""
 
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Final, Protocol
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceServicer
 from aquifer_core.bounds.services import DELETED_SEGMENTS
+from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.errors import InvalidRequestError
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 
 from aquifer_metadata.domain.topic_names import check_topic_name
-from aquifer_metadata.domain.trash import KEEPING_CONFIGS, KeptRecords, KeptStartStore, TrashStore
+from aquifer_metadata.domain.trash import KEEPING_CONFIGS, KeptRecords
 
 _MAX_SEGMENTS: Final = 500
 _MAX_PARTITIONS: Final = 500
+
+
+class TrashStore(Protocol):
+    """Keeps deleted topics, and decides what happens to deleted segments. Its methods are those of `TrashService`."""
+
+    async def describe(
+        self, name: str, topic_id: KafkaUuid | None, configs: Mapping[str, str]
+    ) -> pb.DescribeTrashResponse: ...
+    async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]: ...
+    def deleted_topics(
+        self, name: str, *, with_sizes: bool
+    ) -> AsyncIterator[list[pb.DeletedTopic]]: ...
+    async def fates(self, topic_ids: Sequence[KafkaUuid]) -> Mapping[KafkaUuid, bool]: ...
+    async def release(self, deleted_ms: Mapping[KafkaUuid, int | None]) -> None: ...
+    async def reserve(
+        self, name: str, source: KafkaUuid | None, partitions: int
+    ) -> pb.ReserveRestoredTopicResponse: ...
+    async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool: ...
+
+
+class KeptStartStore(Protocol):
+    """Keeps the second start of tiered logs. Its methods are those of `TrashService`."""
+
+    async def kept_start(self, partition: TopicIdPartition, log_start_offset: int) -> int: ...
+    def kept_records(self, name: str) -> AsyncIterator[Sequence[KeptRecords]]: ...
+    async def raise_to(self, offsets: Mapping[TopicIdPartition, int]) -> None: ...
 
 
 class TrashRequests(Protocol):
@@ -47,8 +76,7 @@ class TrashServicer(TrashServiceServicer):
         configs = {key: request.configs[key] for key in KEEPING_CONFIGS if key in request.configs}
         if any("\0" in value for value in configs.values()):
             raise InvalidRequestError("a config's value cannot contain NUL")
-        state = await self._store.describe(_name(request.topic), topic_id, configs)
-        return pb.DescribeTrashResponse(**state._asdict())
+        return await self._store.describe(_name(request.topic), topic_id, configs)
 
     async def GetDisposals(
         self, request: pb.GetDisposalsRequest, context: object
@@ -66,9 +94,7 @@ class TrashServicer(TrashServiceServicer):
         async for page in self._store.deleted_topics(
             _name(request.topic), with_sizes=request.with_sizes
         ):
-            yield pb.ListTrashedTopicsResponse(
-                topics=(pb.DeletedTopic(**topic._asdict()) for topic in page)
-            )
+            yield pb.ListTrashedTopicsResponse(topics=page)
 
     async def GetTopicFates(
         self, request: pb.GetTopicFatesRequest, context: object
@@ -120,8 +146,7 @@ class TrashServicer(TrashServiceServicer):
     ) -> pb.ReserveRestoredTopicResponse:
         given = request.source_topic_id
         source = convert.uuid_from_pb(given, "source_topic_id") if given else None
-        reserved = await self._store.reserve(request.name, source, request.partitions)
-        return pb.ReserveRestoredTopicResponse(**reserved._asdict())
+        return await self._store.reserve(request.name, source, request.partitions)
 
     async def RecordRestoredSegments(
         self, request: pb.RecordRestoredSegmentsRequest, context: object
@@ -164,7 +189,7 @@ class TrashServicer(TrashServiceServicer):
             check_topic_name(given.restore.name)
             for field in ("name", "reasons", "is_partial", "min_partitions"):
                 new.restore.MergeFrom(pb.Restore(**{field: getattr(given.restore, field)}))
-            new.restore.cluster_id = (await self._store.describe()).cluster_id
+            new.restore.cluster_id = (await self._store.describe("", None, {})).cluster_id
             async for page in self._kept_starts.kept_records(given.topic):
                 own = (row for row in page if row.partition.topic_id == topic_id)
                 new.restore.starts.extend(map(_records_to_pb, own))

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
-from dataclasses import fields
 from typing import Final
 
 from aquifer.storage.v1 import segment_trash_service_pb2 as pb
@@ -17,9 +16,9 @@ from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 from aquifer_storage.domain.trash.parts import Part, copy_parts
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
-from aquifer_storage.domain.trash.totals import TrashedSegments, totals_of
 
-_PAGE: Final = 1000
+_PAGE: Final = 900
+"""A page ends with the partition that reaches this number of totals."""
 
 
 class SegmentTrashServicer(SegmentTrashServiceServicer):
@@ -44,13 +43,28 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
     ) -> AsyncIterator[pb.ListTrashResponse]:
         if request.topic:
             check_topic_name(request.topic)
-        page = pb.ListTrashResponse()
-        async for totals in totals_of(self._entries, request.topic):
-            page.entries.append(_totals_to_pb(totals))
-            if len(page.entries) == _PAGE:
-                yield page
-                page = pb.ListTrashResponse()
-        yield page
+        totals: dict[tuple[str, str, str], pb.TrashedSegments] = {}
+        last_folder = ""
+        async for entry in self._entries.of_topic(request.topic):
+            folder = entry.keys.log.rpartition("/")[0]
+            if folder != last_folder and len(totals) >= _PAGE:
+                yield pb.ListTrashResponse(entries=totals.values())
+                totals.clear()
+            last_folder = folder
+            if (key := (folder, entry.reason, entry.cluster_digest)) not in totals:
+                totals[key] = pb.TrashedSegments(
+                    partition=convert.tip_to_pb(
+                        self._entries.segment_id_of(entry).topic_id_partition
+                    ),
+                    reason=entry.reason,
+                    cluster_digest=entry.cluster_digest,
+                    start_offset=entry.start_offset,
+                    end_offset=-1,
+                    first_deleted_ms=entry.deleted_ms,
+                    kept_until_ms=entry.kept_until_ms,
+                )
+            _add(totals[key], entry)
+        yield pb.ListTrashResponse(entries=totals.values())
 
     async def RestoreSegments(
         self, request: pb.RestoreSegmentsRequest, context: object
@@ -137,9 +151,15 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
         return pb.CheckTrashRequestsResponse()
 
 
-def _totals_to_pb(totals: TrashedSegments) -> pb.TrashedSegments:
-    values = {field.name: getattr(totals, field.name) for field in fields(totals)}
-    return pb.TrashedSegments(**values | {"partition": convert.tip_to_pb(totals.partition)})
+def _add(total: pb.TrashedSegments, entry: TrashEntry) -> None:
+    """Adds a segment that starts at or after all earlier ones."""
+    total.segments += 1
+    total.stored_bytes += entry.stored_bytes
+    total.offsets += max(0, entry.end_offset - max(total.end_offset, entry.start_offset - 1))
+    total.end_offset = max(total.end_offset, entry.end_offset)
+    total.first_deleted_ms = min(total.first_deleted_ms, entry.deleted_ms)
+    total.last_deleted_ms = max(total.last_deleted_ms, entry.deleted_ms)
+    total.kept_until_ms = min(total.kept_until_ms, entry.kept_until_ms)
 
 
 def _part_from_pb(part: pb.DeletedPart, wanted: Restoration) -> Part:

@@ -104,21 +104,10 @@ async def create(
     The link only reads the source. Its login is stored encrypted.
     """
     await session.metadata.snapshot()  # refuses a read replica
-    await create_link(
-        session,
-        name,
-        LinkOptions(
-            source,
-            command_config,
-            topics,
-            exclude,
-            groups,
-            rate,
-            delay_ms,
-            _kinds(skip),
-            shared_access,
-        ),
+    options = LinkOptions(
+        source, command_config, topics, exclude, groups, rate, delay_ms, _kinds(skip), shared_access
     )
+    await create_link(session, name, options)
     found = await read_link(session.metadata, name, session.options.timeout_s)
     notices = (
         []

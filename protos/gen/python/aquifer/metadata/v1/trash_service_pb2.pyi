@@ -533,7 +533,7 @@ class KeptRecords(_message.Message):
     stored_offset: _builtins.int
     """The first offset in the partition's finished segments. Unset if it has none."""
     tiered_offset: _builtins.int
-    """The offset after the last one that was tiered."""
+    """The offset after the last one that was tiered; the log start if the partition is no longer tiered."""
     size_bytes: _builtins.int
     """An estimate of the bytes that the deleted records take in those segments."""
     first_deleted_ms: _builtins.int

@@ -122,7 +122,7 @@ class SqlKeptStarts:
             if row.is_tiered and most_ms == owed_ms
             else None,
             stored_offset=row.stored_offset,
-            tiered_offset=row.tiered_offset,
+            tiered_offset=row.tiered_offset if row.is_tiered else max(start, kept.offset),
             size_bytes=row.size_bytes,
             first_deleted_ms=kept.steps[0].first_ms if kept.steps else row.now_ms,
             last_deleted_ms=kept.steps[-1].last_ms if kept.steps else row.now_ms,

@@ -120,7 +120,7 @@ class SqlTrashRequests:
                 target = await self._store.reserve_within(
                     connection, restore.name, source, restore.min_partitions
                 )
-                restore.target.CopyFrom(type(restore.target)(**target._asdict()))
+                restore.target.CopyFrom(target)
                 accepted = await connection.execute(_ACCEPTED, _key(request))
                 restore.accepted.extend(MissingOffsets(**gap._asdict()) for gap in accepted)
             request.revision, request.is_due = earlier.revision, True
@@ -197,7 +197,7 @@ def _fail(request: TrashRequest, cause: str) -> None:
     """Ends a restore without a topic. The source keeps its kept starts."""
     request.failures.insert(0, cause)
     request.is_finished = True
-    del request.kept_starts[:], request.restore.partitions[:]
+    del request.kept_starts[:], request.restore.partitions[:], request.restore.gaps[:]
 
 
 async def _read(connection: AsyncConnection, request: TrashRequest) -> TrashRequest:

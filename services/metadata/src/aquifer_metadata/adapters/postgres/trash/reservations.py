@@ -4,6 +4,7 @@ import json
 import uuid
 from typing import Final
 
+from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicResponse
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewTopic
@@ -28,7 +29,6 @@ from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import topic
 from aquifer_metadata.domain import stateless
 from aquifer_metadata.domain.topic_names import check_new_name, check_topic_name, collision_name
-from aquifer_metadata.domain.trash import Reservation
 
 _CONFIGS: Final = {
     REMOTE_STORAGE_ENABLE: "true",
@@ -92,7 +92,7 @@ async def reserve(
     partitions: int,
     max_partitions: int,
     grace_ms: int,
-) -> Reservation:
+) -> ReserveRestoredTopicResponse:
     """Reserves a topic id for the segments of `source`; see `ReserveRestoredTopic`. The caller holds the cluster's lock."""
     check_topic_name(name)
     check_new_name(NewTopic(name=name))
@@ -101,13 +101,14 @@ async def reserve(
         raise RemoteResourceNotFoundError(
             f"no restore has reserved the name {name!r}", reason=ErrorReason.TOPIC_NOT_FOUND
         )
-    source_id = str(from_uuid(source))
+    reserved = ReserveRestoredTopicResponse(source_topic_id=str(from_uuid(source)))
     values = {"name": name, "source": source, "topic_id": to_uuid(KafkaUuid.random())}
     if cluster_id := await connection.scalar(_KAFKA_CLUSTER, values):
         served = await connection.execute(KAFKA_TOPICS, {"cluster_id": cluster_id})
         _refuse_taken(next((row.name for row in served if row.name == name), None))
         topic_id = await connection.scalar(_FOR_KAFKA, values | {"cluster_id": cluster_id})
-        return Reservation(str(from_uuid(topic_id)), source_id, cluster_id)
+        reserved.topic_id, reserved.kafka_cluster_id = str(from_uuid(topic_id)), cluster_id
+        return reserved
     if await connection.scalar(STATE_IN_USE):
         raise wrong_backend(
             "restoring segments needs their metadata in PostgreSQL, but the cluster uses the metadata topic;"
@@ -129,17 +130,10 @@ async def reserve(
     configs = configs_to_store(
         stateless.with_default_mode(_CONFIGS, await load_brokers(connection))
     )
-    topic_id = await connection.scalar(
-        _FOR_NODES,
-        values
-        | {
-            "configs": json.dumps(configs),
-            "partitions": json.dumps([{}] * count),
-            "count": count,
-            "grace_ms": grace_ms,
-        },
-    )
-    return Reservation(str(from_uuid(topic_id)), source_id)
+    shape = {"configs": json.dumps(configs), "partitions": json.dumps([{}] * count), "count": count}
+    topic_id = await connection.scalar(_FOR_NODES, values | shape | {"grace_ms": grace_ms})
+    reserved.topic_id = str(from_uuid(topic_id))
+    return reserved
 
 
 def _refuse_taken(name: str | None) -> None:

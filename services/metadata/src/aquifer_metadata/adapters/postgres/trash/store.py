@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final
 
 import structlog
+from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer_core.cluster_metadata._trash import Disposal
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import InvalidRequestError, PreconditionError
@@ -56,13 +57,7 @@ from aquifer_metadata.adapters.postgres.trash.kept_starts import uncompacted_for
 from aquifer_metadata.adapters.postgres.trash.reservations import IS_RESERVED, reserve
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain import trash
-from aquifer_metadata.domain.trash import (
-    DeletedSegment,
-    DeletedTopic,
-    Reservation,
-    TrashPolicy,
-    TrashState,
-)
+from aquifer_metadata.domain.trash import DeletedSegment, TrashPolicy
 
 logger = structlog.get_logger(__name__)
 
@@ -87,16 +82,16 @@ LEFT JOIN LATERAL (
 ORDER BY place
 """)
 _TOPICS: Final = text(f"""
-SELECT topic_id, restored_from, name, jsonb_array_length(partitions) + (SELECT count(*) FROM topic_partition p WHERE p.topic_id = d.topic_id),
-  CASE WHEN :with_sizes THEN (SELECT count(DISTINCT each ->> 'group_id') FROM jsonb_array_elements(group_offsets) each) ELSE 0 END,
+SELECT topic_id, restored_from, name, jsonb_array_length(partitions) + (SELECT count(*) FROM topic_partition p WHERE p.topic_id = d.topic_id) AS partitions,
+  CASE WHEN :with_sizes THEN (SELECT count(DISTINCT each ->> 'group_id') FROM jsonb_array_elements(group_offsets) each) ELSE 0 END AS groups,
   deleted_ms, kept_until_ms, sizes.*, CASE WHEN :with_sizes THEN (
     SELECT coalesce(sum(greatest(0, greatest(b.end_offset, l.end_offset) - greatest(b.start_offset, l.log_start_offset))), 0)::bigint
     FROM (SELECT * FROM coordinated_log WHERE topic_id = d.topic_id) l FULL JOIN (
       SELECT * FROM partition_bounds WHERE topic_id = d.topic_id UNION ALL
       SELECT (jsonb_populate_record(NULL::partition_bounds, p -> 'bounds')).* FROM jsonb_array_elements(partitions) p
-      WHERE jsonb_typeof(p -> 'bounds') = 'object') b USING (partition)) ELSE 0 END
+      WHERE jsonb_typeof(p -> 'bounds') = 'object') b USING (partition)) ELSE 0 END AS offsets
 FROM deleted_topic d, LATERAL (
-  SELECT count(*), coalesce(sum(segment_size_bytes), 0)::bigint FROM remote_log_segment s
+  SELECT count(*) AS segments, coalesce(sum(segment_size_bytes), 0)::bigint AS size_bytes FROM remote_log_segment s
   WHERE :with_sizes AND s.topic_id = d.topic_id AND state = {_FINISHED}) sizes
 WHERE topic_id > :after AND :name IN (name, '') AND NOT EXISTS (SELECT FROM topic t WHERE t.topic_id = d.topic_id)
 ORDER BY topic_id LIMIT {_PAGE}
@@ -143,22 +138,18 @@ class SqlTrashStore:
         self._hide_at_s: dict[uuid.UUID, float] = {}
 
     async def describe(
-        self,
-        name: str = "",
-        topic_id: KafkaUuid | None = None,
-        configs: Mapping[str, str] | None = None,
-    ) -> TrashState:
+        self, name: str, topic_id: KafkaUuid | None, configs: Mapping[str, str]
+    ) -> pb.DescribeTrashResponse:
         state = await self._database.read(self._state)
         if not name:
             return state
-        configs, rules = dict(configs or {}), self._policy.rules(by_default=state.is_on_by_default)
+        rules = self._policy.rules(by_default=state.is_on_by_default)
         values = {"topic_id": topic_id and to_uuid(topic_id), "configs": json.dumps(configs)}
         waited_ms = await self._database.scalar(_UNCOMPACTED, values)
         oldest = DeletedSegment(topic=name, configs=configs, uncompacted_for_ms=waited_ms or 0)
-        return state._replace(
-            topic_keep_ms=rules.grace_ms_of(name, configs),
-            records_keep_ms=trash.keep_ms(oldest, rules),
-        )
+        state.topic_keep_ms = rules.grace_ms_of(name, configs)
+        state.records_keep_ms = trash.keep_ms(oldest, rules)
+        return state
 
     async def disposals(self, segment_ids: Sequence[RemoteLogSegmentId]) -> list[Disposal]:
         partitions = [segment_id.topic_id_partition for segment_id in segment_ids]
@@ -173,16 +164,11 @@ class SqlTrashStore:
 
     async def deleted_topics(
         self, name: str, *, with_sizes: bool
-    ) -> AsyncIterator[Sequence[DeletedTopic]]:
+    ) -> AsyncIterator[list[pb.DeletedTopic]]:
         values = {"name": name, "with_sizes": with_sizes, "after": uuid.UUID(int=0)}
 
         while rows := await self._database.rows(_TOPICS, values):
-            yield [
-                DeletedTopic(
-                    str(from_uuid(topic_id)), str(from_uuid(source)) if source else "", *rest
-                )
-                for topic_id, source, *rest in rows
-            ]
+            yield [pb.DeletedTopic(**_with_ids_as_text(row._asdict())) for row in rows]
             if len(rows) < _PAGE:
                 return
             values["after"] = rows[-1].topic_id
@@ -242,7 +228,9 @@ class SqlTrashStore:
             await restoring.hide(changes, kept, partitions, now_ms=now_ms, trace_id=trace_id)
             await changes.finish()
 
-    async def reserve(self, name: str, source: KafkaUuid | None, partitions: int) -> Reservation:
+    async def reserve(
+        self, name: str, source: KafkaUuid | None, partitions: int
+    ) -> pb.ReserveRestoredTopicResponse:
         work = partial(self.reserve_within, name=name, source=source, partitions=partitions)
         reserved = await self._database.write_contended(work)
         self._signal.changed(CLUSTER)
@@ -250,7 +238,7 @@ class SqlTrashStore:
 
     async def reserve_within(
         self, connection: AsyncConnection, name: str, source: KafkaUuid | None, partitions: int
-    ) -> Reservation:
+    ) -> pb.ReserveRestoredTopicResponse:
         """As `reserve`, in a larger transaction."""
         changes = await change_log.begin(connection)
         reserved = await reserve(
@@ -302,12 +290,12 @@ class SqlTrashStore:
             is_topic_erased=row.is_released,
         )
 
-    async def _state(self, connection: AsyncConnection) -> TrashState:
+    async def _state(self, connection: AsyncConnection) -> pb.DescribeTrashResponse:
         query = select(cluster.c.cluster_id, cluster.c.trash_by_default)
         if (row := (await connection.execute(query)).one_or_none()) is None:
             raise change_log.not_initialized()
         rules = self._policy.rules(by_default=row.trash_by_default)
-        return TrashState(
+        return pb.DescribeTrashResponse(
             grace_ms=rules.grace_ms,
             is_chosen=self._policy.grace_ms is not None,
             cluster_id=row.cluster_id,
@@ -371,6 +359,10 @@ class SqlTrashStore:
         if names := await self._database.write_contended(work):
             logger.info("deleted_topics_released", topics=len(names), examples=names[:10])
             self._signal.changed(CLUSTER)
+
+
+def _with_ids_as_text(row: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: str(from_uuid(e)) if isinstance(e, uuid.UUID) else e for key, e in row.items()}
 
 
 async def _still_deleted(
