@@ -106,7 +106,7 @@ async def restore_records(
         for e in reserved
         if e.name == new_name and topic_id in (None, e.restored_from)
     )
-    meant = sources[:1] or [topic_id, *(str(each.where.topic_id) for each in trash.starts)]
+    meant = sources[:1] or [topic_id or "", *(str(each.where.topic_id) for each in trash.starts)]
     elsewhere = [
         f"an unfinished restore may have taken records of {name!r}; finish it with `aquifer trash restore {shell_arguments(each.name)}`"
         for each in reserved
