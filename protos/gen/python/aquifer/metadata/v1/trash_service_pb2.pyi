@@ -527,7 +527,7 @@ class KeptRecords(_message.Message):
     kept_start_offset: _builtins.int
     """Records below it are erased or due to be. It is 0 until that is known of any."""
     log_start_offset: _builtins.int
-    """The recorded log start. The leader's may be higher."""
+    """The highest log start that was reported, or has just been declared. The leader's may be higher."""
     owed_offset: _builtins.int
     """The trash owes every record from this offset up to the log start. Unset if that is not known, as after a rebuild."""
     stored_offset: _builtins.int
@@ -541,7 +541,7 @@ class KeptRecords(_message.Message):
     last_deleted_ms: _builtins.int
     """When the last one was."""
     kept_until_ms: _builtins.int
-    """When the first one is due to be erased. It is 0 if the topic has no trash."""
+    """When the first one is due to be erased. It is 0 if the topic has no trash, or the partition is deleted."""
     deleting_offset: _builtins.int
     """The lowest start offset of a segment below the log start whose deletion has begun. Unset if there is none."""
     @_builtins.property

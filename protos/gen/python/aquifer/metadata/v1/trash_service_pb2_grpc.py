@@ -180,7 +180,7 @@ class TrashServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListKeptRecords(self, request, context):
-        """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions.
+        """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions, also deleted ones.
 
         Errors: none beyond the service's.
         """

@@ -73,7 +73,7 @@ class TrashServiceStub:
     Errors: none beyond the service's.
     """
     ListKeptRecords: _grpc.UnaryStreamMultiCallable[_trash_service_pb2.ListKeptRecordsRequest, _trash_service_pb2.ListKeptRecordsResponse]
-    """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions.
+    """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions, also deleted ones.
 
     Errors: none beyond the service's.
     """
@@ -172,7 +172,7 @@ class TrashServiceAsyncStub(TrashServiceStub):
     Errors: none beyond the service's.
     """
     ListKeptRecords: _aio.UnaryStreamMultiCallable[_trash_service_pb2.ListKeptRecordsRequest, _trash_service_pb2.ListKeptRecordsResponse]  # type: ignore[assignment]
-    """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions.
+    """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions, also deleted ones.
 
     Errors: none beyond the service's.
     """
@@ -310,7 +310,7 @@ class TrashServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _trash_service_pb2.ListKeptRecordsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_trash_service_pb2.ListKeptRecordsResponse], _abc.AsyncIterator[_trash_service_pb2.ListKeptRecordsResponse]]:
-        """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions.
+        """Lists the partitions that have deleted records outside the store's trash or, for a named topic, all its remote partitions, also deleted ones.
 
         Errors: none beyond the service's.
         """

@@ -113,20 +113,20 @@ class SqlKeptStarts:
         )
         most_ms = keep_ms(segment, self._policy.rules(by_default=bool(row.trash_by_default)))
         until_ms = min([row.now_ms + most_ms, *(step.until_ms for step in kept.steps[:1])])
+        # The segments of a deleted partition leave whole, so it keeps nothing in place.
+        has_trash = row.is_tiered and (kept.steps or self._fates.grace_ms(row))
         return KeptRecords(
             partition=TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition),
             kept_start_offset=kept.offset,
             log_start_offset=max(start, kept.offset),
-            # Compaction may end the grace period early, and switching tiering off drops what is not tiered.
-            owed_offset=kept.owed_offset(row.now_ms)
-            if row.is_tiered and most_ms == owed_ms
-            else None,
+            # Compaction may end the grace period early.
+            owed_offset=kept.owed_offset(row.now_ms) if most_ms == owed_ms else None,
             stored_offset=row.stored_offset,
             tiered_offset=row.tiered_offset if row.is_tiered else max(start, kept.offset),
             size_bytes=row.size_bytes,
             first_deleted_ms=kept.steps[0].first_ms if kept.steps else row.now_ms,
             last_deleted_ms=kept.steps[-1].last_ms if kept.steps else row.now_ms,
-            kept_until_ms=until_ms if kept.steps or self._fates.grace_ms(row) else 0,
+            kept_until_ms=until_ms if has_trash else 0,
             deleting_offset=row.deleting_offset,
         )
 
