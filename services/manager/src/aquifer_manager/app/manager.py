@@ -148,14 +148,14 @@ class Manager:
         return self._remote_indexes.behind
 
     async def _start(self, stack: AsyncExitStack) -> None:
-        settings, clock = self._settings, self._clock
+        settings = self._settings
         roles = {"STORAGE": self._storage, "METADATA": self._metadata}
         _require_endpoints(settings, [name for name, given in roles.items() if given is None])
         storage = self._storage or await _storage(settings, stack)
         witness = await stack.enter_async_context(DatabaseWitness([settings.data_dir]))
         with witness.for_plugins():
             metadata = self._metadata or await _metadata(settings, stack)
-        await self._check_clock(stack)
+        clock = await self._check_clock(stack)
         brokers = GrpcBrokerConnections(
             settings.broker_client,
             plaintext_ports=settings.broker_plaintext_ports,
@@ -308,17 +308,18 @@ class Manager:
         )
         return links
 
-    async def _check_clock(self, stack: AsyncExitStack) -> None:
+    async def _check_clock(self, stack: AsyncExitStack) -> Clock:
         """Checks the clock against the metadata service's; nothing expires until that has told the time. Other metadata plugins tell none."""
         if self._metadata or not self._settings.metadata.is_grpc:
             logger.info("clock_check_disabled", requires="the metadata service")
-            return
+            return self._clock
         config = _service_config(self._settings.metadata)
         channel = connect(config.endpoints, settings=config.client_settings())
         stack.push_async_callback(channel.close)
         name = f"manager on {socket.gethostname()} ({self._settings.grpc.listen})"
         check = await stack.enter_async_context(ClockCheck(channel, self._clock, process=name))
         self._clock = check.clock
+        return self._clock
 
     def _service_channels(self, stack: AsyncExitStack, witness: DatabaseWitness) -> list[Channel]:
         """Channels to metadata and storage; none if another plugin replaces either."""
