@@ -7,6 +7,7 @@ from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from aquifer_storage.domain.ports import Surcharge
 from fixtures.broker.node import bootstrap
 from fixtures.clients.wire_transactions import WireProducer, read_committed
+from fixtures.polling import eventually
 from fixtures.stack.read_replica import EARLIEST, LATEST
 from fixtures.stack.trash_cluster import REBUILD, TIERED, Cluster
 
@@ -220,3 +221,37 @@ async def test_a_restore_of_one_reason_leaves_the_other_records_restorable(clust
 
     await cluster.assert_serves("older", range(10))
     await cluster.assert_serves("newer", range(10, 15))
+
+
+@pytest.mark.wide
+@pytest.mark.parametrize("end", [17, 20], ids=["in place", "in the store's trash"])
+async def test_a_final_deletion_between_two_others_does_not_return(cluster, end):
+    await cluster.create("tiered")
+    await cluster.write("tiered")
+    await cluster.tier("tiered")
+    await cluster.delete_records("tiered", 3)
+    await cluster.json("aquifer topics alter tiered --set aquifer.trash.enable=false")
+    await cluster.delete_records("tiered", 12)
+    await cluster.json("aquifer topics alter tiered --unset aquifer.trash.enable")
+    await cluster.delete_records("tiered", end)
+    await eventually(lambda: end < 20 or not list(cluster.store.glob("tiered-*/0/*.manifest")))
+
+    await cluster.json("aquifer trash restore tiered --as back")
+
+    offsets = [*range(3), *range(12, end)]
+    assert await cluster.read("back", len(offsets)) == [b"%d" % each for each in offsets]
+    assert not (await cluster.json("aquifer trash list"))["segments"]
+    assert len(list(cluster.store.glob("tiered-*/0/*.log"))) == (end < 20)
+
+
+@pytest.mark.wide
+async def test_what_was_deleted_before_tiering_began_does_not_return(cluster):
+    await cluster.create("classic")
+    await cluster.write("classic")
+    await cluster.delete_records("classic", 4)
+    await cluster.json("aquifer topics alter classic --set remote.storage.enable=true")
+    await cluster.tier("classic")
+
+    await cluster.delete_records("classic", 7)
+
+    await assert_restores(cluster, "classic", range(4, 7))

@@ -279,7 +279,13 @@ def _cluster_stores(
             stateless_lease_ms=cluster.stateless_lease_ms,
         ),
         topics=_topic_store(settings, database, signal),
-        configs=SqlConfigStore(database, signal, clock=SystemClock(), trace_id=current_trace_id),
+        configs=SqlConfigStore(
+            database,
+            signal,
+            clock=SystemClock(),
+            trace_id=current_trace_id,
+            fates=_fates(settings, database),
+        ),
         partitions=SqlPartitionStore(
             database, signal, max_replication_factor=cluster.max_replication_factor
         ),

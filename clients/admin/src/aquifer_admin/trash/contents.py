@@ -155,7 +155,7 @@ async def read_trash(session: Session, name: str = "") -> Trash:
         for each in starts
     }
     segments = [_segments(entry, own, kept) for page in pages for entry in page.entries]
-    segments += (_in_place(each) for each in starts if each.offsets)
+    segments += (_in_place(each) for each in starts if each.count(each.offsets))
     segments.sort(key=lambda row: (row.topic, row.topic_id, row.partition, row.start_offset))
     return Trash(state=state, topics=topics, segments=segments, starts=starts)
 
@@ -236,7 +236,7 @@ def _in_place(starts: Starts) -> DeletedSegments:
         is_own=True,
         segments=0,
         stored_bytes=recorded.size_bytes + untiered_bytes,
-        offsets=len(offsets),
+        offsets=starts.count(offsets),
         start_offset=offsets.start,
         end_offset=offsets.stop - 1,
     )

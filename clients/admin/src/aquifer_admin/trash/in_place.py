@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
+from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_rpc.convert import tip_from_pb
@@ -53,6 +54,11 @@ class Starts:
             first = min(first, max(recorded.stored_offset, recorded.kept_start_offset))
             end = end if self.untiered else min(end, recorded.tiered_offset)
         return range(first, end)
+
+    def count(self, offsets: range) -> int:
+        """Returns how many of these offsets are still in their grace period."""
+        final = (range(each.start_offset, each.end_offset) for each in self.recorded.final)
+        return sum(map(len, without([offsets], final)))
 
 
 async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> list[Starts]:

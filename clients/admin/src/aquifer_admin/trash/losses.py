@@ -279,17 +279,7 @@ async def _earlier_deletions_text(
         return None
     limit = f" within {as_duration(after)}" if after else ""
     text = f"This ends the grace period of {counted(count, 'deleted record')} of {topic.name}{limit}. That cannot be undone."
-    texts = [text] if count else []
-    if (
-        after < before
-        and not new.is_compacted
-        and any(each.offsets != each.untiered for each in own)
-    ):
-        texts.append(
-            f"Records that are deleted from {topic.name} from now on can stay in the trash for as long as its earlier ones;"
-            " `aquifer trash empty` erases both."
-        )
-    return " ".join(texts) or None
+    return text if count else None
 
 
 async def _read_logs(

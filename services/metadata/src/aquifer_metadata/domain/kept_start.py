@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Final, NamedTuple, Self
 
 _STEPS_PER_GRACE: Final = 24
@@ -60,6 +60,14 @@ class KeptStart:
             if start <= last_offset and first_offset < step.end_offset
         )
         return max([0, *left_ms])
+
+    def final_ranges(self, now_ms: int) -> list[range]:
+        """Returns the offsets whose grace period has ended, but which the kept start cannot pass because earlier ones are kept longer."""
+        return [
+            range(before.end_offset, step.end_offset)
+            for before, step in pairwise(self.steps)
+            if step.until_ms <= now_ms
+        ]
 
     def at(self, now_ms: int) -> Self:
         """Follows the steps that are due."""

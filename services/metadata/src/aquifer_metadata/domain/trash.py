@@ -1,7 +1,7 @@
 """Decides what the trash keeps, and for how long."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -147,3 +147,4 @@ class KeptRecords(NamedTuple):
     last_deleted_ms: int
     kept_until_ms: int
     deleting_offset: int | None
+    final: Sequence[range]

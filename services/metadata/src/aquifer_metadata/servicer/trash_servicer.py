@@ -226,4 +226,6 @@ def _name(topic: str) -> str:
 
 
 def _records_to_pb(row: KeptRecords) -> pb.KeptRecords:
-    return pb.KeptRecords(**row._asdict() | {"partition": convert.tip_to_pb(row.partition)})
+    final = [pb.MissingOffsets(start_offset=e.start, end_offset=e.stop) for e in row.final]
+    converted = {"partition": convert.tip_to_pb(row.partition), "final": final}
+    return pb.KeptRecords(**row._asdict() | converted)

@@ -169,4 +169,4 @@ def _part_from_pb(part: pb.DeletedPart, wanted: Restoration) -> Part:
         raise InvalidRequestError(
             f"segment {segment.segment_id.id} is not of the topic that is restored"
         )
-    return segment, min(segment.end_offset, part.log_start_offset - 1)
+    return Part(segment, min(segment.end_offset, part.log_start_offset - 1))

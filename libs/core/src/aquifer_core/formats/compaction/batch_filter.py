@@ -2,7 +2,7 @@
 
 import time
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from aquifer_core.errors import CorruptRecordError
@@ -160,11 +160,11 @@ class BatchFilter:
         )
 
 
-def cut_batch(batch: RecordBatch, last_offset: int) -> RecordBatch:
-    """Returns a batch of records that ends at an offset, which must not be below its first."""
+def cut_batch(batch: RecordBatch, last_offset: int, omitted: Sequence[range] = ()) -> RecordBatch:
+    """Returns a batch of records that ends at an offset, which must not be below its first. It lacks the `omitted` ones."""
     out, count, max_ms = bytearray(), 0, -1
     for offset, timestamp_ms, _, _, tail in _records(batch):
-        if offset <= last_offset:
+        if offset <= last_offset and not any(offset in each for each in omitted):
             _append_record(out, timestamp_ms - batch.base_timestamp_ms, tail)
             count, max_ms = count + 1, max(max_ms, timestamp_ms)
     payload = compress_records(batch.codec, bytes(out))

@@ -524,6 +524,7 @@ class KeptRecords(_message.Message):
     LAST_DELETED_MS_FIELD_NUMBER: _builtins.int
     KEPT_UNTIL_MS_FIELD_NUMBER: _builtins.int
     DELETING_OFFSET_FIELD_NUMBER: _builtins.int
+    FINAL_FIELD_NUMBER: _builtins.int
     kept_start_offset: _builtins.int
     """Records below it are erased or due to be. It is 0 until that is known of any."""
     log_start_offset: _builtins.int
@@ -548,6 +549,10 @@ class KeptRecords(_message.Message):
     def partition(self) -> _partition_pb2.TopicIdPartition:
         """The partition."""
 
+    @_builtins.property
+    def final(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingOffsets]:
+        """Offsets between the two starts whose grace period has ended, because it was shorter than that of earlier ones."""
+
     def __init__(
         self,
         *,
@@ -562,10 +567,11 @@ class KeptRecords(_message.Message):
         last_deleted_ms: _builtins.int = ...,
         kept_until_ms: _builtins.int = ...,
         deleting_offset: _builtins.int | None = ...,
+        final: _abc.Iterable[Global___MissingOffsets] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_deleting_offset", b"_deleting_offset", "_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "deleting_offset", b"deleting_offset", "owed_offset", b"owed_offset", "partition", b"partition", "stored_offset", b"stored_offset"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deleting_offset", b"_deleting_offset", "_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "deleting_offset", b"deleting_offset", "first_deleted_ms", b"first_deleted_ms", "kept_start_offset", b"kept_start_offset", "kept_until_ms", b"kept_until_ms", "last_deleted_ms", b"last_deleted_ms", "log_start_offset", b"log_start_offset", "owed_offset", b"owed_offset", "partition", b"partition", "size_bytes", b"size_bytes", "stored_offset", b"stored_offset", "tiered_offset", b"tiered_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_deleting_offset", b"_deleting_offset", "_owed_offset", b"_owed_offset", "_stored_offset", b"_stored_offset", "deleting_offset", b"deleting_offset", "final", b"final", "first_deleted_ms", b"first_deleted_ms", "kept_start_offset", b"kept_start_offset", "kept_until_ms", b"kept_until_ms", "last_deleted_ms", b"last_deleted_ms", "log_start_offset", b"log_start_offset", "owed_offset", b"owed_offset", "partition", b"partition", "size_bytes", b"size_bytes", "stored_offset", b"stored_offset", "tiered_offset", b"tiered_offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__deleting_offset: _TypeAlias = _typing.Literal["deleting_offset"]  # noqa: Y015
     _WhichOneofArgType__deleting_offset: _TypeAlias = _typing.Literal["_deleting_offset", b"_deleting_offset"]  # noqa: Y015
@@ -1023,7 +1029,7 @@ class MissingOffsets(_message.Message):
     START_OFFSET_FIELD_NUMBER: _builtins.int
     END_OFFSET_FIELD_NUMBER: _builtins.int
     partition: _builtins.int
-    """Partition number."""
+    """Partition number, unless the enclosing message names one."""
     start_offset: _builtins.int
     """First offset."""
     end_offset: _builtins.int

@@ -25,7 +25,7 @@ from aquifer_rpc.rebuild.plan import FINISHED, STARTED, Action, PlannedSegment, 
 from aquifer_storage.adapters.trash.requests import Attempt, is_erased, open_requests
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.entries import TrashEntries
-from aquifer_storage.domain.trash.parts import copy_parts
+from aquifer_storage.domain.trash.parts import Part, copy_parts
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
 
@@ -100,7 +100,9 @@ class _Restoring:
         held = {}
         for number, segments in sorted(stored.items()):
             where = TopicIdPartition(wanted.target_topic_id, restore.name, number)
-            held[number] = await self._describe(where, await self._record(where, segments))
+            wanted_only = await self._drop_final(wanted, number, segments)
+            held[number] = await self._describe(where, await self._record(where, wanted_only))
+        await self._erase_dropped(wanted)
         if not restore.is_partial:
             untiered = await self._untiered()
             missing = [
@@ -168,10 +170,53 @@ class _Restoring:
                 return
             tried.update(each.segment_id.id for each in segments)
             parts = [
-                (convert.segment_metadata_from_pb(each), min(each.end_offset, deleted.stop - 1))
+                Part(
+                    convert.segment_metadata_from_pb(each),
+                    min(each.end_offset, deleted.stop - 1),
+                    _final(start),
+                )
                 for each in segments
             ]
             await self._collect(copy_parts(self._work.storage, wanted, parts))
+
+    def _has_final_part(self, number: int, first: int, last: int) -> bool:
+        """Whether the deletion of some of these offsets is final. If that of all is, their segment was kept on other terms."""
+        whole = [range(first, last + 1)]
+        return without(whole, _final(self._starts.get(number))) not in ([], whole)
+
+    async def _drop_final(
+        self, wanted: Restoration, number: int, stored: Sequence[segment_pb2.StoredSegment]
+    ) -> list[segment_pb2.StoredSegment]:
+        """Replaces each segment from the trash that also has finally deleted records with a copy that lacks them."""
+        kept = []
+        for each in stored:
+            copies = []
+            if self._has_final_part(number, each.metadata.start_offset, each.metadata.end_offset):
+                segment = convert.segment_metadata_from_pb(each.metadata)
+                if await self._work.restore.is_linked(segment):
+                    parts = [Part(segment, segment.end_offset, _final(self._starts[number]))]
+                    copies = (await self._collect(copy_parts(self._work.storage, wanted, parts)))[
+                        number
+                    ]
+                if copies:
+                    await self._work.storage.delete_segment(segment)
+            kept += copies or [each]
+        return kept
+
+    async def _erase_dropped(self, wanted: Restoration) -> None:
+        entries = self._work.entries
+        dropped = [
+            entry
+            async for entry in entries.of_topic(wanted.target_topic, wanted.target_topic_id)
+            if self._has_final_part(
+                entries.segment_id_of(entry).topic_id_partition.partition,
+                entry.start_offset,
+                entry.end_offset,
+            )
+        ]
+        if dropped:
+            listed = entries.of_topic(wanted.target_topic, wanted.target_topic_id)
+            await self._work.purge.erase(entry async for entry in listed if entry in dropped)
 
     async def _collect(
         self, pages: AsyncGenerator[list[StoredSegment | str], None]
@@ -259,11 +304,13 @@ class _Restoring:
     def _hand_over(self, number: int, held: Sequence[range], untiered: range | None) -> list[str]:
         """Ends the source's grace period up to the first offset that has not returned. Returns a clause for each range of those."""
         owed = [range(held[0].start, held[-1].stop)] if held else []
-        if start := self._starts.get(number):
+        final = _final(start := self._starts.get(number))[1:]
+        if start:
             stored = start.stored_offset if start.HasField("stored_offset") else start.tiered_offset
             in_place = max(start.kept_start_offset, min(stored, start.tiered_offset))
             if held and (held[0].start <= in_place or in_place >= start.log_start_offset):
-                self._result.kept_starts.add(partition=start.partition, offset=held[0].stop)
+                done = next(each for each in merged([*held, *final]) if held[0].start in each)
+                self._result.kept_starts.add(partition=start.partition, offset=done.stop)
             if start.kept_until_ms:
                 first = start.owed_offset if start.HasField("owed_offset") else in_place
                 first = min(first, in_place, *(each.start for each in owed))
@@ -272,7 +319,7 @@ class _Restoring:
         accepted = [range(each.start_offset, each.end_offset) for each in gaps]
         return [
             _clause(number, offsets, self._cause(is_untiered=offsets[-1] in (untiered or ())))
-            for offsets in merged(without(owed, [*held, *accepted]))
+            for offsets in merged(without(owed, [*held, *accepted, *final]))
         ]
 
     def _cause(self, *, is_untiered: bool) -> str:
@@ -285,6 +332,12 @@ class _Restoring:
 
     def _fail(self, number: int, offsets: range, cause: str) -> None:
         self._failures.append(_clause(number, offsets, cause))
+
+
+def _final(start: pb.KeptRecords | None) -> list[range]:
+    """Returns the offsets that no restore may return, those below the kept start first."""
+    later = (range(each.start_offset, each.end_offset) for each in start.final) if start else ()
+    return [range(start.kept_start_offset if start else 0), *later]
 
 
 def _clause(number: int, offsets: range, cause: str) -> str:

@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Final
 
+from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptDataError, ErrorReason, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.filler import filler
@@ -35,48 +35,51 @@ from aquifer_storage.domain.trash.restore import Restoration
 _INDEX_INTERVAL_BYTES: Final = 4096
 _READ_BYTES: Final = 2 << 20
 
-Part = tuple[RemoteLogSegmentMetadata, int]
-"""A segment, and the last of its offsets that is deleted."""
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A segment up to an offset, without the records whose deletion is final."""
+
+    source: RemoteLogSegmentMetadata
+    end_offset: int
+    final: Sequence[range] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class _CutLog:
-    """The first bytes of a stored log, and then a batch that ends it. It implements `LogSource`."""
+    """A part's log. It implements `LogSource`."""
 
     storage: RemoteStorageManager
-    source: RemoteLogSegmentMetadata
-    copied_bytes: int
-    last_batch: bytes
-
-    @property
-    def size_bytes(self) -> int:
-        return self.copied_bytes + len(self.last_batch)
+    part: Part
+    size_bytes: int
 
     async def chunks(self) -> AsyncIterator[bytes | memoryview]:
-        async for piece in _pieces(self.storage, self.source, self.copied_bytes):
-            yield piece
-        yield self.last_batch
+        async for batches in _cut(self.storage, self.part):
+            yield b"".join(batch.data for batch in batches)
 
 
 async def copy_parts(
     storage: RemoteStorage, wanted: Restoration, parts: Sequence[Part]
 ) -> AsyncGenerator[list[StoredSegment | str], None]:
-    """Yields each copy, or the reason why there is none. It skips what the target has, and segments that are gone."""
+    """Yields each copy, or the reason why there is none. It skips what other segments of the target have, and segments that are gone."""
     async with closing(
         storage.list_stored_segments(f"{wanted.target_topic}-{wanted.target_topic_id}/")
     ) as listing:
         present = [stored.metadata async for stored in listing]
-    for source, end_offset in parts:
-        number = source.topic_id_partition.partition
-        if any(
-            copy.topic_id_partition.partition == number
+    for part in parts:
+        source, number = part.source, part.source.topic_id_partition.partition
+        if not (offsets := without([range(source.start_offset, part.end_offset + 1)], part.final)):
+            continue
+        target = TopicIdPartition(wanted.target_topic_id, wanted.target_topic, number)
+        end_offset = offsets[-1][-1]
+        if source.topic_id_partition != target and any(
+            copy.topic_id_partition == target
             and copy.start_offset <= source.start_offset <= end_offset <= copy.end_offset
             for copy in present
         ):
             continue
-        target = TopicIdPartition(wanted.target_topic_id, wanted.target_topic, number)
         try:
-            copy = await _copy(storage, source, end_offset, target, wanted.owner)
+            copy = await _copy(storage, replace(part, end_offset=end_offset), target, wanted.owner)
         except RemoteResourceNotFoundError:
             continue  # It has moved to the trash, or was replaced. The caller sees what is missing in the end.
         except CorruptDataError as error:
@@ -88,15 +91,15 @@ async def copy_parts(
 
 
 async def _copy(
-    storage: RemoteStorage,
-    source: RemoteLogSegmentMetadata,
-    end_offset: int,
-    target: TopicIdPartition,
-    owner: SegmentOwner,
+    storage: RemoteStorage, part: Part, target: TopicIdPartition, owner: SegmentOwner
 ) -> StoredSegment | None:
-    source = replace(source, rewrite=(await storage.describe_segment(source)).metadata.rewrite)
+    source, end_offset, size_bytes = part.source, part.end_offset, 0
     indexes = IndexBuilder(source.start_offset, _INDEX_INTERVAL_BYTES)
-    if (log := await _cut(storage, source, end_offset, indexes)) is None:
+    async for batches in _cut(storage, part):
+        for batch in batches:
+            indexes.add(size_bytes, batch.last_offset, batch.max_timestamp_ms)
+            size_bytes += batch.size_bytes
+    if not size_bytes:
         return None
     aborted = list(decode_entries(await _index(storage, source, IndexType.TRANSACTION) or b""))
     snapshot = await _index(storage, source, IndexType.PRODUCER_SNAPSHOT)
@@ -107,12 +110,12 @@ async def _copy(
     ended = b"".join(encode_entry(entry) for entry in aborted if entry.last_offset <= end_offset)
     epochs = parse_leader_epochs(await storage.fetch_index(source, IndexType.LEADER_EPOCH))
     offset_index, time_index = indexes.finish()
-    rewrite = source.rewrite
+    rewrite = (await storage.describe_segment(source)).metadata.rewrite
     metadata = replace(
         source,
         segment_id=RemoteLogSegmentId.generate(target),
         end_offset=end_offset,
-        segment_size_bytes=log.size_bytes,
+        segment_size_bytes=size_bytes,
         max_timestamp_ms=indexes.max_timestamp_ms,
         segment_leader_epochs={
             epoch: start
@@ -125,7 +128,7 @@ async def _copy(
         and replace(rewrite, compacted_below=min(rewrite.compacted_below, end_offset + 1)),
     )
     data = LogSegmentData(
-        log_segment=log,
+        log_segment=_CutLog(storage, part, size_bytes),
         offset_index=offset_index,
         time_index=time_index,
         transaction_index=ended or None,
@@ -138,32 +141,49 @@ async def _copy(
     return await storage.describe_segment(metadata)
 
 
-async def _cut(
-    storage: RemoteStorageManager,
-    source: RemoteLogSegmentMetadata,
-    end_offset: int,
-    indexes: IndexBuilder,
-) -> _CutLog | None:
-    """Indexes the batches up to an offset. Returns them, or None if the segment has none there."""
-    position, last = 0, None
-    async with aclosing(_batches(storage, source)) as batches:
-        async for batch in batches:
-            if batch.base_offset > end_offset:
-                break
-            if last is not None:
-                indexes.add(position, last.last_offset, last.max_timestamp_ms)
-                position += last.size_bytes
-            last = batch
-    if last is None:
-        return None
-    if last.is_control:
-        if last.last_offset > end_offset:  # Only the filler of an accepted gap has several offsets.
-            last = filler(range(last.base_offset, end_offset + 1), last.partition_leader_epoch)
-    elif last.last_offset != end_offset:
-        validate_crc(last)
-        last = await asyncio.to_thread(cut_batch, last, end_offset)
-    indexes.add(position, last.last_offset, last.max_timestamp_ms)
-    return _CutLog(storage, source, position, bytes(last.data))
+async def _cut(storage: RemoteStorageManager, part: Part) -> AsyncIterator[list[RecordBatch]]:
+    """Yields a part's batches, some at a time. The last one ends at the part's last offset."""
+    rest, last, source = b"", list[RecordBatch](), part.source
+    for start in range(0, source.segment_size_bytes, _READ_BYTES):
+        end = min(start + _READ_BYTES, source.segment_size_bytes)
+        async with closing(storage.fetch_log_segment(source, start, end - 1)) as read:
+            data = b"".join([rest, *[piece async for piece in read]])
+        found = list(iter_batches(data))
+        rest = data[sum(batch.size_bytes for batch in found) :]
+        batches = last + [batch for batch in found if batch.base_offset <= part.end_offset]
+        last = batches[-1:]
+        if kept := await asyncio.to_thread(_without_final, batches[:-1], part):
+            yield kept
+        if found and found[-1].last_offset >= part.end_offset:
+            break
+    for batch in last:
+        if not batch.is_control:
+            yield [await asyncio.to_thread(_cut_batch, batch, part.end_offset, part)]
+        elif (
+            batch.last_offset > part.end_offset
+        ):  # Only an accepted gap's filler has several offsets.
+            yield [
+                filler(range(batch.base_offset, part.end_offset + 1), batch.partition_leader_epoch)
+            ]
+        else:
+            yield [batch]
+
+
+def _without_final(batches: Sequence[RecordBatch], part: Part) -> list[RecordBatch]:
+    """Markers always stay, so that every transaction keeps its outcome."""
+    return [
+        batch if batch.is_control else _cut_batch(batch, batch.last_offset, part)
+        for batch in batches
+        if batch.is_control or without([range(batch.base_offset, batch.next_offset)], part.final)
+    ]
+
+
+def _cut_batch(batch: RecordBatch, last_offset: int, part: Part) -> RecordBatch:
+    final = [e for e in part.final if e.start <= last_offset and batch.base_offset < e.stop]
+    if batch.last_offset == last_offset and not final:
+        return batch
+    validate_crc(batch)
+    return cut_batch(batch, last_offset, final)
 
 
 def _open_at(
@@ -177,28 +197,6 @@ def _open_at(
         producers.apply_records(entry.producer_id, 0, 0, first, -1, is_transactional=True)
     outcomes = {entry.first_offset: False for entry in aborted if entry in begun}
     return add_outcomes(producers.to_snapshot(), outcomes) if outcomes else producers.to_snapshot()
-
-
-async def _batches(
-    storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata
-) -> AsyncGenerator[RecordBatch, None]:
-    rest = b""
-    async for piece in _pieces(storage, segment, segment.segment_size_bytes):
-        data, position = rest + piece, 0
-        for batch in iter_batches(data):
-            position += batch.size_bytes
-            yield batch
-        rest = data[position:]
-
-
-async def _pieces(
-    storage: RemoteStorageManager, segment: RemoteLogSegmentMetadata, size_bytes: int
-) -> AsyncIterator[bytes]:
-    for start in range(0, size_bytes, _READ_BYTES):
-        end = min(start + _READ_BYTES, size_bytes)
-        async with closing(storage.fetch_log_segment(segment, start, end - 1)) as read:
-            whole = b"".join([piece async for piece in read])
-        yield whole
 
 
 async def _index(

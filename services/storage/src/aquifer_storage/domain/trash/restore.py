@@ -16,7 +16,7 @@ from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
-from aquifer_core.segment import StoredSegment
+from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
 from aquifer_storage.domain.manifest.codec import decode_manifest, encode_restored, restored_as
@@ -80,6 +80,10 @@ class TrashRestore:
                 page, taken = [], []
         await self._remove(taken)
         yield page
+
+    async def is_linked(self, segment: RemoteLogSegmentMetadata) -> bool:
+        """Whether a segment of the target uses the data of a deleted one, and is no copy."""
+        return (await self._manifests.get(segment)).manifest.origin is not None
 
     async def _results(
         self, wanted: Restoration

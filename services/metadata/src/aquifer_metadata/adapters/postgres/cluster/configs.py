@@ -30,6 +30,7 @@ from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, Cha
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.remote_log.deletions import mark_topic
+from aquifer_metadata.adapters.postgres.remote_log.fates import Fates
 from aquifer_metadata.adapters.postgres.tables import broker, broker_config, topic, topic_partition
 from aquifer_metadata.domain.cluster import ConfigResource, ConfigResourceType
 from aquifer_metadata.domain.metadata_topic import check_protected_configs
@@ -52,7 +53,9 @@ class SqlConfigStore:
         *,
         clock: Clock,
         trace_id: Callable[[], str],
+        fates: Fates,
     ) -> None:
+        self._fates = fates
         self._database = database
         self._signal = signal
         self._clock = clock
@@ -127,6 +130,8 @@ class SqlConfigStore:
         origin: _Origin = {"now_ms": self._clock.now_ms(), "trace_id": self._trace_id()}
         if is_true(after, REMOTE_STORAGE_ENABLE):
             finished = await tiering_switch.check_deletions_finished(connection, topic_id)
+            if not (validate_only or is_true(before, REMOTE_STORAGE_ENABLE)):
+                await self._fates.tiering_begins(connection, topic_id)
             if finished and not validate_only:
                 await tiering_switch.reopen(connection, topic_id, **origin)
                 await apply_transition(transaction, _is_of(name), leadership.tiered_again)

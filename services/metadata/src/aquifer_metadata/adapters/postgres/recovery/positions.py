@@ -28,7 +28,7 @@ from aquifer_metadata.domain.rollback import History
 
 # Two writers are reserved. The first stands for every position up to its number. The second holds the highest number found missing, so
 # that the rebuild exceeds it whatever the clock says.
-_REBUILD: Final = "0" * 16
+REBUILD_WRITER: Final = "0" * 16
 _LOST: Final = "f" * 16
 
 _NEWEST: Final = "(SELECT number FROM database_position ORDER BY number DESC LIMIT 1)"
@@ -38,7 +38,7 @@ _OF_SERVICE: Final = """(SELECT number FROM (
   SELECT * FROM service_position WHERE writer <= {0} ORDER BY writer DESC, number DESC LIMIT 1) last WHERE writer = {0})"""
 _OF_OTHER: Final = "(SELECT number FROM ONLY database_position WHERE writer = {0})"
 _LAST_OF: Final = f"greatest({_OF_SERVICE}, {_OF_OTHER})"
-_HAS: Final = f"""%(seen_number)s <= greatest(0, {_LAST_OF.format("%(seen_writer)s")}, {_OF_OTHER.format(f"'{_REBUILD}'")})"""
+_HAS: Final = f"""%(seen_number)s <= greatest(0, {_LAST_OF.format("%(seen_writer)s")}, {_OF_OTHER.format(f"'{REBUILD_WRITER}'")})"""
 # A writer's advances never overlap, and it takes a new name after one that fails.
 _ADVANCE: Final = DriverStatement(
     f"""
@@ -60,7 +60,7 @@ _RECORD_LOST: Final = _RECORD_RESERVED.format(
     writer=_LOST, number="%(seen_number)s", condition=f"NOT ({_HAS})"
 )
 _RECORD_REBUILD: Final = text(
-    _RECORD_RESERVED.format(writer=_REBUILD, number=_NEXT, condition="true")
+    _RECORD_RESERVED.format(writer=REBUILD_WRITER, number=_NEXT, condition="true")
 )
 # The newest position comes first. A crash resets the statistics, but does not restart the postmaster.
 _HISTORY: Final = DriverStatement(
@@ -78,7 +78,7 @@ ORDER BY p.number DESC, p.writer DESC, p.cluster_version DESC
 )
 # Positions are times in microseconds, and WAL epochs times in milliseconds.
 _UNCONFIRMED_EPOCH: Final = text(f"""
-SELECT number / 1000 + 1 FROM ONLY database_position WHERE writer = '{_REBUILD}' AND EXISTS (
+SELECT number / 1000 + 1 FROM ONLY database_position WHERE writer = '{REBUILD_WRITER}' AND EXISTS (
   SELECT FROM topic WHERE trim(configs ->> '{DISKLESS_MODE}') = 'coordinator'
     AND lower(trim(configs ->> '{EXPIRATION_PAUSED}')) = 'true' AND NOT paused_by_restore)
 """)
@@ -106,7 +106,7 @@ class SqlPositionStore:
 
         async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
             connections = self.connections
-            rows = await _HISTORY.rows(connection, {"writers": [*writers, _REBUILD]})
+            rows = await _HISTORY.rows(connection, {"writers": [*writers, REBUILD_WRITER]})
             if not rows:
                 raise change_log.not_initialized()
             cluster_id, outdated, server_run, has_standby, writer, number, covers, is_refused = (
@@ -120,7 +120,7 @@ class SqlPositionStore:
                 is_refused=is_refused,
                 newest=writer and DatabasePosition(number=number, writer=writer, cluster=cluster),
                 numbers=numbers,
-                rebuilt_through=numbers.get(_REBUILD, 0),
+                rebuilt_through=numbers.get(REBUILD_WRITER, 0),
                 covers_cluster=bool(covers),
                 connections=connections,
             )

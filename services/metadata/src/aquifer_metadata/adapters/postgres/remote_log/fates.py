@@ -18,6 +18,7 @@ from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_N
 from aquifer_metadata.adapters.postgres.cluster.rows import to_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
+from aquifer_metadata.adapters.postgres.recovery.positions import REBUILD_WRITER
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED
 from aquifer_metadata.domain.audit import DeclaredStart
 from aquifer_metadata.domain.kept_start import KeptStart, Step
@@ -58,6 +59,13 @@ ON CONFLICT (topic_id, partition) DO UPDATE SET (start_offset, steps, topic) = (
 _UNRECORDED: Final = text(f"""
 SELECT topic_id, partition FROM (SELECT topic_id, partition FROM remote_log_partition) q {FATE_JOINS}
 WHERE {_IS_UNRECORDED} AND NOT {DELETION_SUSPENDED} LIMIT 500
+""")
+# A rebuild forgets which offsets left with earlier segments, and those may be in the trash for a grace period.
+_DELETED_UNTIERED: Final = text(f"""
+SELECT topic_id, partition, start_offset,
+  (SELECT coalesce(max(highest_offset) + 1, 0) FROM remote_log_epoch x WHERE (x.topic_id, x.partition) = (b.topic_id, b.partition)) AS tiered_offset,
+  (SELECT {DATABASE_NOW_MS} - number / 1000 FROM database_position WHERE writer = '{REBUILD_WRITER}') AS rebuilt_for_ms
+FROM partition_bounds b WHERE topic_id = :topic_id AND start_offset > 0
 """)
 
 
@@ -111,6 +119,20 @@ class Fates:
             return self._after_rise(kept, row, row.earliest_log_offset, offsets[key])
 
         await self.change(offsets, declared)
+
+    async def tiering_begins(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
+        """Records that a topic's earlier deletions were final, because its first segments can still have those records."""
+        found = await connection.execute(_DELETED_UNTIERED, {"topic_id": topic_id})
+        logs = {(log.topic_id, log.partition): log for log in found}
+
+        def final(key: Key, row: Row[Any]) -> KeptStart:
+            log, kept = logs[key], self.current(row)
+            if log.rebuilt_for_ms is not None and log.rebuilt_for_ms < self.grace_ms(row):
+                return kept
+            kept = self._after_rise(kept, row, None, min(log.tiered_offset, log.start_offset))
+            return kept.after_rise(None, log.start_offset, self.earlier_ms(row), 0)
+
+        await self._change(connection, logs, final)
 
     async def record_missed(self) -> None:
         """Records the rises that an earlier release or a rebuild has left unrecorded."""

@@ -128,6 +128,7 @@ class SqlKeptStarts:
             last_deleted_ms=kept.steps[-1].last_ms if kept.steps else row.now_ms,
             kept_until_ms=until_ms if has_trash else 0,
             deleting_offset=row.deleting_offset,
+            final=kept.final_ranges(self._fates.earlier_ms(row)),
         )
 
 
