@@ -36,21 +36,21 @@ async def measure():
 
         broker, client = limited(), {"bootstrap.servers": stack.bootstrap, "log_level": 0}
         await asyncio.to_thread(_come_and_go, client, ["warm"])
-        figures = await _idle(broker, "before")
+        yield await _idle(broker, "before")
         started_s = time.monotonic()
         for start in range(0, len(names), _AT_ONCE):
             await asyncio.to_thread(_come_and_go, client, names[start : start + _AT_ONCE])
-        figures["topics_s"] = len(names) / (time.monotonic() - started_s)
-        figures |= await _idle(broker, "after")
+        yield {"topics_s": len(names) / (time.monotonic() - started_s)}
+        yield await _idle(broker, "after")
         spec = stack.supervisor.child("broker-1").spec
         await stack.supervisor.remove("broker-1")
         started_s = time.monotonic()
-        limit = ("sh", "-c", f'ulimit -n {_FILES} && exec "$@"', "sh")
-        await stack.supervisor.add(replace(spec, argv=(*limit, *spec.argv)))
+        limit = ("/bin/sh", "-c", f'ulimit -n {_FILES} && exec "$@"', "sh")
+        await stack.supervisor.add(replace(spec, argv=(*limit, *spec.argv), ready_timeout_s=600))
         broker = limited()
         await asyncio.to_thread(_come_and_go, client, ["last"])
-        figures["restart_s"] = time.monotonic() - started_s
-        return figures | await _idle(broker, "restarted")
+        yield {"restart_s": time.monotonic() - started_s}
+        yield await _idle(broker, "restarted")
 
 
 def _come_and_go(client, names):
