@@ -233,10 +233,9 @@ async def _crowded_brokers(session: Session, snapshot: Snapshot, topic: TopicInf
     replicas, crowded = {number for info in topic.partitions for number in info.replicas}, []
     for broker in snapshot.brokers:
         if broker.broker_id in replicas and broker.alive and broker.broker_log_address:
-            client = session.broker(broker.broker_log_address)
+            ask = session.broker(broker.broker_log_address).list_log_usage
             with suppress(AquiferError):
-                pages = await client.list_log_usage(topic=topic.name)
-                crowded += [broker.broker_id] if pages[0].is_disk_nearly_full else []
+                crowded += [broker.broker_id] * (await ask(topic=topic.name))[0].is_disk_nearly_full
     return crowded
 
 

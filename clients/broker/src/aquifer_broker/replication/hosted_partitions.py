@@ -540,8 +540,8 @@ class HostedPartitions:
         self._applied.pop(topic_id_partition, None)
         key = _key_of(topic_id_partition, config)
         is_offline = self._node_id in info.offline_replicas
-        is_needed_now = is_offline and config.presence.has_clients
-        if may_begin_again := is_needed_now or self._node_id not in info.replicas:
+        has_left = self._node_id not in info.replicas
+        if may_begin_again := has_left or (is_offline and config.presence.has_clients):
             self._logs.accept_loss(topic_id_partition)
         has_log = isinstance(self._hosted.get(key), Replica) or topic_id_partition in self.awaited
         was_linked = isinstance(self._hosted.get(key), LinkedPartition) and not config.is_linked
@@ -550,7 +550,7 @@ class HostedPartitions:
             await self._remove(topic_id_partition)
         is_wanted = topic_id_partition in self._demanded or key in self._hosted
         has_readers = config.is_coordinated and is_wanted
-        if self._node_id not in info.replicas and not has_readers:
+        if has_left and not has_readers:
             await self._remove(topic_id_partition)
             return
         host = self._host_followed if config.is_coordinated else self._host

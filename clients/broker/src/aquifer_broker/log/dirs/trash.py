@@ -6,11 +6,11 @@ is written before the directory leaves its place and removed after it has return
 
 import json
 import time
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final, Self
 
 import structlog
 from aquifer_core.formats.log_dir.segment_files import partition_directory
@@ -101,9 +101,10 @@ class LogTrash:
     def __init__(self) -> None:
         self._logs: dict[TopicIdPartition, TrashedLog] = {}
 
-    def without(self, others: dict[TopicIdPartition, Any]) -> list[TrashedLog]:
-        """Returns the logs of all other partitions. It is quick even with thousands of those."""
-        return list(filter(None, map(self._logs.get, set(self._logs).difference(others))))
+    def without(self, some: Collection[TopicIdPartition]) -> list[TrashedLog]:
+        """Returns the logs apart from some of them. It looks at none if those are all."""
+        logs = tuple(self._logs.values()) if len(some) != len(self._logs) else ()
+        return [log for log in logs if log.topic_id_partition not in some]
 
     def erasable_in(self, log_dir: LogDir) -> list[TrashedLog]:
         """Returns the logs of a dir whose topics are known to be deleted, and whose leaders have had time to tell where they end."""
