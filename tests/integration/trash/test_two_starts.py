@@ -255,3 +255,23 @@ async def test_what_was_deleted_before_tiering_began_does_not_return(cluster):
     await cluster.delete_records("classic", 7)
 
     await assert_restores(cluster, "classic", range(4, 7))
+
+
+@pytest.mark.wide
+async def test_opting_out_later_does_not_hide_the_segments_of_disabled_tiering(cluster):
+    await cluster.create("tiered", "--tiered --config local.retention.bytes=1")
+    await cluster.tier("tiered")
+    await cluster.write("tiered")
+    log = cluster.nodes[1].services.partitions.get("tiered", 0).log
+    await eventually(lambda: log.local_log_start_offset == 10)
+    await cluster.json("aquifer topics alter tiered --unset local.retention.bytes")
+    await cluster.tier("tiered")
+    await cluster.json(f"aquifer topics alter tiered {DISABLE}")
+    await cluster.until_trashed("tiered", 30)
+    enable = "--set remote.storage.enable=true --set aquifer.trash.enable=false"
+    await eventually(lambda: cluster.json(f"aquifer topics alter tiered {enable}"), interval_s=0.2)
+    await cluster.tier("tiered")
+
+    await cluster.json("aquifer trash restore tiered --as back")
+
+    await cluster.assert_serves("back", range(30))

@@ -24,7 +24,7 @@ from aquifer_rpc.rebuild.plan import FINISHED, STARTED, Action, PlannedSegment, 
 
 from aquifer_storage.adapters.trash.requests import Attempt, is_erased, open_requests
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from aquifer_storage.domain.trash.entries import TrashEntries
+from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 from aquifer_storage.domain.trash.parts import Part, copy_parts
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
@@ -123,6 +123,12 @@ class _Restoring:
             for other in await open_requests(self._attempt.channel, request.topic)
             if other.topic_id == request.topic_id and other.HasField("erasure")
         ]
+
+        def is_due(entry: TrashEntry) -> bool:
+            number = self._work.entries.segment_id_of(entry).topic_id_partition.partition
+            is_passed = entry.end_offset in _final(self._starts.get(number))[0]
+            return is_passed and entry.kept_until_ms <= request.requested_ms
+
         return Restoration(
             topic=request.topic,
             topic_id=KafkaUuid.parse(request.topic_id),
@@ -135,7 +141,7 @@ class _Restoring:
                 restored_for=target.kafka_cluster_id,
                 restored_from=request.topic_id if target.kafka_cluster_id else "",
             ),
-            is_spared=lambda entry: any(is_taken(entry) for is_taken in erasures),
+            is_spared=lambda entry: any(is_taken(entry) for is_taken in (is_due, *erasures)),
         )
 
     async def _untiered(self) -> dict[int, range]:
@@ -281,12 +287,12 @@ class _Restoring:
         return True
 
     async def _describe(self, where: TopicIdPartition, segments: Sequence[range]) -> list[range]:
-        """Adds a partition to the result, and returns its offsets. It starts at the source's kept start if it also has older records."""
+        """Adds a partition to the result, and returns its offsets. It starts at the source's kept start if that is in its first segment."""
         number, held = where.partition, merged(segments)
         if not held:
             return []
         kept = self._starts.get(number, pb.KeptRecords()).kept_start_offset
-        if held[0].start < kept < held[-1].stop:
+        if held[0].start < kept < min(each.stop for each in segments):
             held, partition = without(held, [range(kept)]), convert.tip_to_pb(where)
             raised = log_pb.UpdateEarliestLogOffsetRequest(
                 topic_id_partition=partition, offset=held[0].start
@@ -304,7 +310,7 @@ class _Restoring:
     def _hand_over(self, number: int, held: Sequence[range], untiered: range | None) -> list[str]:
         """Ends the source's grace period up to the first offset that has not returned. Returns a clause for each range of those."""
         owed = [range(held[0].start, held[-1].stop)] if held else []
-        final = _final(start := self._starts.get(number))[1:]
+        final = _final(start := self._starts.get(number))
         if start:
             stored = start.stored_offset if start.HasField("stored_offset") else start.tiered_offset
             in_place = max(start.kept_start_offset, min(stored, start.tiered_offset))
