@@ -87,9 +87,7 @@ class RemoteLogManagerClient:
     async def watch_partitions(self, topic: str = "") -> AsyncIterator[PartitionState]:
         """Yields all partitions, then each change, indefinitely. Raises if the watch fails."""
         pages = call_stream(
-            self._stub.WatchPartitions,
-            pb.WatchPartitionsRequest(topic=topic),
-            deadline_s=FOREVER,
+            self._stub.WatchPartitions, pb.WatchPartitionsRequest(topic=topic), deadline_s=FOREVER
         )
         async with aclosing(pages):
             async for page in pages:
@@ -261,7 +259,5 @@ class RemoteLogManagerClient:
         if not answer.HasField("offset"):
             return None
         return FoundOffset(
-            offset=answer.offset,
-            timestamp_ms=answer.timestamp_ms,
-            leader_epoch=answer.leader_epoch,
+            offset=answer.offset, timestamp_ms=answer.timestamp_ms, leader_epoch=answer.leader_epoch
         )

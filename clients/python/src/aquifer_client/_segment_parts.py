@@ -14,8 +14,7 @@ from aquifer_rpc.large_messages import MAX_DATA_BYTES, WireChunk, encode_chunk_o
 CopyMessage: TypeAlias = pb.CopyLogSegmentDataRequest | WireChunk
 
 encode_copy_message: Final = encode_chunk_or(
-    pb.CopyLogSegmentDataRequest.SerializeToString,
-    pb.CopyLogSegmentDataRequest.CHUNK_FIELD_NUMBER,
+    pb.CopyLogSegmentDataRequest.SerializeToString, pb.CopyLogSegmentDataRequest.CHUNK_FIELD_NUMBER
 )
 
 

@@ -115,9 +115,7 @@ class Channel(grpc.aio.Channel):
         peers = identity.peers if identity else Peers()
         self._settings = settings
         self._membership = Membership(
-            witness=witness,
-            identity=identity,
-            is_source=is_source or witness is not None,
+            witness=witness, identity=identity, is_source=is_source or witness is not None
         )
         self._token = _token_file(settings)
         self._resolver = Resolver(

@@ -92,12 +92,7 @@ _BY_CODE: Final[dict[StatusCode, type[AquiferError]]] = {
 
 # Only Aquifer services can make these claims about data; they are not trusted from a proxy or another server.
 _TRUSTED_ONLY_FROM_AQUIFER: Final = frozenset(
-    {
-        StatusCode.NOT_FOUND,
-        StatusCode.ALREADY_EXISTS,
-        StatusCode.OUT_OF_RANGE,
-        StatusCode.DATA_LOSS,
-    }
+    {StatusCode.NOT_FOUND, StatusCode.ALREADY_EXISTS, StatusCode.OUT_OF_RANGE, StatusCode.DATA_LOSS}
 )
 
 RESPONSE_TOO_LARGE: Final = "the response is too large"

@@ -57,10 +57,7 @@ def first_page(items: Sequence[_Item], page_size: int) -> tuple[Sequence[_Item],
 
 
 async def read_pages(
-    method: Any,
-    request_after: Callable[[Any], Message],
-    field: str,
-    deadline_s: float | None,
+    method: Any, request_after: Callable[[Any], Message], field: str, deadline_s: float | None
 ) -> list[Any]:
     """All items of a paged RPC. The pages are no snapshot, and each has its own deadline.
 

@@ -482,9 +482,7 @@ def _serve_remote_logs(
             interval_s=settings.remote_log.forget_interval_s,
         ),
         SupervisedLoop(
-            "pruning of the history",
-            prune,
-            interval_s=settings.remote_log.prune_interval_s,
+            "pruning of the history", prune, interval_s=settings.remote_log.prune_interval_s
         ),
     ]
 

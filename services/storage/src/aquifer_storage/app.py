@@ -530,9 +530,7 @@ def kept_start_copying(copies: KeptStartCopies) -> SupervisedLoop:
 
 
 def upload_sweeping(
-    settings: StorageSettings,
-    objects: Store,
-    identity: StoreIdentity | None,
+    settings: StorageSettings, objects: Store, identity: StoreIdentity | None
 ) -> SupervisedLoop:
     """The loop that aborts the uploads of crashed processes."""
     copying = settings.copying

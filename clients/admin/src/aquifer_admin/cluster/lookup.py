@@ -110,9 +110,7 @@ def topic_in(snapshot: Snapshot, name: str) -> TopicInfo:
     if any(topic.name == name for topic in snapshot.hidden_topics):
         remedy = f"is in the trash; `aquifer trash restore {shell_arguments(name)}` brings it back"
     raise RemoteResourceNotFoundError(
-        f"topic {name!r} {remedy}",
-        reason=ErrorReason.TOPIC_NOT_FOUND,
-        metadata={"topic": name},
+        f"topic {name!r} {remedy}", reason=ErrorReason.TOPIC_NOT_FOUND, metadata={"topic": name}
     )
 
 

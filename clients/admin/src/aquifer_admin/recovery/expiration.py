@@ -99,10 +99,7 @@ async def confirm(
 
 
 async def _preview(
-    session: Session,
-    snapshot: Snapshot,
-    topic: TopicInfo,
-    partition: PartitionInfo,
+    session: Session, snapshot: Snapshot, topic: TopicInfo, partition: PartitionInfo
 ) -> Expiring:
     """Asks the leader and its manager what they would delete now. A failure is returned as `error`."""
     where = topic.id_of(partition.partition)

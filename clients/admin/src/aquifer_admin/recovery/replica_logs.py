@@ -35,10 +35,7 @@ async def read_lineages(session: Session, partitions: Sequence[TopicIdPartition]
 
 
 async def only_on_followers(
-    session: Session,
-    snapshot: Snapshot,
-    topic: TopicInfo,
-    partitions: Sequence[TopicIdPartition],
+    session: Session, snapshot: Snapshot, topic: TopicInfo, partitions: Sequence[TopicIdPartition]
 ) -> list[tuple[int, int, range]]:
     """Partition, broker id and offsets of the records that a follower has on its disk, and its leader no longer has."""
     followed = [where for where in partitions if topic.partitions[where.partition].replicas[1:]]

@@ -111,9 +111,7 @@ class GrpcClusterMetadata:
             self._stub.RegisterBroker, request, deadline_s=_LEADERSHIP_DEADLINE_S
         )
         return Lease(
-            cluster_id=answer.cluster_id,
-            broker_epoch=answer.broker_epoch,
-            lease_ms=answer.lease_ms,
+            cluster_id=answer.cluster_id, broker_epoch=answer.broker_epoch, lease_ms=answer.lease_ms
         )
 
     async def heartbeat(self, broker_id: int, broker_epoch: int) -> int:

@@ -134,10 +134,7 @@ class BrokerLease:
         if self._broker.is_stateless:
             interval_s = min(interval_s, _STATELESS_RENEWAL_S)
         self._loop = SupervisedLoop(
-            "broker lease",
-            self._renew,
-            interval_s=interval_s,
-            backoff_max_s=1.0,
+            "broker lease", self._renew, interval_s=interval_s, backoff_max_s=1.0
         )
         await self._running.enter_async_context(self._loop)
         return self

@@ -126,10 +126,7 @@ class ClusterView:
 
     def broker_configs(self, broker_id: int) -> dict[str, str]:
         """Dynamic settings of a broker, overriding the cluster-wide ones."""
-        return {
-            **self._broker_configs.get("", {}),
-            **self._broker_configs.get(str(broker_id), {}),
-        }
+        return {**self._broker_configs.get("", {}), **self._broker_configs.get(str(broker_id), {})}
 
     def dynamic_configs(self, resource: str) -> Mapping[str, str]:
         """Dynamic settings as set for one broker id, or for all with an empty name."""

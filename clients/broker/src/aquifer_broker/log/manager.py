@@ -536,8 +536,7 @@ class LogManager:
         with log_dir.guard, needs_free_file(log_dir.path):
             directory = await on_disk(self._dirs.prepare, log_dir, topic_id_partition)
         checkpoints = log_dir.checkpoints.of(
-            (topic_id_partition.topic, topic_id_partition.partition),
-            clean_shutdown=was_closed,
+            (topic_id_partition.topic, topic_id_partition.partition), clean_shutdown=was_closed
         )
         log = await PartitionLog.open(
             directory, topic_id_partition, config, self._resources(log_dir), checkpoints

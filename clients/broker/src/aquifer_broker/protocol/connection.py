@@ -43,11 +43,7 @@ class ConnectionState:
     )
 
     def __init__(
-        self,
-        *,
-        max_request_bytes: int,
-        budget: RequestBudget,
-        resume: Callable[[], None],
+        self, *, max_request_bytes: int, budget: RequestBudget, resume: Callable[[], None]
     ) -> None:
         """`resume` is called when reading may continue after `wants_bytes` was False."""
         self.sender: Hashable = None

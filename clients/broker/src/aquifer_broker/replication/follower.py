@@ -33,13 +33,7 @@ class RemoteBootstrap(Protocol):
     """Restarts a log after the remote segment that holds `offset` in `epoch`, with its leader epochs and producer state."""
 
     async def __call__(
-        self,
-        log: Log,
-        *,
-        offset: int,
-        epoch: int,
-        log_start_offset: int,
-        admit: Callable[[], None],
+        self, log: Log, *, offset: int, epoch: int, log_start_offset: int, admit: Callable[[], None]
     ) -> None:
         """`admit` runs just before the log is changed, and raises to prevent that."""
 

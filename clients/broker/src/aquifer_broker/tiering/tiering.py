@@ -223,9 +223,7 @@ class TieringComponents:
         if not target_ms:
             return None
         self.backpressure = self._make_backpressure(
-            target_s=target_ms / 1000,
-            max_reads=self._settings.max_reads,
-            hot=self._hot,
+            target_s=target_ms / 1000, max_reads=self._settings.max_reads, hot=self._hot
         )
         await starting.enter_async_context(self.backpressure.loop)
         return self.backpressure

@@ -2,9 +2,4 @@
 
 from aquifer_core._moved import keep_importable
 
-keep_importable(
-    __name__,
-    {
-        "log_client": "aquifer_rpc.transaction_client",
-    },
-)
+keep_importable(__name__, {"log_client": "aquifer_rpc.transaction_client"})

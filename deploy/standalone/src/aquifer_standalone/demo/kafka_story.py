@@ -102,12 +102,7 @@ async def _story(
         create_topic, cluster.bootstrap, TOPIC, PARTITIONS, replicas=1, segment_bytes=segment_bytes
     )
     produced = await produce_lines(
-        cluster.bootstrap,
-        TOPIC,
-        lines,
-        partitions=PARTITIONS,
-        base_ms=base_ms,
-        min_bytes=min_bytes,
+        cluster.bootstrap, TOPIC, lines, partitions=PARTITIONS, base_ms=base_ms, min_bytes=min_bytes
     )
     ends = produced.end_offsets
     topic_id = await asyncio.to_thread(_topic_id, cluster.bootstrap)

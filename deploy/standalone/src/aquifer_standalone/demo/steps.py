@@ -97,13 +97,7 @@ def short_config(config: dict[str, str]) -> str:
 
 
 async def produce_lines(
-    bootstrap: str,
-    topic: str,
-    lines: list[Line],
-    *,
-    partitions: int,
-    base_ms: int,
-    min_bytes: int,
+    bootstrap: str, topic: str, lines: list[Line], *, partitions: int, base_ms: int, min_bytes: int
 ) -> Outcome:
     """Produce the lines repeatedly up to the given size, and print the rate."""
     with _bar() as bar:

@@ -92,12 +92,7 @@ async def _story(
         segment_bytes=segment_bytes,
     )
     produced = await produce_lines(
-        stack.bootstrap,
-        TOPIC,
-        lines,
-        partitions=PARTITIONS,
-        base_ms=base_ms,
-        min_bytes=min_bytes,
+        stack.bootstrap, TOPIC, lines, partitions=PARTITIONS, base_ms=base_ms, min_bytes=min_bytes
     )
     await show_copying(tiers, produced)
     await show_local_retention(stack.bootstrap, TOPIC, tiers)

@@ -79,10 +79,7 @@ class LoadingCache(Generic[_Key, _Value]):
         await self._tasks.cancel()
 
     async def _load(
-        self,
-        key: _Key,
-        future: asyncio.Future[_Value],
-        load: Callable[[], Awaitable[_Value]],
+        self, key: _Key, future: asyncio.Future[_Value], load: Callable[[], Awaitable[_Value]]
     ) -> None:
         try:
             value = await load()

@@ -32,10 +32,7 @@ VALIDATION_TIME: Final = Bound(
     "CPU time to validate a Produce request", 3_000, "milliseconds", _SMALLER_REQUESTS
 )
 BATCHES_PER_PARTITION: Final = Bound(
-    "Batches for one partition in a Produce request",
-    100,
-    "batches",
-    "Name each partition once.",
+    "Batches for one partition in a Produce request", 100, "batches", "Name each partition once."
 )
 
 PRODUCERS_PER_PARTITION: Final = Bound(

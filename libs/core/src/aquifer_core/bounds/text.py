@@ -37,10 +37,7 @@ CLIENTS_BEHIND: Final = Bound(
     "Further client ids are counted as `(other)`.",
 )
 LAG_SERIES: Final = Bound(
-    "Series of a broker's lag gauge",
-    2_000,
-    "series",
-    "The smallest lags are summed as `(other)`.",
+    "Series of a broker's lag gauge", 2_000, "series", "The smallest lags are summed as `(other)`."
 )
 LAG_GROUP_ID: Final = Bound(
     "Length of a group id in a lag gauge", 255, "bytes", "A hash replaces the rest."

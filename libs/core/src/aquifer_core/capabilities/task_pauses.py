@@ -8,13 +8,7 @@ from aquifer_core.bounds.services import PAUSE_OVERHEAD_BYTES, TASK_PAUSES, chec
 from aquifer_core.errors import InternalError, InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
 
-__all__ = [
-    "PauseTarget",
-    "PausesUnsupportedError",
-    "TaskPause",
-    "TaskPauses",
-    "check_new_pauses",
-]
+__all__ = ["PauseTarget", "PausesUnsupportedError", "TaskPause", "TaskPauses", "check_new_pauses"]
 
 _MAX_CHARACTERS: Final = 1000
 

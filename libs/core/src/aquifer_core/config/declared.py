@@ -67,9 +67,7 @@ INTERNAL_KEYS: Final = frozenset(
 
 
 def configs_to_store(
-    configs: Mapping[str, str],
-    before: Mapping[str, str] | None = None,
-    given: Container[str] = (),
+    configs: Mapping[str, str], before: Mapping[str, str] | None = None, given: Container[str] = ()
 ) -> dict[str, str]:
     """A topic's configs with the implied ones and the markers. A change to the mode `coordinator` is stored as a conversion.
 

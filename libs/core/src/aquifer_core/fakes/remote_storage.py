@@ -179,10 +179,7 @@ class InMemoryRemoteStorageManager(RemoteStorageManager):
             raise RemoteResourceNotFoundError(
                 f"segment {metadata.segment_id.id} has no {index_type.name} index",
                 reason=ErrorReason.INDEX_NOT_FOUND,
-                metadata={
-                    "segmentId": str(metadata.segment_id.id),
-                    "indexType": index_type.name,
-                },
+                metadata={"segmentId": str(metadata.segment_id.id), "indexType": index_type.name},
             )
         return index
 

@@ -186,10 +186,7 @@ class ProducerState:
         return None
 
     def apply(
-        self,
-        batch: RecordBatch,
-        appended: AppendedBatch,
-        marker: EndTxnMarker | None = None,
+        self, batch: RecordBatch, appended: AppendedBatch, marker: EndTxnMarker | None = None
     ) -> CompletedTransaction | None:
         """Applies an appended batch; returns the transaction that it completes, if any."""
         first_offset, last_offset, _, timestamp_ms = appended

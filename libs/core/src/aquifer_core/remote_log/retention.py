@@ -73,11 +73,7 @@ class _Decision:
     """State of the scan over finished segments, oldest first."""
 
     def __init__(
-        self,
-        ordered: _Segments,
-        lineage: Mapping[int, int],
-        policy: RetentionPolicy,
-        now_ms: int,
+        self, ordered: _Segments, lineage: Mapping[int, int], policy: RetentionPolicy, now_ms: int
     ) -> None:
         self._lineage = build_filtered_leader_epoch_map(lineage)
         self._policy = policy
@@ -212,10 +208,7 @@ def _unfinished(segments: _Segments) -> list[RetentionCandidate]:
 
 
 def _before_lineage(
-    segments: _Segments,
-    lineage: Mapping[int, int],
-    policy: RetentionPolicy,
-    chosen: set[object],
+    segments: _Segments, lineage: Mapping[int, int], policy: RetentionPolicy, chosen: set[object]
 ) -> list[RetentionCandidate]:
     if not lineage:
         return []

@@ -71,9 +71,7 @@ def check_update_target(update: RemoteLogSegmentMetadataUpdate) -> None:
 
 
 def check_transition(
-    segment_id: RemoteLogSegmentId,
-    source: RemoteLogSegmentState,
-    target: RemoteLogSegmentState,
+    segment_id: RemoteLogSegmentId, source: RemoteLogSegmentState, target: RemoteLogSegmentState
 ) -> None:
     """Rejects an invalid state transition.
 

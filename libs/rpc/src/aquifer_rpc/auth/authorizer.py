@@ -70,10 +70,7 @@ class CallAccess:
     """The access decision and audit event of one RPC."""
 
     def __init__(
-        self,
-        authorizer: Authorizer,
-        method: str,
-        context: grpc.aio.ServicerContext[Any, Any],
+        self, authorizer: Authorizer, method: str, context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
         self.rule = RULES.get(method, DENIED)
         self.request: Any = None

@@ -51,9 +51,7 @@ _SERVICES: Final = {
         "List": Rule(_ALL),
         "Watch": Rule(_ALL),
     },
-    "grpc.reflection.v1alpha.ServerReflection": {
-        "ServerReflectionInfo": Rule(_ALL),
-    },
+    "grpc.reflection.v1alpha.ServerReflection": {"ServerReflectionInfo": Rule(_ALL)},
     "aquifer.storage.v1.RemoteStorageService": {
         "CopyLogSegmentData": Rule(_BROKER | _MANAGER),
         "FetchLogSegment": Rule(_BROKER | _MANAGER | _OPERATOR),
@@ -124,9 +122,7 @@ _SERVICES: Final = {
         "UpdateTaskPauses": Rule(_MANAGER | _OPERATOR, audited=True),
         "ListTaskPauses": Rule(_ANY),
     },
-    "aquifer.metadata.v1.SegmentWatchService": {
-        "WatchSegments": Rule(_ANY),
-    },
+    "aquifer.metadata.v1.SegmentWatchService": {"WatchSegments": Rule(_ANY)},
     "aquifer.metadata.v1.SegmentReplacementService": {
         "GetReplacementObstacle": Rule(_ANY),
         "BeginReplacement": Rule(_MANAGER, audited=True),
@@ -368,9 +364,7 @@ _SERVICES: Final = {
         "ReviseGaps": Rule(_OPERATOR, audited=True),
     },
     "aquifer.manager.v1.AuditReportService": {"GetAuditReport": Rule(_OPERATOR | _VIEWER)},
-    "aquifer.manager.v1.WalManagerService": {
-        "RegisterWalFile": Rule(_BROKER),
-    },
+    "aquifer.manager.v1.WalManagerService": {"RegisterWalFile": Rule(_BROKER)},
     "aquifer.broker.v1.BrokerLogService": {
         "DescribeLogs": Rule(_MANAGER | _OPERATOR | _VIEWER),
         "ListLogChanges": Rule(_MANAGER),

@@ -71,8 +71,7 @@ class CallRecord:
 
     def retrying(self, error: AquiferError, attempt: int, pause_s: float) -> None:
         _RETRIES.add(
-            1,
-            {semconv.RPC_METHOD.key: self._method, semconv.ERROR_REASON.key: error.reason.value},
+            1, {semconv.RPC_METHOD.key: self._method, semconv.ERROR_REASON.key: error.reason.value}
         )
         self._span.add_event(
             "retry",

@@ -278,11 +278,7 @@ class Method:
         return None
 
     def _attempts(
-        self,
-        deadline_s: float | None,
-        retry: bool,
-        affinity: bytes | None,
-        record: CallRecord,
+        self, deadline_s: float | None, retry: bool, affinity: bytes | None, record: CallRecord
     ) -> Attempts:
         chosen_s = self.default_deadline_s if deadline_s is None else deadline_s
         options = CallOptions(

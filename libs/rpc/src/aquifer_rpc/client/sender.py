@@ -90,9 +90,7 @@ async def _error_of(call: Any) -> grpc.aio.AioRpcError:
     )
 
 
-def _at_once(
-    coroutine: Coroutine[Any, Any, grpc.aio.AioRpcError],
-) -> grpc.aio.AioRpcError | None:
+def _at_once(coroutine: Coroutine[Any, Any, grpc.aio.AioRpcError]) -> grpc.aio.AioRpcError | None:
     """Returns the result of a coroutine that completes without suspending, otherwise None."""
     try:
         coroutine.send(None)

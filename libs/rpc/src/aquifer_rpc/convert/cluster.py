@@ -335,9 +335,7 @@ def isr_change_from_pb(message: pb.AlterPartitionRequest) -> IsrChange:
     )
 
 
-def topic_partitions_from_pb(
-    messages: Iterable[pb.TopicPartition],
-) -> tuple[TopicPartition, ...]:
+def topic_partitions_from_pb(messages: Iterable[pb.TopicPartition]) -> tuple[TopicPartition, ...]:
     return tuple(
         TopicPartition(topic=message.topic, partition=message.partition) for message in messages
     )

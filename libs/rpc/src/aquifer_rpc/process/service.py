@@ -68,10 +68,7 @@ def run_service(
         for problem in suspicious_secrets(settings):
             logger.warning("suspicious_secret", problem=problem)
         count = 1 if workers is None else workers(settings)
-        with (
-            _process(settings, count) as (own, heartbeat),
-            telemetry(own.telemetry, name),
-        ):
+        with _process(settings, count) as (own, heartbeat), telemetry(own.telemetry, name):
             _run(serve(own), heartbeat)
     except InvalidConfigurationError as error:
         print(f"{name}: {one_line(error.message)}", file=sys.stderr)  # noqa: T201 - before logging is set up

@@ -325,10 +325,7 @@ def _options(settings: GrpcServerSettings) -> list[tuple[str, int]]:
         ("grpc.keepalive_permit_without_calls", 1),
         *_connection_age(settings),
         *connection_options(settings),
-        (
-            "grpc.http2.min_ping_interval_without_data_ms",
-            int(settings.min_ping_interval_s * 1000),
-        ),
+        ("grpc.http2.min_ping_interval_without_data_ms", int(settings.min_ping_interval_s * 1000)),
         ("grpc.so_reuseport", int(settings.reuse_port)),
     ]
 

@@ -485,8 +485,7 @@ KAFKA_THROTTLE_TIME: Final = Metric(
     attributes=(KAFKA_API,),
 )
 METADATA_TOPIC_SPAN: Final = Span(
-    name="metadata topic/{request}",
-    doc="A Kafka request of the topic-based metadata manager.",
+    name="metadata topic/{request}", doc="A Kafka request of the topic-based metadata manager."
 )
 DISKLESS_STAGE: Final = Attribute(key="aquifer.stage", doc="`gather`, `put` or `commit`.")
 KAFKA_ERROR: Final = Attribute(key="aquifer.kafka.error", doc="Kafka error code, by name.")
@@ -856,10 +855,7 @@ WAL_FILES: Final = Metric(
     doc="WAL files that are recorded or, for coordinated topics, were listed. Every manager reports the cluster's total.",
 )
 WAL_BYTES: Final = Metric(
-    name="aquifer.wal.bytes",
-    unit="By",
-    kind=InstrumentKind.GAUGE,
-    doc="Size of the WAL files.",
+    name="aquifer.wal.bytes", unit="By", kind=InstrumentKind.GAUGE, doc="Size of the WAL files."
 )
 WAL_OLDEST_AGE: Final = Metric(
     name="aquifer.wal.oldest_age",

@@ -123,10 +123,7 @@ _gauge(
     semconv.TASK_SINCE_SUCCESS,
     lambda source: _by_kind(source, lambda health: health.without_success_ms),
 )
-_gauge(
-    semconv.TASKS_FAILING,
-    lambda source: _by_kind(source, lambda health: health.failing),
-)
+_gauge(semconv.TASKS_FAILING, lambda source: _by_kind(source, lambda health: health.failing))
 _gauge(semconv.READER_ACTIVE, lambda source: [Observation(source.readers()[0])])
 _gauge(semconv.READER_PENDING, lambda source: [Observation(source.readers()[1])])
 _gauge(semconv.INDEX_BEHIND, lambda source: [Observation(source.indexes_behind())])

@@ -206,10 +206,7 @@ class GroupStore(Protocol):
         """Existing offsets of the named partitions, or of all, sorted by topic and partition."""
 
     async def delete(
-        self,
-        group_id: str,
-        partitions: Sequence[TopicPartition],
-        coordinator: Coordination | None,
+        self, group_id: str, partitions: Sequence[TopicPartition], coordinator: Coordination | None
     ) -> None:
         """Deletes the given partitions' offsets, or the whole group; unfenced without a coordinator. Idempotent."""
 

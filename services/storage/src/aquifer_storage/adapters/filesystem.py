@@ -259,12 +259,7 @@ class _FileUpload:
     """A file that is written in parts; implements `domain.ports.ObjectUpload`."""
 
     def __init__(
-        self,
-        store: FilesystemObjectStore,
-        key: str,
-        path: Path,
-        target: Path,
-        part_size_bytes: int,
+        self, store: FilesystemObjectStore, key: str, path: Path, target: Path, part_size_bytes: int
     ) -> None:
         self._store = store
         self._key = key

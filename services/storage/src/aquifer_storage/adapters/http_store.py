@@ -137,11 +137,7 @@ class HttpObjectStore(ABC, Generic[_C]):
         self._client.close()
 
     async def request(
-        self,
-        operation: str,
-        key: str,
-        call: Callable[[_C], _T],
-        sent_bytes: int = 0,
+        self, operation: str, key: str, call: Callable[[_C], _T], sent_bytes: int = 0
     ) -> _T:
         """Make a request in a thread, with retries until the timeout."""
         retries = Retries(self._retry_timeout_s, self._clock)

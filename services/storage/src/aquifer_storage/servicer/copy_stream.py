@@ -148,10 +148,7 @@ def _checked_sizes(spec: pb.CopySpec) -> dict[pb.SegmentPart.ValueType, int]:
 
 
 def _checked_chunk(
-    message: CopyMessage,
-    part: pb.SegmentPart.ValueType,
-    position: int,
-    size_bytes: int,
+    message: CopyMessage, part: pb.SegmentPart.ValueType, position: int, size_bytes: int
 ) -> bytes | memoryview:
     if not isinstance(message, WireChunk) or message.part != part:
         raise InvalidRequestError(

@@ -56,9 +56,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         self._backend = backend
 
     async def CopyLogSegmentData(
-        self,
-        request_iterator: AsyncIterator[pb.CopyLogSegmentDataRequest],
-        context: Context,
+        self, request_iterator: AsyncIterator[pb.CopyLogSegmentDataRequest], context: Context
     ) -> pb.CopyLogSegmentDataResponse:
         """Copies a segment while its bytes arrive."""
         stream = CopyStream(aiter(request_iterator))
@@ -173,9 +171,7 @@ class RemoteStorageServicer(RemoteStorageServiceServicer):
         metadata = convert.segment_metadata_from_pb(request.metadata)
         done = await self._storage.rewrap_segment(metadata)
         return pb.RewrapSegmentResponse(
-            previous_key_id=done.previous_key_id,
-            key_id=done.key_id,
-            is_rewrapped=done.is_rewrapped,
+            previous_key_id=done.previous_key_id, key_id=done.key_id, is_rewrapped=done.is_rewrapped
         )
 
     async def WarmSegment(

@@ -295,9 +295,4 @@ def _failed(name: str, code: ErrorCode, message: str | None) -> dict[str, Any]:
 def _deletion(
     name: str | None, topic_id: KafkaUuid | None, code: ErrorCode, message: str | None
 ) -> dict[str, Any]:
-    return {
-        "name": name,
-        "topic_id": topic_id,
-        "error_code": code,
-        "error_message": message,
-    }
+    return {"name": name, "topic_id": topic_id, "error_code": code, "error_message": message}

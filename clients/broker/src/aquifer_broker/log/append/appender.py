@@ -114,11 +114,7 @@ def _admit(
 
 
 def _plan(
-    state: LogState,
-    analyzed: AnalyzedRecords,
-    leader_epoch: int,
-    origin: AppendOrigin,
-    now_ms: int,
+    state: LogState, analyzed: AnalyzedRecords, leader_epoch: int, origin: AppendOrigin, now_ms: int
 ) -> AppendPlan:
     if origin is AppendOrigin.REPLICATION:
         return plan_replica_append(

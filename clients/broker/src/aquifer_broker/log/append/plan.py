@@ -114,10 +114,7 @@ def _patched(
     data = batch.data
     if append_time_ms < 0:
         length = batch.size_bytes - LOG_OVERHEAD_BYTES
-        return [
-            _LEADER_PART.pack(base_offset, length, leader_epoch),
-            data[_LEADER_PART.size :],
-        ]
+        return [_LEADER_PART.pack(base_offset, length, leader_epoch), data[_LEADER_PART.size :]]
     copy = bytearray(data)
     patch_header(copy, 0, base_offset, leader_epoch)
     patch_max_timestamp_and_type(copy, 0, append_time_ms)

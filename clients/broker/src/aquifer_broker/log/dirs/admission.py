@@ -133,10 +133,7 @@ def _remember(dirs: Sequence[LogDir], known: KnownDirs) -> None:
 
 
 def _missing(
-    dirs: Sequence[LogDir],
-    failed: Sequence[Path],
-    away: Mapping[KafkaUuid, str],
-    known: KnownDirs,
+    dirs: Sequence[LogDir], failed: Sequence[Path], away: Mapping[KafkaUuid, str], known: KnownDirs
 ) -> list[str]:
     # A path that cannot be opened is either a known missing dir or has unknown contents.
     refused = [

@@ -126,11 +126,7 @@ class Verification:
         if log.log_start_offset >= end_offset:
             return []
         listing = segments_from(self._ports.metadata, log.topic_id_partition, from_offset)
-        async with (
-            self._ports.lookups,
-            asyncio.timeout(_LISTING_S),
-            closing(listing) as segments,
-        ):
+        async with self._ports.lookups, asyncio.timeout(_LISTING_S), closing(listing) as segments:
             finished = [
                 segment
                 async for segment in segments

@@ -332,9 +332,7 @@ class ManagerClient:
         if not answer.HasField("offset"):
             return None
         return TimestampAndOffset(
-            timestamp_ms=answer.timestamp_ms,
-            offset=answer.offset,
-            leader_epoch=answer.leader_epoch,
+            timestamp_ms=answer.timestamp_ms, offset=answer.offset, leader_epoch=answer.leader_epoch
         )
 
 

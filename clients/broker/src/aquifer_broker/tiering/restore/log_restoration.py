@@ -94,13 +94,7 @@ class LogRestoration:
         )
 
     async def bootstrap_follower(
-        self,
-        log: Log,
-        *,
-        offset: int,
-        epoch: int,
-        log_start_offset: int,
-        admit: Callable[[], None],
+        self, log: Log, *, offset: int, epoch: int, log_start_offset: int, admit: Callable[[], None]
     ) -> None:
         """Implements `replication.follower.RemoteBootstrap`.
 
@@ -160,9 +154,7 @@ class LogRestoration:
             if segment.start_offset < log.local_log_start_offset
         ]
         below = RemotePart(
-            finished=older,
-            newest_epoch=remote.newest_epoch,
-            recorded_start=remote.recorded_start,
+            finished=older, newest_epoch=remote.newest_epoch, recorded_start=remote.recorded_start
         )
         epochs: Sequence[LeaderEpochEntry] = ()
         if below.last is not None:

@@ -47,8 +47,7 @@ class Record:
 
 
 def decode_records(
-    batch: RecordBatch,
-    decompress: Callable[[CompressionCodec, memoryview], bytes] | None = None,
+    batch: RecordBatch, decompress: Callable[[CompressionCodec, memoryview], bytes] | None = None
 ) -> Iterator[Record]:
     """Yield the records of a batch.
 
@@ -146,8 +145,7 @@ def encode_batch(
 
 
 def _records_bytes(
-    batch: RecordBatch,
-    decompress: Callable[[CompressionCodec, memoryview], bytes] | None,
+    batch: RecordBatch, decompress: Callable[[CompressionCodec, memoryview], bytes] | None
 ) -> bytes:
     codec = batch.codec
     if codec is CompressionCodec.NONE:

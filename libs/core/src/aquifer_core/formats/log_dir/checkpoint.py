@@ -7,13 +7,7 @@ from typing import Final
 from aquifer_core.errors import CorruptIndexError
 from aquifer_core.formats.batches.checksum import Buffer
 
-__all__ = [
-    "decode_text",
-    "format_checkpoint",
-    "parse_checkpoint",
-    "parse_int32",
-    "parse_int64",
-]
+__all__ = ["decode_text", "format_checkpoint", "parse_checkpoint", "parse_int32", "parse_int64"]
 
 _VERSION: Final = 0
 _NUMBER: Final = re.compile(r"-?[0-9]{1,19}", re.ASCII)

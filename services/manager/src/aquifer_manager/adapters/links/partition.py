@@ -385,11 +385,7 @@ class PartitionCopy:
         )
 
     async def _read(
-        self,
-        source: Source,
-        reader: SourceReader,
-        seen: SourceLog,
-        segment: NextSegment,
+        self, source: Source, reader: SourceReader, seen: SourceLog, segment: NextSegment
     ) -> bool:
         """Fills a segment until it is full or has the decided records. Returns whether compaction has removed a record from that range."""
         is_compacted = False

@@ -102,9 +102,7 @@ class TopicCopy:
         topic_id = KafkaUuid.parse(self.topic_id)
         self.partitions.extend(
             PartitionCopy(
-                self._context,
-                TopicIdPartition(topic_id, self.name, number),
-                self._earlier,
+                self._context, TopicIdPartition(topic_id, self.name, number), self._earlier
             )
             for number in range(len(self.partitions), count)
         )

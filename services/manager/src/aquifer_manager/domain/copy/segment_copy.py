@@ -298,20 +298,14 @@ class SegmentCopy:
     def _keep(self, work: PartitionWork, segment: RemoteLogSegmentMetadata) -> None:
         """Keeps a copy that its owner has finished after all, and has the highest remote offset looked up again."""
         logger.info(
-            "copy_was_finished",
-            **segment_log_fields(segment),
-            end_offset=segment.end_offset,
+            "copy_was_finished", **segment_log_fields(segment), end_offset=segment.end_offset
         )
         self._forget(work, segment)
         work.copied_offset = None
         work.idle_plan = work.rewrite_wait = None
 
     def _left_over(self, segment: RemoteLogSegmentMetadata, error: Exception) -> None:
-        logger.warning(
-            "failed_copy_left_over",
-            **segment_log_fields(segment),
-            error=str(error),
-        )
+        logger.warning("failed_copy_left_over", **segment_log_fields(segment), error=str(error))
 
     def _forget(self, work: PartitionWork, segment: RemoteLogSegmentMetadata) -> None:
         work.failed.pop(segment.segment_id.id, None)

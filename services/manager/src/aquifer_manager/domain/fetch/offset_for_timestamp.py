@@ -167,9 +167,7 @@ class OffsetForTimestamp:
             and batch.base_offset >= query.log_start_offset
         ):
             return FoundOffset(
-                offset=batch.base_offset,
-                timestamp_ms=batch.max_timestamp_ms,
-                leader_epoch=epoch,
+                offset=batch.base_offset, timestamp_ms=batch.max_timestamp_ms, leader_epoch=epoch
             )
         try:
             if found := await asyncio.to_thread(

@@ -28,12 +28,7 @@ class SegmentLookup:
     """
 
     def __init__(
-        self,
-        finder: SegmentFinder,
-        *,
-        clock: Clock,
-        ttl_s: float = 2.0,
-        max_entries: int = 10_000,
+        self, finder: SegmentFinder, *, clock: Clock, ttl_s: float = 2.0, max_entries: int = 10_000
     ) -> None:
         self._finder = finder
         self._clock = clock

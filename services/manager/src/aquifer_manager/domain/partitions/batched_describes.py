@@ -61,12 +61,7 @@ class BatchedBrokers:
     """Wraps `BrokerConnections` to batch single-log describes; other calls pass through."""
 
     def __init__(
-        self,
-        brokers: BrokerConnections,
-        *,
-        clock: Clock,
-        keep_s: float = 1.0,
-        max_logs: int = 500,
+        self, brokers: BrokerConnections, *, clock: Clock, keep_s: float = 1.0, max_logs: int = 500
     ) -> None:
         """A prefetched result is used for up to `keep_s`. One call describes at most `max_logs` logs."""
         self._brokers = brokers

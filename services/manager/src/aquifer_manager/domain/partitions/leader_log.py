@@ -306,9 +306,7 @@ class LeaderLogs:
 
 
 async def find_log_start_offset(
-    metadata: RemoteLogMetadataManager,
-    log: LogDescription,
-    summary: PartitionSummary | None = None,
+    metadata: RemoteLogMetadataManager, log: LogDescription, summary: PartitionSummary | None = None
 ) -> int:
     """The log start offset: the recorded one, else the lineage's first remote offset, else the local one.
 
@@ -349,9 +347,7 @@ async def _recorded_offset(
 
 
 async def find_highest_remote_offset(
-    metadata: RemoteLogMetadataManager,
-    log: LogDescription,
-    summary: PartitionSummary | None = None,
+    metadata: RemoteLogMetadataManager, log: LogDescription, summary: PartitionSummary | None = None
 ) -> int:
     """The highest finished offset that the leader's lineage still holds; -1 for none.
 

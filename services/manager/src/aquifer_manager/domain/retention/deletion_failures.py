@@ -75,10 +75,7 @@ class DeletionFailures:
             segment=segment, reason="", attempts=0, first_failure_ms=now_ms, last_failure_ms=now_ms
         )
         entry = replace(
-            known,
-            reason=error.reason.value,
-            attempts=known.attempts + 1,
-            last_failure_ms=now_ms,
+            known, reason=error.reason.value, attempts=known.attempts + 1, last_failure_ms=now_ms
         )
         self._failed[key] = self._unpublished[key] = entry
 

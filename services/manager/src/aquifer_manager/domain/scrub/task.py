@@ -192,10 +192,7 @@ class ScrubTask:
                 remedy = Remedy.REMOVE if reason.proven else Remedy.NONE
                 findings.append(
                     TaskAction(
-                        segment=segment,
-                        action=ActionKind.EXTRA,
-                        reason=reason.value,
-                        remedy=remedy,
+                        segment=segment, action=ActionKind.EXTRA, reason=reason.value, remedy=remedy
                     )
                 )
         # Skip segments deleted since the listing.

@@ -38,12 +38,7 @@ _BUSY: Final = frozenset(
     }
 )
 DAMAGED: Final = frozenset(
-    {
-        "BadDigest",
-        "IncompleteBody",
-        "XAmzContentChecksumMismatch",
-        "XAmzContentSHA256Mismatch",
-    }
+    {"BadDigest", "IncompleteBody", "XAmzContentChecksumMismatch", "XAmzContentSHA256Mismatch"}
 )
 """The body was corrupted in transit."""
 _CREDENTIALS: Final = "this service's credentials are invalid or lack permission"

@@ -105,8 +105,7 @@ async def _create(context: CheckContext) -> str:
     _expect(await context.objects.get(key) == b"new", "a new object differs from what was written")
     await context.objects.delete([key])
     _expect(
-        bool(await context.objects.create(key, b"again")),
-        "a deleted object is refused as existing",
+        bool(await context.objects.create(key, b"again")), "a deleted object is refused as existing"
     )
     return "new objects can be written"
 
@@ -359,11 +358,7 @@ STORE_CHECKS: Final = (
         " AQUIFER_STORAGE_COPYING__SINGLE_PUT_MAX_BYTES and AQUIFER_STORAGE_COPYING__PART_SIZE_BYTES",
         deadlines=4,
     ),
-    Check(
-        name="long-keys",
-        run=_long_keys,
-        without="topics with very long names cannot be stored",
-    ),
+    Check(name="long-keys", run=_long_keys, without="topics with very long names cannot be stored"),
     Check(
         name="damaged-bodies",
         run=_damaged_bodies,

@@ -145,10 +145,7 @@ class SegmentReader:
             raise RemoteResourceNotFoundError(
                 f"segment {metadata.segment_id.id} has no {part}",
                 reason=ErrorReason.INDEX_NOT_FOUND,
-                metadata={
-                    "segmentId": str(metadata.segment_id.id),
-                    "indexType": index_type.name,
-                },
+                metadata={"segmentId": str(metadata.segment_id.id), "indexType": index_type.name},
             )
         data = await self._parts.get(metadata, opened.manifest, location)
         try:

@@ -174,11 +174,7 @@ async def take_deletion_back(
     connection: AsyncConnection, topic_id: KafkaUuid, *, now_ms: int, trace_id: str
 ) -> None:
     """Unmarks the partitions of a topic whose deletion has not started."""
-    values: dict[str, Any] = {
-        "topic_id": to_uuid(topic_id),
-        "now_ms": now_ms,
-        "trace_id": trace_id,
-    }
+    values: dict[str, Any] = {"topic_id": to_uuid(topic_id), "now_ms": now_ms, "trace_id": trace_id}
     await connection.execute(_TAKE_BACK, values)
 
 

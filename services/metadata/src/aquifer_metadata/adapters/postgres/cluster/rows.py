@@ -139,9 +139,7 @@ def has_text_of(column: ColumnElement[str], texts: Iterable[str]) -> ColumnEleme
 
 
 def names_one_of(
-    topic_name: ColumnElement[str],
-    partition: ColumnElement[int],
-    named: Collection[TopicPartition],
+    topic_name: ColumnElement[str], partition: ColumnElement[int], named: Collection[TopicPartition]
 ) -> ColumnElement[bool]:
     """Matches columns against any number of partitions."""
     topics = literal([key.topic for key in named], ARRAY(Text))

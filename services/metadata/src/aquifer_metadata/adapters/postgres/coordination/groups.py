@@ -51,10 +51,7 @@ class SqlGroupStore:
         self._due = offset_expiry.DueOffsetFinder(database)
 
     async def commit(
-        self,
-        group_id: str,
-        offsets: Sequence[GroupOffset],
-        coordinator: Coordination | None = None,
+        self, group_id: str, offsets: Sequence[GroupOffset], coordinator: Coordination | None = None
     ) -> None:
         """Writes the rows in a fixed order, to avoid deadlocks."""
         latest = {(value.topic, value.partition): value for value in offsets}

@@ -81,10 +81,7 @@ class Commits:
     async def _waits_for_standby(self) -> bool:
         """Whether any commit waits for a standby. Uses its own connection, because waiting commits may hold the whole pool."""
         with suppress(psycopg.Error, TimeoutError):
-            async with (
-                asyncio.timeout(_ASK_S),
-                await connect_to_primary(**self._parameters) as own,
-            ):
+            async with asyncio.timeout(_ASK_S), await connect_to_primary(**self._parameters) as own:
                 return await (await own.execute(_WAITING_FOR_STANDBY)).fetchone() == (True,)
         return False
 

@@ -290,11 +290,7 @@ class Database:
             raise self._unavailable("the database is too slow") from error
 
     async def _repeat(
-        self,
-        work: Work[T],
-        *,
-        transaction: Mapping[str, Any] | None = None,
-        commits: bool = False,
+        self, work: Work[T], *, transaction: Mapping[str, Any] | None = None, commits: bool = False
     ) -> T:
         attempt = 0
         while True:

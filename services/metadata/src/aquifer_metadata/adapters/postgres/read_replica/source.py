@@ -117,8 +117,7 @@ class SqlReadReplicaSource:
                     " metadata topic; move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
                 )
             rows = await connection.execute(
-                KAFKA_TOPICS if chosen.is_kafka else _NODE_TOPICS,
-                {"cluster_id": chosen.cluster_id},
+                KAFKA_TOPICS if chosen.is_kafka else _NODE_TOPICS, {"cluster_id": chosen.cluster_id}
             )
             topics = tuple(SourceTopic(from_uuid(topic_id), *rest) for topic_id, *rest in rows)
             return SourceTopics(chosen.cluster_id, chosen.is_kafka, topics)

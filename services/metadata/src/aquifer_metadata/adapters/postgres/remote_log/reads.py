@@ -210,11 +210,7 @@ class RemoteLogReads:
         after_offset, after_id = from_offset - 1, _LAST_ID
         while True:
             page = await self._rows(
-                PAGE,
-                tip,
-                after_offset=after_offset,
-                after_id=after_id,
-                page_size=self._page_size,
+                PAGE, tip, after_offset=after_offset, after_id=after_id, page_size=self._page_size
             )
             yield page
             if len(page) < self._page_size:

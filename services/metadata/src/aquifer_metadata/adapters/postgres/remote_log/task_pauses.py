@@ -105,8 +105,5 @@ def _pause(row: Columns) -> TaskPause:
     if row["partition"] != _WHOLE:
         target = TopicIdPartition(KafkaUuid(row["topic_id"].bytes), row["topic"], row["partition"])
     return TaskPause(
-        target=target,
-        since_ms=row["since_ms"],
-        paused_by=row["paused_by"],
-        reason=row["reason"],
+        target=target, since_ms=row["since_ms"], paused_by=row["paused_by"], reason=row["reason"]
     )
