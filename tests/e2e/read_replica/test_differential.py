@@ -45,6 +45,10 @@ class Source(NamedTuple):
         made = SourceTopic(self.suite.bootstrap, self.replica, name)
         return await made.create(*replicas or [(1,)], **configs)
 
+    def command(self):
+        names = "metadata", "storage", "manager"
+        return AdminCommand(**{name: self.suite.stack.address(name) for name in names})
+
     def broker(self, broker_id):
         return self.suite.stack.supervisor.child(f"{self.process}-{broker_id}")
 
@@ -294,6 +298,37 @@ async def test_it_starts_and_serves_while_every_broker_of_the_source_is_down(sou
     assert [each.value for each in records][: len(expected) - 1] == expected[1:]
 
 
+@pytest.mark.parametrize("end", [9, 10])
+async def test_a_restore_that_ends_inside_transactions_knows_their_outcomes(source, end):
+    topic = await source.topic()
+    aborted, committed = await topic.begin("aborted"), await topic.begin("committed")
+    await topic.write(12)
+    await topic.end(aborted, commit=False)
+    await topic.end(committed, commit=True)
+    await topic.tier()
+    await topic.tier()
+    expected = (await topic.copy.values(range(await topic.copy.offset(LATEST)), 1))[: end - 2]
+    command = source.command()
+    await topic.delete_records(end)
+
+    async def is_trashed():
+        listed = await command.json("trash", "list", topic.topic)
+        return sum(each["offsets"] for each in listed["segments"]) == end
+
+    await eventually(is_trashed, SETTLE_S, 1)
+    restored = Served(source.replica.bootstrap, f"{topic.topic}-restored")
+
+    await command.json("trash", "restore", topic.topic, "--as", restored.topic)
+
+    async def is_stable():
+        return await restored.exists() and await restored.offset(LATEST, 1) >= end
+
+    await eventually(is_stable, SETTLE_S, 0.2)
+    assert await restored.values(range(end), 1) == expected
+    assert expected[:2] == [b"committed"] * 2
+    assert not (await command.json("trash", "list", restored.topic))["segments"]
+
+
 async def test_the_trash_gives_deleted_segments_to_the_replica(source):
     topic = await source.topic()
     await topic.write(4)
@@ -301,10 +336,7 @@ async def test_the_trash_gives_deleted_segments_to_the_replica(source):
     await topic.tier()
     offsets = range(await topic.copy.offset(LATEST))
     expected = await topic.copy.values(offsets)
-    stack = source.suite.stack
-    command = AdminCommand(
-        **{name: stack.address(name) for name in ("metadata", "storage", "manager")}
-    )
+    command = source.command()
 
     await (
         topic.delete()

@@ -201,7 +201,7 @@ async def test_disabling_tiering_says_that_untiered_records_leave_the_trash(clus
 
     done = await cluster.run(f"aquifer topics alter tiered {DISABLE}")
 
-    assert "ends the grace period of 7 deleted records" in " ".join(done.err.split())
+    assert "can end the grace period of 7 deleted records" in " ".join(done.err.split())
 
 
 @pytest.mark.wide
@@ -275,3 +275,19 @@ async def test_opting_out_later_does_not_hide_the_segments_of_disabled_tiering(c
     await cluster.json("aquifer trash restore tiered --as back")
 
     await cluster.assert_serves("back", range(30))
+
+
+@pytest.mark.wide
+async def test_switching_tiering_off_and_on_makes_no_live_record_final(cluster):
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await cluster.json(f"aquifer topics alter tiered {DISABLE}")
+    await eventually(lambda: not list(cluster.store.glob("tiered-*/0/*.manifest")))
+    await cluster.json("aquifer trash empty tiered --yes")
+    enable = "aquifer topics alter tiered --set remote.storage.enable=true"
+    await eventually(lambda: cluster.json(enable), interval_s=0.2)
+    await cluster.tier("tiered")
+
+    await cluster.delete_records("tiered", 15)
+
+    await assert_restores(cluster, "tiered", range(15))

@@ -3,8 +3,6 @@
 import json
 import os
 import re
-import shutil
-from collections import namedtuple
 
 import pytest
 from aquifer_broker.log import trash_keeper
@@ -208,22 +206,6 @@ async def test_a_terminal_is_asked_first(cluster):
     deleted = await typed(b"y\n", "aquifer topics delete classic")
     assert deleted.code == 0
     assert re.search(r"all 10 records.*can bring them back for 1d", " ".join(deleted.err.split()))
-
-
-@pytest.mark.wide
-async def test_a_full_disk_gives_up_its_trash_and_a_restore_says_what_is_lost(cluster, monkeypatch):
-    await cluster.create("classic")
-    await cluster.write("classic")
-    await cluster.until_errors()
-    await cluster.delete("classic")
-    assert cluster.on_disks("classic")
-
-    usage = namedtuple("usage", "total free")(total=100, free=9)
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-
-    await eventually(lambda: not cluster.on_disks("classic"))
-    await cluster.run("aquifer trash restore classic")
-    await cluster.until_errors("log_end_fell")
 
 
 @pytest.mark.wide

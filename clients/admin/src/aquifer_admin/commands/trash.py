@@ -299,7 +299,7 @@ async def _restore_records(
     if not rows:
         return report
     if done.kafka_cluster_id:
-        notice = f"Read replicas of Apache Kafka cluster {done.kafka_cluster_id} serve {new_name}; Kafka itself does not know it."
+        notice = f"Read replicas of Apache Kafka cluster {done.kafka_cluster_id} serve {new_name}, unless Kafka tiers a topic of that name."
         return with_notices(report, [notice])
     notice = (
         f"{new_name} keeps its records until you run `aquifer topics delete {shell_arguments(new_name)}`. Its expiration is paused; for a retention,"

@@ -162,6 +162,9 @@ def _topic_findings(cluster: ApacheCluster) -> Iterator[Finding]:
             if topic.is_restored:
                 cause = f"topic {topic.name} was restored from the trash for read replicas, and its segments never expire"
                 when = "once they are read, "
+                if any(each.name == topic.name and not each.is_left for each in cluster.topics):
+                    cause = f"read replicas serve Apache Kafka's topic {topic.name} in place of the one that was restored from the trash"
+                    when = "to restore its segments again under another name, first "
             yield FindingCode.SEGMENTS_LEFT.found(
                 topic.name,
                 cause,

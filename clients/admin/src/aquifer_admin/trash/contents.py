@@ -150,10 +150,7 @@ async def read_trash(session: Session, name: str = "") -> Trash:
         raise
     topics = await _with_logs(session, snapshot, topics)
     own = cluster_digest(state.cluster_id)
-    kept = {
-        (str(each.where.topic_id), each.where.partition): each.recorded.kept_start_offset
-        for each in starts
-    }
+    kept = {(str(each.where.topic_id), each.where.partition): each for each in starts}
     segments = [_segments(entry, own, kept) for page in pages for entry in page.entries]
     segments += (_in_place(each) for each in starts if each.count(each.offsets))
     segments.sort(key=lambda row: (row.topic, row.topic_id, row.partition, row.start_offset))
@@ -243,12 +240,13 @@ def _in_place(starts: Starts) -> DeletedSegments:
 
 
 def _segments(
-    found: TrashedSegments, own_digest: str, kept_starts: Mapping[tuple[str, int], int]
+    found: TrashedSegments, own_digest: str, known: Mapping[tuple[str, int], Starts]
 ) -> DeletedSegments:
-    """Leaves out the first records of a segment that were restored or erased before it was deleted."""
-    start = kept_starts.get((found.partition.topic_id, found.partition.partition), 0)
-    start = start if found.start_offset < start <= found.end_offset else found.start_offset
-    offsets = max(0, found.offsets - (start - found.start_offset))
+    """Leaves out the records in these segments that were restored, erased or finally deleted before."""
+    start, end, offsets = found.start_offset, found.end_offset + 1, found.offsets
+    if starts := known.get((found.partition.topic_id, found.partition.partition)):
+        start = kept if start < (kept := starts.recorded.kept_start_offset) < end else start
+        offsets = max(0, offsets - (end - found.start_offset) + starts.count(range(start, end)))
     changed = {
         "is_own": found.cluster_digest == own_digest,
         "offsets": offsets,

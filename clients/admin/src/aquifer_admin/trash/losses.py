@@ -277,7 +277,7 @@ async def _earlier_deletions_text(
     else:
         return None
     limit = f" within {as_duration(after)}" if after else ""
-    text = f"This ends the grace period of {counted(count, 'deleted record')} of {topic.name}{limit}. That cannot be undone."
+    text = f"This can end the grace period of {counted(count, 'deleted record')} of {topic.name}{limit}. That cannot be undone."
     return text if count else None
 
 

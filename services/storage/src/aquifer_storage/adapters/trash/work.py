@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from aquifer.common.v1 import segment_pb2
@@ -14,7 +15,7 @@ from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import InvalidRequestError, PreconditionError
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.runtime._patience import while_it_changes
 from aquifer_core.segment import StoredSegment
@@ -25,13 +26,14 @@ from aquifer_rpc.rebuild.plan import FINISHED, STARTED, Action, PlannedSegment, 
 from aquifer_storage.adapters.trash.requests import Attempt, is_erased, open_requests
 from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
-from aquifer_storage.domain.trash.parts import Part, copy_parts
+from aquifer_storage.domain.trash.parts import Part, copy_parts, find_outcomes
 from aquifer_storage.domain.trash.purge import TrashPurge
 from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
 
 _COPY_ROUNDS: Final = 3
 _SEGMENTS_PER_REQUEST: Final = 200
 _LISTING_S: Final = 600.0
+_UNDECIDED: Final = "only read_uncommitted consumers get them, because no segment has the outcome of their transaction"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +83,7 @@ class _Restoring:
         self._starts = {each.partition.partition: each for each in self._restore.starts}
         self._result = pb.TrashRequest()
         self._failures: list[str] = []
+        self._replaced: set[RemoteLogSegmentId] = set()
 
     async def run(self) -> None:
         attempt, restore = self._attempt, self._restore
@@ -100,9 +103,9 @@ class _Restoring:
         held = {}
         for number, segments in sorted(stored.items()):
             where = TopicIdPartition(wanted.target_topic_id, restore.name, number)
-            wanted_only = await self._drop_final(wanted, number, segments)
-            held[number] = await self._describe(where, await self._record(where, wanted_only))
-        await self._erase_dropped(wanted)
+            corrected = await self._corrected(wanted, number, segments)
+            held[number] = await self._describe(where, await self._record(where, corrected))
+        await self._erase_replaced(wanted)
         if not restore.is_partial:
             untiered = await self._untiered()
             missing = [
@@ -190,39 +193,49 @@ class _Restoring:
         whole = [range(first, last + 1)]
         return without(whole, _final(self._starts.get(number))) not in ([], whole)
 
-    async def _drop_final(
+    async def _corrected(
         self, wanted: Restoration, number: int, stored: Sequence[segment_pb2.StoredSegment]
     ) -> list[segment_pb2.StoredSegment]:
-        """Replaces each segment from the trash that also has finally deleted records with a copy that lacks them."""
-        kept = []
+        """Replaces segments with copies that lack the finally deleted records, and that know the outcomes of the log's last transactions."""
+        storage, kept = self._work.storage, []
+        end_offset = max(each.metadata.end_offset for each in stored)
         for each in stored:
+            segment, outcomes = convert.segment_metadata_from_pb(each.metadata), {}
+            if segment.end_offset == end_offset:
+                listed = await self._segments(
+                    TopicIdPartition(wanted.topic_id, wanted.topic, number)
+                )
+                later = (convert.segment_metadata_from_pb(e) for e in listed if e.state == FINISHED)
+                outcomes = await find_outcomes(storage, segment, later)
+            if unknown := [first for first, commits in outcomes.items() if commits is None]:
+                self._fail(number, range(min(unknown), end_offset + 1), _UNDECIDED)
+            has_final = self._has_final_part(number, segment.start_offset, segment.end_offset)
             copies = []
-            if self._has_final_part(number, each.metadata.start_offset, each.metadata.end_offset):
-                segment = convert.segment_metadata_from_pb(each.metadata)
-                if await self._work.restore.is_linked(segment):
-                    parts = [Part(segment, segment.end_offset, _final(self._starts[number]))]
-                    copies = (await self._collect(copy_parts(self._work.storage, wanted, parts)))[
-                        number
-                    ]
-                if copies:
-                    await self._work.storage.delete_segment(segment)
+            if len(unknown) < len(outcomes) or (
+                has_final and await self._work.restore.is_linked(segment)
+            ):
+                final = _final(self._starts.get(number)) if has_final else ()
+                part = Part(segment, segment.end_offset, final, outcomes)
+                copies = (await self._collect(copy_parts(storage, wanted, [part])))[number]
+            if copies:
+                await storage.delete_segment(segment)
+                self._replaced.add(segment.segment_id)
             kept += copies or [each]
         return kept
 
-    async def _erase_dropped(self, wanted: Restoration) -> None:
+    async def _erase_replaced(self, wanted: Restoration) -> None:
+        """Erases what `_corrected` has deleted. Of an earlier attempt's, it recognises what has finally deleted records."""
         entries = self._work.entries
-        dropped = [
-            entry
-            async for entry in entries.of_topic(wanted.target_topic, wanted.target_topic_id)
-            if self._has_final_part(
-                entries.segment_id_of(entry).topic_id_partition.partition,
-                entry.start_offset,
-                entry.end_offset,
-            )
-        ]
-        if dropped:
-            listed = entries.of_topic(wanted.target_topic, wanted.target_topic_id)
-            await self._work.purge.erase(entry async for entry in listed if entry in dropped)
+
+        def is_replaced(entry: TrashEntry) -> bool:
+            segment_id = entries.segment_id_of(entry)
+            number = segment_id.topic_id_partition.partition
+            has_final = self._has_final_part(number, entry.start_offset, entry.end_offset)
+            return has_final or segment_id in self._replaced
+
+        listing = partial(entries.of_topic, wanted.target_topic, wanted.target_topic_id)
+        if [entry async for entry in listing() if is_replaced(entry)]:
+            await self._work.purge.erase(entry async for entry in listing() if is_replaced(entry))
 
     async def _collect(
         self, pages: AsyncGenerator[list[StoredSegment | str], None]
@@ -331,8 +344,8 @@ class _Restoring:
     def _cause(self, *, is_untiered: bool) -> str:
         if is_untiered and not self._restore.target.kafka_cluster_id:
             return (
-                "they stay in the trash, because an open transaction or an outage keeps them from being tiered;"
-                " see `aquifer status`, and then restore them under another name"
+                "an open transaction, an outage or remote.log.copy.disable keeps them from being tiered;"
+                " see `aquifer status`, and restore what `aquifer trash list` still shows under another name"
             )
         return "they are in no segment, and not in the trash"
 

@@ -1,8 +1,8 @@
 """Copies the deleted records at the start of a segment that its topic still has, as a segment of another topic."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.gaps import without
@@ -38,11 +38,12 @@ _READ_BYTES: Final = 2 << 20
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A segment up to an offset, without the records whose deletion is final."""
+    """A segment up to an offset, without the records whose deletion is final. `outcomes` is a result of `find_outcomes`."""
 
     source: RemoteLogSegmentMetadata
     end_offset: int
     final: Sequence[range] = ()
+    outcomes: Mapping[int, bool | None] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +91,35 @@ async def copy_parts(
             yield [copy] if copy else []
 
 
+async def find_outcomes(
+    storage: RemoteStorageManager,
+    last: RemoteLogSegmentMetadata,
+    later: Iterable[RemoteLogSegmentMetadata],
+) -> dict[int, bool | None]:
+    """Returns, by first offset, whether each transaction commits that is undecided at the end of a restored log; None if that is unknown.
+
+    Apache Kafka records an outcome only with its marker, which can be in the `later` segments of the source.
+    """
+    snapshot = await _index(storage, last, IndexType.PRODUCER_SNAPSHOT)
+    undecided = open_at_end(snapshot, last.end_offset).undecided if snapshot else ()
+    outcomes: dict[int, bool | None] = dict.fromkeys(each.first_offset for each in undecided)
+    reached = last.end_offset
+    for segment in later:
+        if None not in outcomes.values() or segment.start_offset > reached + 1:
+            break
+        if segment.end_offset <= reached:
+            continue
+        if not (snapshot := await _index(storage, segment, IndexType.PRODUCER_SNAPSHOT)):
+            break
+        reached, state = segment.end_offset, open_at_end(snapshot, segment.end_offset)
+        ended = decode_entries(await _index(storage, segment, IndexType.TRANSACTION) or b"")
+        known = {each.first_offset: False for each in (*ended, *state.aborted)}
+        still_open = {each.first_offset for each in state.undecided} - known.keys()
+        for first in (e for e in outcomes if outcomes[e] is None and e not in still_open):
+            outcomes[first] = known.get(first, True)
+    return outcomes
+
+
 async def _copy(
     storage: RemoteStorage, part: Part, target: TopicIdPartition, owner: SegmentOwner
 ) -> StoredSegment | None:
@@ -103,11 +133,20 @@ async def _copy(
         return None
     aborted = list(decode_entries(await _index(storage, source, IndexType.TRANSACTION) or b""))
     snapshot = await _index(storage, source, IndexType.PRODUCER_SNAPSHOT)
-    if end_offset < source.end_offset:
+    indexed = [entry for entry in aborted if entry.last_offset <= end_offset]
+    if end_offset < source.end_offset or part.outcomes:
         later = open_at_end(snapshot, source.end_offset) if snapshot else OpenAtEnd()
-        unmarked = [entry for entry in aborted if entry.last_offset > end_offset]
-        snapshot = _open_at(end_offset, [*unmarked, *later.aborted], later.undecided)
-    ended = b"".join(encode_entry(entry) for entry in aborted if entry.last_offset <= end_offset)
+        unmarked = [*aborted[len(indexed) :], *later.aborted]
+        unmarked += (e for e in later.undecided if part.outcomes.get(e.first_offset) is False)
+        undecided = [e for e in later.undecided if part.outcomes.get(e.first_offset) is None]
+        if (
+            owner.restored_for
+        ):  # No leader will write their markers, so only the index can hide them.
+            begun = (entry for entry in unmarked if entry.first_offset <= end_offset)
+            indexed += (replace(entry, last_offset=end_offset) for entry in begun)
+            unmarked = []
+        snapshot = _open_at(end_offset, unmarked, undecided)
+    ended = b"".join(map(encode_entry, indexed))
     epochs = parse_leader_epochs(await storage.fetch_index(source, IndexType.LEADER_EPOCH))
     offset_index, time_index = indexes.finish()
     rewrite = (await storage.describe_segment(source)).metadata.rewrite

@@ -60,12 +60,12 @@ _UNRECORDED: Final = text(f"""
 SELECT topic_id, partition FROM (SELECT topic_id, partition FROM remote_log_partition) q {FATE_JOINS}
 WHERE {_IS_UNRECORDED} AND NOT {DELETION_SUSPENDED} LIMIT 500
 """)
-# A rebuild forgets which offsets left with earlier segments, and those may be in the trash for a grace period.
+# After tiering was switched off, the audit has only an upper bound of the log start. A rebuild forgets that it was.
 _DELETED_UNTIERED: Final = text(f"""
 SELECT topic_id, partition, start_offset,
-  (SELECT coalesce(max(highest_offset) + 1, 0) FROM remote_log_epoch x WHERE (x.topic_id, x.partition) = (b.topic_id, b.partition)) AS tiered_offset,
   (SELECT {DATABASE_NOW_MS} - number / 1000 FROM database_position WHERE writer = '{REBUILD_WRITER}') AS rebuilt_for_ms
-FROM partition_bounds b WHERE topic_id = :topic_id AND start_offset > 0
+FROM partition_bounds WHERE topic_id = :topic_id AND start_offset > 0
+  AND NOT EXISTS (SELECT FROM remote_log_partition WHERE topic_id = :topic_id)
 """)
 
 
@@ -121,7 +121,7 @@ class Fates:
         await self.change(offsets, declared)
 
     async def tiering_begins(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
-        """Records that a topic's earlier deletions were final, because its first segments can still have those records."""
+        """Records that the deletions before a topic's first tiering were final, because its first segments can have those records."""
         found = await connection.execute(_DELETED_UNTIERED, {"topic_id": topic_id})
         logs = {(log.topic_id, log.partition): log for log in found}
 
@@ -129,8 +129,8 @@ class Fates:
             log, kept = logs[key], self.current(row)
             if log.rebuilt_for_ms is not None and log.rebuilt_for_ms < self.grace_ms(row):
                 return kept
-            kept = self._after_rise(kept, row, None, min(log.tiered_offset, log.start_offset))
-            return kept.after_rise(None, log.start_offset, self.earlier_ms(row), 0)
+            # Without a time, it counts only as far as the leader confirms it.
+            return kept.after_rise(None, log.start_offset, 0, 0)
 
         await self._change(connection, logs, final)
 
