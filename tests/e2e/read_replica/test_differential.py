@@ -8,6 +8,7 @@ from string import Template
 from typing import NamedTuple
 
 import pytest
+from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_admin.trash.contents import GRACE_VARIABLE
 from fixtures.apache_kafka.cluster import kafka_stack_settings
 from fixtures.apache_kafka.java_clients import JavaClients
@@ -327,6 +328,29 @@ async def test_a_restore_that_ends_inside_transactions_knows_their_outcomes(sour
     assert await restored.values(range(end), 1) == expected
     assert expected[:2] == [b"committed"] * 2
     assert not (await command.json("trash", "list", restored.topic))["segments"]
+
+
+async def test_an_erasure_takes_deleted_records_that_are_tiered_later(source):
+    topic, command = await source.topic(), source.command()
+    await topic.write(3)
+    await topic.tier()
+    await topic.delete_records(end := await topic.offset(LATEST))
+
+    async def is_known():
+        addresses = {
+            e: (source.suite.stack.address(e),) for e in ("metadata", "storage", "manager")
+        }
+        async with Session(ConnectionOptions(**addresses, timeout_s=60)) as session:
+            pages = await session.metadata.list_kept_records(topic=topic.topic)
+        return pages[0].partitions[0].log_start_offset == end
+
+    await eventually(is_known, SETTLE_S, 1)
+
+    await command.json("trash", "empty", topic.topic, "--yes")
+
+    await topic.write(1)
+    await topic.tier()
+    assert not (await command.json("trash", "list", topic.topic))["segments"]
 
 
 async def test_the_trash_gives_deleted_segments_to_the_replica(source):

@@ -169,7 +169,10 @@ async def empty(
         if each.HasField("erasure") and topic_id in (None, each.topic_id)
     ]
     chosen = requests.to_erase(await read_trash(session, topic or ""), topic_id)
-    if not (chosen.topics or chosen.segments or unfinished or late) and (topic or topic_id):
+    is_owed = any(e.recorded.kept_start_offset < e.recorded.log_start_offset for e in chosen.starts)
+    if not (chosen.topics or chosen.segments or is_owed or unfinished or late) and (
+        topic or topic_id
+    ):
         named = filter(None, [topic and f"the name {topic!r}", topic_id and f"the id {topic_id}"])
         raise RemoteResourceNotFoundError(
             f"nothing of this cluster in the trash has {' and '.join(named)}, so nothing was erased; see `aquifer trash list`"

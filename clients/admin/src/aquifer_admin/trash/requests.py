@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from aquifer.metadata.v1.trash_service_pb2 import Restore, TrashRequest
+from aquifer.metadata.v1.trash_service_pb2 import Erasure, Restore, TrashRequest
 from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.database_position import cluster_digest
 from aquifer_core.errors import (
@@ -144,27 +144,35 @@ def to_erase(trash: Trash, topic_id: str | None) -> Trash:
         segments=[
             row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)
         ],
+        starts=[each for each in trash.starts if topic_id in (None, str(each.where.topic_id))],
     )
 
 
 async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> list[TrashRequest]:
     """Submits an erasure for each topic with chosen records. It takes no record that was deleted since the listing."""
-    log_starts = {
-        (str(e.where.topic_id), e.where.partition): e.log_start_offset for e in chosen.starts
-    }
     requests: defaultdict[str, TrashRequest] = defaultdict(TrashRequest)
-    for row in chosen.segments:
-        request, number, end = requests[row.topic_id], row.partition or 0, (row.end_offset or 0) + 1
-        request.topic, request.topic_id, erasure = row.topic, row.topic_id, request.erasure
-        erasure.cluster_digest = "" if is_by_id else cluster_digest(chosen.state.cluster_id)
-        if row.segments:
-            erasure.deleted_until_ms = max(erasure.deleted_until_ms, row.last_deleted_ms)
-            erasure.below_offsets[number] = max(erasure.below_offsets[number], end)
-        if row.reason not in _BELOW_LOG_START:
-            # The row can be a copy of live offsets. If they are deleted later, they get a grace period of their own.
-            end = min(end, log_starts.get((row.topic_id, number), 0))
-        where = {"topic": row.topic, "topic_id": row.topic_id, "partition": number}
-        request.kept_starts.add(partition=where, offset=end)
+
+    def raise_kept_start(topic: str, topic_id: str, number: int, offset: int) -> Erasure:
+        request = requests[topic_id]
+        request.topic, request.topic_id = topic, topic_id
+        where = {"topic": topic, "topic_id": topic_id, "partition": number}
+        request.kept_starts.add(partition=where, offset=offset)
+        request.erasure.cluster_digest = "" if is_by_id else cluster_digest(chosen.state.cluster_id)
+        return request.erasure
+
+    # This includes deleted records that are in no listing yet, because Apache Kafka tiers them later.
+    for each in chosen.starts:
+        if each.recorded.kept_start_offset < (offset := each.log_start_offset):
+            raise_kept_start(
+                each.where.topic, str(each.where.topic_id), each.where.partition, offset
+            )
+    for row in (row for row in chosen.segments if row.segments):
+        number, end = row.partition or 0, (row.end_offset or 0) + 1
+        # Any other row can be a copy of live offsets, which get a grace period of their own if they are deleted.
+        offset = end if row.reason in _BELOW_LOG_START else 0
+        erasure = raise_kept_start(row.topic, row.topic_id, number, offset)
+        erasure.deleted_until_ms = max(erasure.deleted_until_ms, row.last_deleted_ms)
+        erasure.below_offsets[number] = max(erasure.below_offsets[number], end)
     return await _submit(session, list(requests.values())) if requests else []
 
 

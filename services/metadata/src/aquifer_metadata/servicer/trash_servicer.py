@@ -213,8 +213,9 @@ class TrashServicer(TrashServiceServicer):
         return pb.UpdateTrashRequestResponse(request=await self._requests.update(request.request))
 
     async def _raise(self, starts: Iterable[pb.KeptStart]) -> None:
+        rising = sorted(starts, key=lambda each: each.offset)
         await self._kept_starts.raise_to(
-            {convert.tip_from_pb(e.partition): e.offset for e in starts}
+            {convert.tip_from_pb(e.partition): e.offset for e in rising}
         )
 
 
