@@ -3,9 +3,9 @@
 import builders
 import pytest
 from aquifer_core.formats.batches.filler import filler
-from aquifer_core.formats.batches.record_batch import iter_batches, validate_crc
-from aquifer_core.formats.indexes.builder import IndexBuilder
-from aquifer_storage.domain.trash.parts import _cut
+from aquifer_core.formats.batches.record_batch import validate_crc
+from aquifer_storage.domain.trash import parts
+from aquifer_storage.domain.trash.parts import Part, _cut
 
 LOG = b"".join(
     [builders.record_batch(0, 3), filler(range(3, 6), 0).data, builders.record_batch(6, 3)]
@@ -17,11 +17,33 @@ class Stored:
         yield LOG[start : end + 1]
 
 
+async def cut(end_offset, final=()):
+    part = Part(builders.segment(LOG, start_offset=0).metadata, end_offset, final)
+    return [batch async for batches in _cut(Stored(), part) for batch in batches]
+
+
 @pytest.mark.parametrize("end_offset", range(9))
 async def test_a_cut_can_lie_in_records_or_in_an_accepted_gap(end_offset):
-    source = builders.segment(LOG, start_offset=0).metadata
-    log = await _cut(Stored(), source, end_offset, IndexBuilder(0, 4096))
-    batches = list(iter_batches(b"".join([bytes(each) async for each in log.chunks()])))
+    batches = await cut(end_offset)
     validate_crc(batches[-1])
     assert batches[-1].last_offset == end_offset
     assert [each.is_control for each in batches] == [False, True, False][: end_offset // 3 + 1]
+
+
+@pytest.mark.parametrize("read_bytes", [7, 100, 1 << 20])
+@pytest.mark.parametrize(
+    ("final", "expected"),
+    [
+        ([range(1)], [(0, 2), (3, 1), (6, 3)]),
+        ([range(7)], [(3, 1), (6, 2)]),
+        ([range(1, 2), range(7, 8)], [(0, 2), (3, 1), (6, 2)]),
+    ],
+)
+async def test_a_cut_drops_final_records_and_keeps_markers(
+    monkeypatch, read_bytes, final, expected
+):
+    monkeypatch.setattr(parts, "_READ_BYTES", read_bytes)
+
+    batches = await cut(8, final)
+
+    assert [(each.base_offset, each.record_count) for each in batches] == expected

@@ -149,7 +149,7 @@ class SqlTrashRequests:
                     _fail(
                         request,
                         f"topic {request.restore.name!r} was erased from the trash during its restore, and with it the records that it had taken;"
-                        f" `aquifer scrub {shell_arguments(request.restore.name, 'PARTITION', options=options)}` removes any objects that are left",
+                        f" `aquifer scrub {shell_arguments(request.restore.name, 'N', options=options)}` removes what is left of partition N",
                     )
                 elif is_ready:
                     await self._serve(connection, request, unserved_id)
