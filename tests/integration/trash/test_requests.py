@@ -123,14 +123,15 @@ async def test_a_restore_goes_on_after_an_outage(cluster, monkeypatch, step):
     await cluster.until_trashed("tiered", 0)
 
 
-async def test_the_command_and_status_name_what_holds_a_request_up(cluster, monkeypatch):
+@pytest.mark.parametrize("kind", [UnavailableError, OSError])
+async def test_the_command_and_status_name_what_holds_a_request_up(cluster, monkeypatch, kind):
     async def failing(*_, **__):
-        raise UnavailableError("the store is down")
+        raise kind("the store is down")
 
     with monkeypatch.context() as patch:
         patch.setattr(TrashPurge, "erase", failing)
         patch.setattr(_patience, "_PATIENCE_S", 2.0)
-        with pytest.raises(UnavailableError, match=r"no progress \(the store is down\)"):
+        with pytest.raises(UnavailableError, match=r"no progress .*the store is down"):
             await cluster.json("aquifer trash empty tiered --yes")
         assert "the store is down" in (await cluster.json("aquifer status"))["trash"]["notice"]
 

@@ -4,9 +4,12 @@ Every step can be repeated, so any storage service may continue a request whose 
 """
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import aclosing
 from typing import Final
 
+import structlog
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer_core import errors
@@ -18,6 +21,8 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
+
+logger = structlog.get_logger(__name__)
 
 _AT_ONCE: Final = 8
 _RENEWAL_S: Final = 2.0
@@ -39,7 +44,7 @@ class Attempt:
         self._saving = asyncio.Lock()
 
     async def run(self, work: Callable[["Attempt"], Awaitable[None]]) -> None:
-        """Does the work while the lease lasts. An outage leaves the request to a later attempt, and any other error ends it."""
+        """Does the work while the lease lasts. A refusal ends the request, and any other error leaves it to a later attempt."""
         await self.save()
         is_over = asyncio.Event()
 
@@ -61,6 +66,9 @@ class Attempt:
             except errors.AquiferError as error:
                 self.request.failures.insert(0, error.message)
                 self.request.is_finished = True
+            except Exception as error:
+                logger.exception("trash_request_failed", topic=self.request.topic)
+                self.request.error = repr(error)
             is_over.set()
 
         await together(renew(), finish())
@@ -160,7 +168,7 @@ class TrashRequests:
         """Starts attempts, and raises the error of one that has failed since the last call."""
         ended = [self._running.pop(key) for key, task in list(self._running.items()) if task.done()]
         failures = [error for task in ended if (error := task.exception())]
-        for request in await open_requests(self._channel):
+        for request in await open_requests(self._channel, most_due=2 * _AT_ONCE):
             key = request.topic_id, request.restore.name
             if request.is_due and key not in self._running and len(self._running) < _AT_ONCE:
                 task = asyncio.create_task(Attempt(self._channel, request).run(self._work))
@@ -177,13 +185,20 @@ class TrashRequests:
         await asyncio.gather(*self._running.values(), return_exceptions=True)
 
 
-async def open_requests(channel: Channel, topic: str = "") -> list[pb.TrashRequest]:
-    """Returns the unfinished requests. A metadata service of release 0.6.0 has none."""
-    asked = pb.ListTrashRequestsRequest(topic=topic)
+async def open_requests(
+    channel: Channel, topic: str = "", most_due: float = math.inf
+) -> list[pb.TrashRequest]:
+    """Returns the unfinished requests, or the first ones. A metadata service of release 0.6.0 has none."""
+    asked, found = pb.ListTrashRequestsRequest(topic=topic), list[pb.TrashRequest]()
     try:
-        pages = call_stream(TrashServiceStub(channel).ListTrashRequests, asked)
-        return [request async for page in pages for request in page.requests]
+        async with aclosing(
+            call_stream(TrashServiceStub(channel).ListTrashRequests, asked)
+        ) as pages:
+            async for page in pages:
+                found += page.requests
+                if sum(each.is_due for each in found) >= most_due:
+                    break
     except errors.AquiferError as error:
-        if is_unimplemented(error):
-            return []
-        raise
+        if not is_unimplemented(error):
+            raise
+    return found
