@@ -97,6 +97,7 @@ def age(metadata_database):
 
 
 @pytest.mark.parametrize("way", ["delete", "declare", "report"])
+@pytest.mark.wide
 async def test_a_final_deletion_stays_final(service, way):
     await service(0).tier(0, 99)
     await getattr(service(0), way)(60)
@@ -108,6 +109,7 @@ async def test_a_final_deletion_stays_final(service, way):
 
 
 @pytest.mark.parametrize("way", ["delete", "report"])
+@pytest.mark.wide
 async def test_a_grace_period_ends_when_it_was_promised_to(service, age, way):
     first, second = await service(DAY).tier(0, 9), await service(DAY).tier(10, 99)
     await getattr(service(DAY), way)(20)
@@ -123,6 +125,7 @@ async def test_a_grace_period_ends_when_it_was_promised_to(service, age, way):
     assert await service(7 * DAY).kept_hours(first) == 0
 
 
+@pytest.mark.wide
 async def test_a_declared_deletion_that_failed_takes_nothing_from_a_later_one(service, age):
     now = service(DAY)
     segment = await now.tier(0, 9)
@@ -138,6 +141,7 @@ async def test_a_declared_deletion_that_failed_takes_nothing_from_a_later_one(se
     assert await now.kept_hours(segment) == 24
 
 
+@pytest.mark.wide
 async def test_records_that_kafka_serves_again_are_not_deleted(service):
     now = service(DAY)
     await now.report(60)
@@ -149,6 +153,7 @@ async def test_records_that_kafka_serves_again_are_not_deleted(service):
     assert await now.deleted() == (50, 50)
 
 
+@pytest.mark.wide
 async def test_an_erasure_is_listed_after_the_partition_is_deleted(service):
     now = service(DAY)
     await now.tier(0, 99)
@@ -161,6 +166,7 @@ async def test_an_erasure_is_listed_after_the_partition_is_deleted(service):
 
 
 @pytest.mark.parametrize(("ago_ms", "kept_start"), [(HOUR, 0), (2 * DAY, 60)])
+@pytest.mark.wide
 async def test_a_deletion_without_a_row_is_dated_by_the_history(service, age, ago_ms, kept_start):
     await service(0, records=False).delete(60)
     await age(ago_ms)
@@ -199,6 +205,7 @@ async def test_fates_return_from_the_bucket(service, metadata_database, tmp_path
     await objects.close()
 
 
+@pytest.mark.wide
 async def test_an_outdated_database_exports_nothing(service, metadata_database):
     await metadata_database.write(lambda each: save_state(each, RecoveryState(outdated=True)))
 

@@ -93,7 +93,7 @@ _SERVICES: Final = {
         "PutHandOver": Rule(_BROKER),
         "GetHandOvers": Rule(_OPERATOR, audited=True),
         "DeleteHandOvers": Rule(_MANAGER, audited=True),
-        "GetKeptStartCopies": Rule(_OPERATOR),
+        "GetKeptStartCopies": Rule(_OPERATOR, audited=True),
     },
     "aquifer.metadata.v1.RemoteLogMetadataService": {
         "AddRemoteLogSegmentMetadata": Rule(_BROKER | _MANAGER | _OPERATOR, audited=True),
