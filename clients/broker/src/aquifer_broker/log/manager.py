@@ -90,6 +90,7 @@ class LogManager:
         self._recent = RecentAppends()
         self._cleaner = FileCleaner(self._clock)
         self._trash = ask_fates and TrashKeeper(ask_fates, self._cleaner)
+        self._trashed = self._trash.logs if self._trash else {}
         self._hidden = self._trash.open_logs if self._trash else {}
         self._given_up = self._trash.given_up if self._trash else {}
         self._offline_listeners: list[Callable[[Path], None]] = []
@@ -124,6 +125,8 @@ class LogManager:
         if self._trash:
             await self._trash.load(self._dirs.online)
             await self._running.enter_async_context(self._trash.loop)
+            await self._running.enter_async_context(self._trash.space_loop)
+            self.on_grown(self._trash.grown)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -190,7 +193,7 @@ class LogManager:
             LogStorageError: It is in an offline log dir, or was given up.
         """
         self._check_not_given_up(topic_id_partition)
-        if self._trash and (trashed := self._trash.get(topic_id_partition)):
+        if trashed := self._trashed.get(topic_id_partition):
             trashed.log_dir.guard.check()
             return self._hidden.get(topic_id_partition)
         log = self.get(topic_id_partition.topic, topic_id_partition.partition)
@@ -299,7 +302,7 @@ class LogManager:
         self._close_tail(self._tail_key(topic_id_partition))
         if (log := self.log_of(topic_id_partition)) is None:
             return
-        if self._trash and (trashed := self._trash.get(topic_id_partition)):
+        if self._trash and (trashed := self._trashed.get(topic_id_partition)):
             self._unlist_hidden(topic_id_partition)
             await self._trash.erase(trashed, log.config.file_delete_delay_ms)
         else:
@@ -470,21 +473,18 @@ class LogManager:
         async with self._locks.hold(key):
             if self._dirs.has(key) and self._dirs.topic_id_of(key) == topic_id_partition.topic_id:
                 await self._discard(key, is_needed=True)
-            if (trashed := self._trash.get(topic_id_partition)) is None:
+            if (trashed := self._trashed.get(topic_id_partition)) is None:
                 self._may_have_lost_records = True
                 try:
                     log_dir, path = await on_disk(self._dirs.prepare_stray, topic_id_partition)
                 except LogStorageError:
                     self._trash.give_up(topic_id_partition)
                     raise
-                trashed = TrashedLog(
-                    topic_id_partition=topic_id_partition,
-                    log_dir=log_dir,
-                    directory=path,
-                    log_start_offset=0,
-                )
-                await self._trash.add(trashed)
-            log = await self._trash.open(topic_id_partition, config, self._resources)
+                # A new copy counts as the oldest, so it is the first to make room, and without delay.
+                trashed = TrashedLog(topic_id_partition, log_dir, path, 0, since_s=0)
+                self._trashed[topic_id_partition] = trashed
+            resources = self._resources(trashed.log_dir)
+            log = await self._trash.open(topic_id_partition, config, resources)
             self._may_have_lost_records |= log.log_end_offset < trashed.checkpointed_recovery_point
             self._opened(topic_id_partition.topic_id, log)
             return log
@@ -589,7 +589,8 @@ class LogManager:
         if is_proven and log_dir.guard.online:
             await on_disk(write_note, trashed)
         if path := await self._remove(key, STRAY_SUFFIX):
-            await self._trash.add(replace(trashed, directory=path))
+            self._trashed[trashed.topic_id_partition] = replace(trashed, directory=path)
+            self._trash.loop.wake()
         elif is_needed:
             self._trash.give_up(trashed.topic_id_partition)
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final, NamedTuple, TypeAlias
 
 import structlog
@@ -13,9 +14,10 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.log.config import LogConfig
+from aquifer_broker.log.dirs import trash
 from aquifer_broker.log.dirs.log_dir import LogDir
-from aquifer_broker.log.dirs.space import Shortage, is_writable, space_of
-from aquifer_broker.log.dirs.trash import LogTrash, TrashedLog, write_note
+from aquifer_broker.log.dirs.space import Shortage, Space, is_writable, space_of
+from aquifer_broker.log.dirs.trash import TrashedLog
 from aquifer_broker.log.disk_work import on_disk
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.partition_log import PartitionLog
@@ -50,36 +52,42 @@ async def close_for_trash(log: PartitionLog) -> bool:
 
 
 class TrashKeeper:
-    """Owns a broker's `LogTrash`. Its owner enters `loop`, which makes no call while all its logs are open.
+    """The trashed logs of a broker. Its owner enters `loop`, which makes no call while all its logs are open, and `space_loop`.
 
     Attributes:
-        open_logs: The trashed logs that are open, because their topics are hidden.
+        logs: All of them. The owner adds a log whose directory it has just renamed to `*-stray`.
+        open_logs: Those that are open, because their topics are hidden.
         given_up: The partitions whose replica here is offline and may have lost its log. Only one with a shortage may return while it is hidden.
         listeners: Are called when an entry of `given_up` is set, before its log is closed.
     """
 
     def __init__(self, ask: AskFates, cleaner: FileCleaner) -> None:
+        self.logs: dict[TopicIdPartition, TrashedLog] = {}
         self.open_logs: dict[TopicIdPartition, PartitionLog] = {}
         self.given_up: dict[TopicIdPartition, Shortage | None] = {}
         self.listeners: list[Callable[[TopicIdPartition], None]] = []
         self._ask = ask
         self._cleaner = cleaner
-        self._trash = LogTrash()
         self._dirs: list[LogDir] = []
         self._busy: ChangedLogs[TopicIdPartition] = ChangedLogs()
         self._unnoted: ChangedLogs[TopicIdPartition] = ChangedLogs()
-        self._turn, self._noting = asyncio.Lock(), asyncio.Lock()
+        self._noting = asyncio.Lock()
         self._locks: KeyedLocks[TopicIdPartition] = KeyedLocks()
-        self.loop = SupervisedLoop("log_trash", self._erase_expired, interval_s=_INTERVAL_S)
+        self._growth_bytes = 0  # until the next look at the disks
+        self.loop = SupervisedLoop("log_trash", self._apply_fates, interval_s=_INTERVAL_S)
+        self.space_loop = SupervisedLoop("log_trash_space", self._make_room, interval_s=_INTERVAL_S)
 
-    def get(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
-        """Returns a partition's trashed log, open or not."""
-        return self._trash.get(topic_id_partition)
+    def grown(self, size_bytes: int) -> None:
+        """Notes an append to any log, so that writes cannot fill a disk between two looks at it."""
+        self._growth_bytes -= size_bytes
+        if self._growth_bytes < 0 and self.logs:
+            self.space_loop.wake()
 
     async def load(self, log_dirs: Iterable[LogDir]) -> None:
         """Finds the trashed logs that earlier processes have left."""
         self._dirs = list(log_dirs)
-        await on_disk(self._trash.load, self._dirs)
+        for each in self._dirs:
+            self.logs |= {e.topic_id_partition: e for e in await on_disk(trash.find_trashed, each)}
 
     def busy_logs(self, *, settle: bool = False) -> list[PartitionLog]:
         """Returns the open logs that need periodic work. With `settle`, those with nothing to tier or flush then rest until they change."""
@@ -90,82 +98,77 @@ class TrashKeeper:
                 self._busy.mark(log.topic_id_partition)
         return logs
 
-    async def add(self, log: TrashedLog) -> None:
-        """Adds a log whose directory was just renamed to `*-stray`."""
-        async with self._turn:
-            self._trash.add(log)
-        self.loop.wake()
-
     async def disown(self, ids: Container[KafkaUuid], known: Container[TopicIdPartition]) -> None:
-        """See `LogTrash.disown`."""
-        async with self._turn:
-            await on_disk(self._trash.disown, ids, known)
+        """Makes ordinary strays of the logs whose topic exists, but whose partition is not on this broker."""
+        for partition in [each for each in self.logs if each.topic_id in ids and each not in known]:
+            async with self._locks.hold(partition):
+                if log := self.logs.pop(partition, None):
+                    await on_disk(trash.remove_note, log)
 
     async def open(
-        self,
-        topic_id_partition: TopicIdPartition,
-        config: LogConfig,
-        resources: Callable[[LogDir], LogResources],
+        self, partition: TopicIdPartition, config: LogConfig, resources: LogResources
     ) -> PartitionLog:
         """Opens a trashed log in its directory. Idempotent.
 
         Raises:
             LogStorageError: Its log dir is offline or full, or the log is gone.
         """
-        async with self._locks.hold(topic_id_partition):
-            if (log := self.open_logs.get(topic_id_partition)) is not None:
+        async with self._locks.hold(partition):
+            if (log := self.open_logs.get(partition)) is not None:
                 return log
-            trashed = self._trash.get(topic_id_partition)
-            if trashed is None or not await on_disk(self._trash.begin_use, trashed):
-                self.give_up(topic_id_partition, Shortage(trashed.log_dir) if trashed else None)
-                raise LogStorageError(f"{topic_id_partition} cannot be written in the trash")
-            shared = resources(trashed.log_dir)
-            log = self.open_logs[topic_id_partition] = await PartitionLog.open(
-                trashed.directory, topic_id_partition, config, shared, trashed.checkpoints
+            if (trashed := self.logs.get(partition)) is None:
+                self.give_up(partition)
+                raise LogStorageError(f"the log of {partition} has vanished from the trash")
+            used = self.logs[partition] = replace(trashed, is_clean=False, is_proven=True)
+            if not await on_disk(_begin_use, used):
+                self.give_up(partition, Shortage(trashed.log_dir))
+                raise LogStorageError(f"{partition} cannot be written in the trash")
+            log = self.open_logs[partition] = await PartitionLog.open(
+                trashed.directory, partition, config, resources, trashed.checkpoints
             )
-            self._busy.watch(topic_id_partition, log.waiters)
-            self._unnoted.watch(topic_id_partition, log.waiters)
+            self._busy.watch(partition, log.waiters)
+            self._unnoted.watch(partition, log.waiters)
             return log
 
-    async def close(self, topic_id_partition: TopicIdPartition, *, is_needed: bool) -> None:
+    async def close(self, partition: TopicIdPartition, *, is_needed: bool) -> None:
         """Closes a trashed log. Idempotent. One that is not needed again is not flushed."""
-        async with self._locks.hold(topic_id_partition):
-            await self._close(topic_id_partition, is_needed=is_needed)
+        async with self._locks.hold(partition):
+            await self._close(partition, is_needed=is_needed)
 
     async def write_checkpoints(self) -> None:
         """Updates the notes of the logs that have changed. A log whose note cannot be written is given up, but not erased."""
         async with self._noting:
             for partition in self._unnoted.take():
                 async with self._locks.hold(partition):
-                    log, trashed = self.open_logs.get(partition), self._trash.get(partition)
+                    log = self.open_logs.get(partition)
                     if log and log.is_online and not await self._note(log, is_clean=False):
-                        self.give_up(partition, Shortage(trashed.log_dir) if trashed else None)
+                        self.give_up(partition, Shortage(self.logs[partition].log_dir))
                         await self._close(partition, is_needed=False)
 
-    async def put_back(self, topic_id_partition: TopicIdPartition) -> TrashedLog | None:
+    async def put_back(self, partition: TopicIdPartition) -> TrashedLog | None:
         """Renames a partition's log into place if the trash has it, and returns it.
 
         Raises:
             LogStorageError: The disk failed, or the log has vanished.
         """
-        async with self._locks.hold(topic_id_partition):
-            await self._close(topic_id_partition, is_needed=True)
-            if self._trash.get(topic_id_partition) is None:
+        async with self._locks.hold(partition):
+            await self._close(partition, is_needed=True)
+            if (log := self.logs.get(partition)) is None:
                 return None
-            async with self._turn:
-                log = await on_disk(self._trash.put_back, topic_id_partition)
-        if log is None:
-            self.give_up(topic_id_partition)
-            raise LogStorageError(f"the log of {topic_id_partition} has vanished from the trash")
-        logger.info("log_restored_from_trash", partition=str(topic_id_partition))
+            is_there = await on_disk(trash.put_in_place, log)
+            del self.logs[partition]
+        if not is_there:
+            self.give_up(partition)
+            raise LogStorageError(f"the log of {partition} has vanished from the trash")
+        logger.info("log_restored_from_trash", partition=str(partition))
         return log
 
     async def erase(self, log: TrashedLog, delay_ms: int) -> None:
-        """Closes a log, and has its files deleted after a delay."""
-        async with self._locks.hold(log.topic_id_partition):
-            await self._close(log.topic_id_partition, is_needed=False)
-            async with self._turn:
-                if path := await on_disk(self._trash.give_up, log):
+        """Closes a log, and has its files deleted after a delay, unless it has been put back since."""
+        async with self._locks.hold(partition := log.topic_id_partition):
+            if (known := self.logs.get(partition)) and known.directory == log.directory:
+                await self._close(partition, is_needed=False)
+                if path := await on_disk(trash.mark_for_deletion, self.logs.pop(partition)):
                     self._cleaner.schedule([path], delay_ms)
 
     async def _close(self, partition: TopicIdPartition, *, is_needed: bool) -> None:
@@ -173,16 +176,15 @@ class TrashKeeper:
             return
         self._busy.forget(partition)
         self._unnoted.forget(partition)
-        if is_needed and self._trash.get(partition):
+        if is_needed:
             await self._note(log, is_clean=await close_for_trash(log))
         else:
             await log.retire()
 
     async def _note(self, log: PartitionLog, *, is_clean: bool) -> bool:
-        if (before := self._trash.get(log.topic_id_partition)) is None:
-            return False
-        self._trash.add(after := before.with_offsets(log, is_clean=is_clean))
-        return after == before or await on_disk(write_note, after)
+        before = self.logs[log.topic_id_partition]
+        after = self.logs[log.topic_id_partition] = before.with_offsets(log, is_clean=is_clean)
+        return after == before or await on_disk(trash.write_note, after)
 
     def give_up(self, partition: TopicIdPartition, shortage: Shortage | None = None) -> None:
         """Takes a partition's replica offline until the loss is accepted."""
@@ -190,29 +192,26 @@ class TrashKeeper:
         for listener in self.listeners:
             listener(partition)
 
-    async def _erase_expired(self) -> None:
-        # An answer says nothing about a log that is added while it is on its way.
-        closed = self._trash.without(self.open_logs)
-        try:
-            if closed or self.given_up:
-                await self._apply_fates(closed)
-        finally:
-            for log_dir in (each for each in self._dirs if each.guard.online):
-                await self._review_space(log_dir)
+    async def _make_room(self) -> None:
+        spaces = {e: await on_disk(space_of, e.path) for e in self._dirs if e.guard.online}
+        self._growth_bytes = min((each.free_bytes // 8 for each in spaces.values()), default=0)
+        for log_dir, space in spaces.items():
+            await self._review_space(log_dir, space)
 
-    async def _review_space(self, log_dir: LogDir) -> None:
+    async def _review_space(self, log_dir: LogDir, space: Space) -> None:
         """Lets the logs return that a disk has room for again, and erases those whose space it needs."""
-        space = await on_disk(space_of, log_dir.path)
         for partition, shortage in list(self.given_up.items()):
             if shortage and shortage.log_dir is log_dir and shortage != shortage.given(space):
                 self.give_up(partition, shortage.given(space))
-        logs = self._trash.erasable_in(log_dir) if space.spare_bytes < 0 else ()
-        sizes = await on_disk(lambda: {e: self._size_of(e) for e in logs}) if logs else {}
+        own = (log for log in self.logs.values() if log.log_dir is log_dir and log.may_make_room)
+        logs = sorted(own, key=lambda log: log.since_s) if space.spare_bytes < 0 else []
+        sizes = await on_disk(lambda: {log: self._size_of(log) for log in logs})
         for log in space.worth_erasing(sizes):
-            if self._trash.get(partition := log.topic_id_partition):
+            if (partition := log.topic_id_partition) in self.logs:
                 logger.warning("trash_given_up_for_space", partition=str(partition))
                 self.give_up(partition, Shortage(log_dir, sizes[log]))
                 await self.erase(log, 0)
+                await self._cleaner.remove_due()  # before the next look
 
     def _size_of(self, log: TrashedLog) -> int:
         if (opened := self.open_logs.get(log.topic_id_partition)) is not None:
@@ -221,13 +220,25 @@ class TrashKeeper:
             return sum(e.stat().st_size for e in log.directory.glob("*.log"))
         return 0
 
-    async def _apply_fates(self, logs: Collection[TrashedLog]) -> None:
-        partitions = (*(log.topic_id_partition for log in logs), *self.given_up)
+    async def _apply_fates(self) -> None:
+        if len(self.logs) == len(self.open_logs) and not self.given_up:
+            return
+        # An answer says nothing about a log that is added while it is on its way.
+        closed = {key: log for key, log in self.logs.items() if key not in self.open_logs}
+        partitions = (*closed, *self.given_up)
         fates = await self._ask({partition.topic_id for partition in partitions})
-        for log in logs:
-            if log.topic_id_partition.topic_id in fates.gone:
-                await self.erase(log, log.delete_delay_ms)
-        for partition in (each for each in partitions if each.topic_id in fates.gone):
-            self.given_up.pop(partition, None)
-        async with self._turn:
-            await on_disk(self._trash.prove, fates.kept)
+        for partition in partitions:
+            if partition.topic_id in fates.gone:
+                if log := closed.get(partition):
+                    await self.erase(log, log.delete_delay_ms)
+                self.given_up.pop(partition, None)
+            elif partition.topic_id in fates.kept:
+                async with self._locks.hold(partition):
+                    if (log := self.logs.get(partition)) and not log.is_proven:
+                        self.logs[partition] = replace(log, is_proven=True)
+                        await on_disk(trash.write_note, log)
+
+
+def _begin_use(log: TrashedLog) -> bool:
+    """Notes that a log is open, and returns whether its disk allows that."""
+    return log.log_dir.guard.online and is_writable(log.directory) and trash.write_note(log)

@@ -10,22 +10,25 @@ from pathlib import Path
 
 import psutil
 import pytest
+from aquifer_broker.log import trash_keeper
 from aquifer_broker.log.config import LogConfig
 from aquifer_broker.log.dirs import trash
 from aquifer_broker.log.dirs.space import Space
 from aquifer_broker.log.errors import LogStorageError
 from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.presence import DELETED
-from aquifer_broker.log.trash_keeper import TopicFates
+from aquifer_broker.log.trash_keeper import TopicFates, TrashKeeper
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import iter_batches
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from fixtures.broker.logs import TOPIC_ID, client_batch
+from fixtures.polling import eventually
 
 OLD = TopicIdPartition(TOPIC_ID, "events", 0)
 NEW = TopicIdPartition(KafkaUuid(bytes(range(1, 17))), "events", 0)
 CONFIG = LogConfig(file_delete_delay_ms=0)
 HIDDEN = replace(CONFIG, presence=DELETED, aquifer_expiration_paused=True)
+PASSES = {name: getattr(TrashKeeper, name) for name in ("_make_room", "_apply_fates")}
 Usage = namedtuple("Usage", "total free")
 
 
@@ -33,6 +36,9 @@ Usage = namedtuple("Usage", "total free")
 def roomy_disk(monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(total=1000, free=1000))
     monkeypatch.setattr(trash, "_REPORTING_S", 0)
+    # The tests run each pass themselves.
+    for name in PASSES:
+        monkeypatch.setattr(TrashKeeper, name, lambda _: asyncio.sleep(0))
 
 
 def manager_of(*dirs, fate="kept"):
@@ -62,7 +68,8 @@ async def bounds(manager, partition=OLD):
 
 
 async def tidy(manager):
-    await manager._trash._erase_expired()
+    for run in PASSES.values():
+        await run(manager._trash)
 
 
 def strays(root):
@@ -328,3 +335,24 @@ async def test_a_log_that_may_be_on_a_failed_disk_does_not_begin_again(tmp_path)
             await manager.open_log(OLD, HIDDEN)
 
         assert not manager.may_begin_again(OLD, is_copy=False)
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["a live log", "a new copy"])
+async def test_growing_logs_make_room_at_once(tmp_path, monkeypatch, is_copy):
+    """The copy of a deleted topic gives way to the older one, although it has only just begun."""
+
+    def usage(_):
+        return Usage(10_000, 2_000 - sum(e.stat().st_size for e in tmp_path.glob("*/*.log")))
+
+    monkeypatch.setattr(trash_keeper, "_INTERVAL_S", 3600)
+    monkeypatch.setattr(trash, "_REPORTING_S", 3600 if is_copy else 0)
+    monkeypatch.setattr(TrashKeeper, "_make_room", PASSES["_make_room"])
+    monkeypatch.setattr(shutil, "disk_usage", usage)
+    async with manager_of(tmp_path) as manager:
+        await trashed(manager, count=20)
+        log = await manager.open_log(NEW, HIDDEN if is_copy else CONFIG)
+
+        await log.append(client_batch(1000 * 20 // (2_000 - usage(None).free)), leader_epoch=0)
+
+        await eventually(lambda: len(list(tmp_path.glob("events*"))) == 1)
+        assert list(manager._trash.given_up) == [NEW if is_copy else OLD]
