@@ -109,6 +109,7 @@ class HostedPartitions:
         self._logs = logs
         self._defaults = defaults
         self._hosted: dict[tuple[Slot, int], Partition] = {}
+        self._tended: dict[tuple[Slot, int], Partition] = {}
         # What each active partition was last brought in line with.
         self._applied: dict[TopicIdPartition, tuple[PartitionInfo, LogConfig]] = {}
         # By topic, the partitions to apply; None for all.
@@ -157,6 +158,17 @@ class HostedPartitions:
     def hosted(self) -> Collection[Partition]:
         """All partitions with a replica or a followed log on this broker."""
         return tuple(self._hosted.values())
+
+    def tended(self) -> Collection[Partition]:
+        """Those of `hosted` that periodic work may concern, which the untiered ones of deleted topics do not."""
+        return tuple(self._tended.values())
+
+    def _add(self, hosted: _P) -> _P:
+        key = _key_of(hosted.topic_id_partition, hosted.log.config)
+        self._hosted[key] = hosted
+        if hosted.log.config.presence.has_clients or hosted.log.tiering_enabled:
+            self._tended[key] = hosted
+        return hosted
 
     def replicas(self) -> list[Replica]:
         """The hosted partitions that have a log on disk."""
@@ -305,9 +317,7 @@ class HostedPartitions:
         tip = log.topic_id_partition
         if (info := self._current(tip, LIVE)) is None:
             return None
-        hosted = ReadOnlyPartition(log, info, self._context)
-        self._hosted[tip.topic, tip.partition] = hosted
-        return hosted
+        return self._add(ReadOnlyPartition(log, info, self._context))
 
     def reconsider(self, hosted: Partition) -> None:
         """Lets a partition whose followed log has caught up start to serve or to lead."""
@@ -578,7 +588,7 @@ class HostedPartitions:
                 return False
             log.losses.gaps = partial(self._gaps_of, topic_id_partition)
             kind = LinkedPartition if config.is_linked else CoordinatedPartition
-            hosted = self._hosted[key] = kind(log, current, self._context)
+            hosted = self._add(kind(log, current, self._context))
             hosted.was_read = topic_id_partition in self._demanded
             self._demanded.discard(topic_id_partition)
         self._start_if_ready(hosted)
@@ -619,7 +629,7 @@ class HostedPartitions:
             return False
         self.awaited.discard(topic_id_partition)
         if hosted is None:
-            hosted = self._hosted[key] = Replica(log, info, self._context)
+            hosted = self._add(Replica(log, info, self._context))
         if self._is_recovering(info):
             log.checked_epoch = info.leader_epoch
             for on_checked in self._checked_listeners:
@@ -676,7 +686,8 @@ class HostedPartitions:
         self._applied.pop(topic_id_partition, None)
         if (hosted := self.find(topic_id_partition)) is None:
             return False
-        del self._hosted[_key_of(topic_id_partition, hosted.log.config)]
+        del self._hosted[key := _key_of(topic_id_partition, hosted.log.config)]
+        self._tended.pop(key, None)
         hosted.close()
         return True
 

@@ -128,7 +128,7 @@ class LedPartitions:
 
     def _hidden_findings(self) -> Iterator[Finding]:
         """Yields what tiering cannot read in the trash. No consumer would notice, and the WAL files of that time would stay."""
-        for hosted in self._partitions.hosted():
+        for hosted in self._partitions.tended():
             if hosted.is_leader and not hosted.log.config.presence.is_audited:
                 yield from _unreadable(hosted.log)
 

@@ -23,7 +23,7 @@ class HostedRoles:
         segments would appear to be outside it. The journal, not the manager, serves the copies that do not lead.
         """
         partitions = (
-            self._partitions.hosted() if among is None else filter(None, map(self.find, among))
+            self._partitions.tended() if among is None else filter(None, map(self.find, among))
         )
         for hosted in partitions:
             log = hosted.log

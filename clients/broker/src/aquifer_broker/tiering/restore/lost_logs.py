@@ -135,7 +135,7 @@ class LostLogs:
             [waiting for waiting in awaited.logs() if self._is_ready(waiting)], self._restore_one
         )
         errors += await self._for_each(
-            [replica for replica in self._partitions.replicas() if _lacks_epochs(replica)],
+            [e for e in self._partitions.tended() if isinstance(e, Replica) and _lacks_epochs(e)],
             self._complete_one,
         )
         if errors:
