@@ -2,13 +2,19 @@
 
 import builders
 import pytest
+from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.formats.batches.filler import filler
 from aquifer_core.formats.batches.record_batch import validate_crc
+from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
+from aquifer_core.segment import IndexType
 from aquifer_storage.domain.trash import parts
 from aquifer_storage.domain.trash.parts import Part, _cut
 
 LOG = b"".join(
     [builders.record_batch(0, 3), filler(range(3, 6), 0).data, builders.record_batch(6, 3)]
+)
+OPEN_AT_5 = parts._open_at(
+    9, [], [AbortedTransaction(producer_id=1, first_offset=5, last_offset=10, last_stable_offset=5)]
 )
 
 
@@ -47,3 +53,25 @@ async def test_a_cut_drops_final_records_and_keeps_markers(
     batches = await cut(8, final)
 
     assert [(each.base_offset, each.record_count) for each in batches] == expected
+
+
+@pytest.mark.parametrize(
+    ("snapshots", "outcomes"),
+    [
+        ([b"damaged"], {}),
+        ([OPEN_AT_5, b"damaged"], {5: None}),
+        ([OPEN_AT_5, None], {5: None}),
+        ([OPEN_AT_5, parts._open_at(19, [], [])], {5: True}),
+    ],
+)
+async def test_an_unreadable_snapshot_leaves_an_outcome_unknown(snapshots, outcomes):
+    where = builders.topic_id_partition()
+    last, later = builders.remote_segment(where, 0, 9), builders.remote_segment(where, 10, 19)
+
+    class Indexes:
+        async def fetch_index(self, segment, kind):
+            if (snapshot := snapshots[segment is later]) is None:
+                raise RemoteResourceNotFoundError("the segment has expired")
+            return snapshot if kind is IndexType.PRODUCER_SNAPSHOT else b""
+
+    assert await parts.find_outcomes(Indexes(), last, [later]) == outcomes

@@ -121,7 +121,7 @@ class Store:
             reasons=(),
             target_topic=name,
             target_topic_id=topic_id or KafkaUuid(name.encode().ljust(16, b"x")),
-            owner=SegmentOwner(cluster_id="c"),
+            cluster_id="c",
         )
         deleter = BulkDeleter(self.objects, WorkLimits(), max_requests=4)
         restore = TrashRestore(self.objects, KEYS, deleter, self.clock)

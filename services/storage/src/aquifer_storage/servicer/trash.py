@@ -2,11 +2,11 @@
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Final
 
 from aquifer.storage.v1 import segment_trash_service_pb2 as pb
 from aquifer.storage.v1.segment_trash_service_pb2_grpc import SegmentTrashServiceServicer
-from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import ErrorReason, InvalidRequestError, PreconditionError
 from aquifer_rpc import convert
 
@@ -21,22 +21,15 @@ _PAGE: Final = 900
 """A page ends with the partition that reaches this number of totals."""
 
 
+@dataclass(frozen=True)
 class SegmentTrashServicer(SegmentTrashServiceServicer):
-    """Serves the trash. `wake` starts the requests that are due, if this service can carry them out."""
+    """Serves the trash. `_wake` starts the requests that are due, if this service can carry them out."""
 
-    def __init__(
-        self,
-        storage: RemoteStorage,
-        entries: TrashEntries,
-        purge: TrashPurge,
-        restore: TrashRestore,
-        wake: Callable[[], None] | None = None,
-    ) -> None:
-        self._storage = storage
-        self._entries = entries
-        self._purge = purge
-        self._restore = restore
-        self._wake = wake
+    _storage: RemoteStorage
+    _entries: TrashEntries
+    _purge: TrashPurge
+    _restore: TrashRestore
+    _wake: Callable[[], None] | None = None
 
     async def ListTrash(
         self, request: pb.ListTrashRequest, context: object
@@ -53,9 +46,7 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
             last_folder = folder
             if (key := (folder, entry.reason, entry.cluster_digest)) not in totals:
                 totals[key] = pb.TrashedSegments(
-                    partition=convert.tip_to_pb(
-                        self._entries.segment_id_of(entry).topic_id_partition
-                    ),
+                    partition=convert.tip_to_pb(self._entries.partition_of(entry)),
                     reason=entry.reason,
                     cluster_digest=entry.cluster_digest,
                     start_offset=entry.start_offset,
@@ -77,30 +68,20 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
             reasons=frozenset(request.reasons),
             target_topic=request.target_topic,
             target_topic_id=convert.uuid_from_pb(request.target_topic_id, "target_topic_id"),
-            owner=SegmentOwner(
-                cluster_id=request.cluster_id,
-                external=request.external,
-                restored_for=request.kafka_cluster_id,
-                restored_from=request.topic_id if request.kafka_cluster_id else "",
-            ),
+            cluster_id=request.cluster_id,
+            external=request.external,
+            kafka_cluster_id=request.kafka_cluster_id,
         )
         if wanted.topic_id == wanted.target_topic_id or not request.cluster_id:
             raise InvalidRequestError("give a cluster_id, and a target with an id of its own")
         parts = [_part_from_pb(part, wanted) for part in request.parts]
         await self._storage.require_identity()
-        results = (
-            copy_parts(self._storage, wanted, parts) if parts else self._restore.restore(wanted)
-        )
-        async with aclosing(results) as pages:
+        pages = copy_parts(self._storage, wanted, parts) if parts else self._restore.restore(wanted)
+        async with aclosing(pages):
             async for page in pages:
-                yield pb.RestoreSegmentsResponse(
-                    segments=(
-                        convert.stored_segment_to_pb(result)
-                        for result in page
-                        if not isinstance(result, str)
-                    ),
-                    failures=(result for result in page if isinstance(result, str)),
-                )
+                stored = [convert.stored_segment_to_pb(e) for e in page if not isinstance(e, str)]
+                failures = [each for each in page if isinstance(each, str)]
+                yield pb.RestoreSegmentsResponse(segments=stored, failures=failures)
 
     async def EmptyTrash(
         self, request: pb.EmptyTrashRequest, context: object
@@ -109,34 +90,27 @@ class SegmentTrashServicer(SegmentTrashServiceServicer):
             check_topic_name(request.topic)
         topic_id = convert.uuid_from_pb(request.topic_id, "topic_id") if request.topic_id else None
         if topic_id is None and not request.cluster_digest:
-            raise InvalidRequestError(
-                "clusters may share the trash; give cluster_digest or topic_id"
-            )
+            raise InvalidRequestError("clusters may share a trash; give cluster_digest or topic_id")
         if topic_id is None and request.below_offsets:
             raise InvalidRequestError("offsets belong to one topic; give topic_id")
 
         def is_chosen(entry: TrashEntry) -> bool:
-            if request.below_offsets:
-                where = self._entries.segment_id_of(entry).topic_id_partition
-                if entry.end_offset >= request.below_offsets.get(where.partition, 0):
-                    return False
-            return entry.deleted_ms <= request.deleted_until_ms
+            below, number = request.below_offsets, self._entries.partition_of(entry).partition
+            is_below = not below or entry.end_offset < below.get(number, 0)
+            is_own = request.cluster_digest in ("", entry.cluster_digest)
+            return is_below and is_own and entry.deleted_ms <= request.deleted_until_ms
 
         await self._storage.require_identity()
-        segments, stored_bytes = await self._purge.erase(
-            entry
-            async for entry in self._entries.of_topic(request.topic, topic_id)
-            if request.cluster_digest in ("", entry.cluster_digest) and is_chosen(entry)
-        )
+        listed = self._entries.of_topic(request.topic, topic_id)
+        segments, stored_bytes = await self._purge.erase(e async for e in listed if is_chosen(e))
         return pb.EmptyTrashResponse(segments=segments, stored_bytes=stored_bytes)
 
     async def RewrapTrash(
         self, request: pb.RewrapTrashRequest, context: object
     ) -> pb.RewrapTrashResponse:
         await self._storage.require_identity()
-        return pb.RewrapTrashResponse(
-            rewrapped=await self._storage.trash_keys.rewrap(request.key_id)
-        )
+        rewrapped = await self._storage.trash_keys.rewrap(request.key_id)
+        return pb.RewrapTrashResponse(rewrapped=rewrapped)
 
     async def CheckTrashRequests(
         self, request: pb.CheckTrashRequestsRequest, context: object
@@ -166,7 +140,5 @@ def _part_from_pb(part: pb.DeletedPart, wanted: Restoration) -> Part:
     segment = convert.segment_metadata_from_pb(part.metadata)
     where = segment.topic_id_partition
     if (where.topic, where.topic_id) != (wanted.topic, wanted.topic_id):
-        raise InvalidRequestError(
-            f"segment {segment.segment_id.id} is not of the topic that is restored"
-        )
+        raise InvalidRequestError(f"segment {segment.segment_id.id} belongs to another topic")
     return Part(segment, min(segment.end_offset, part.log_start_offset - 1))

@@ -76,7 +76,7 @@ class Attempt:
         if not self.request.is_finished:
             raise errors.UnavailableError(self.request.error)
 
-    async def save(self, **results: object) -> None:
+    async def save(self, results: pb.TrashRequest | None = None) -> None:
         """Saves the request, after adding results to it.
 
         Raises:
@@ -84,7 +84,7 @@ class Attempt:
         """
         async with self._saving:
             sent = pb.UpdateTrashRequestRequest(request=self.request)
-            sent.request.MergeFrom(pb.TrashRequest(**results))  # type: ignore[arg-type]
+            sent.request.MergeFrom(results or pb.TrashRequest())
             del sent.request.failures[_MAX_FAILURES:]
             deadline_s = _RESULTS_S if results else _UPDATE_S
             answer = await call_unary(self.stub.UpdateTrashRequest, sent, deadline_s=deadline_s)
@@ -101,12 +101,9 @@ class Attempt:
     async def starts(self) -> dict[int, pb.KeptRecords]:
         """Returns the present starts of the topic's partitions."""
         asked = pb.ListKeptRecordsRequest(topic=self.request.topic)
-        return {
-            row.partition.partition: row
-            async for page in call_stream(self.stub.ListKeptRecords, asked)
-            for row in page.partitions
-            if row.partition.topic_id == self.request.topic_id
-        }
+        topic_id, pages = self.request.topic_id, call_stream(self.stub.ListKeptRecords, asked)
+        rows = [row async for page in pages for row in page.partitions]
+        return {e.partition.partition: e for e in rows if e.partition.topic_id == topic_id}
 
     async def raise_kept_starts(self) -> None:
         """Raises the kept starts that the request names."""
@@ -118,21 +115,17 @@ class Attempt:
     async def await_arrivals(self) -> list[str]:
         """Waits for the topic's deletions that have begun, and returns a failure if they make no progress."""
         self.begin("waiting for deletions")
-        asked = pb.CountArrivalsRequest(
-            topic=self.request.topic, for_restore=self.request.HasField("restore")
-        )
+        topic = self.request.topic
+        asked = pb.CountArrivalsRequest(topic=topic, for_restore=self.request.HasField("restore"))
 
         async def count() -> int:
             answer = await call_unary(self.stub.CountArrivals, asked)
             asked.begun_until_ms = answer.begun_until_ms
             return answer.segments.get(self.request.topic_id, 0)
 
-        if left := await while_it_changes(count):
-            return [
-                f"a manager or Apache Kafka has yet to move deleted segments of {self.request.topic} to the trash ({left:,} left);"
-                " see `aquifer status`"
-            ]
-        return []
+        left = await while_it_changes(count)
+        late = f"a manager or Apache Kafka has yet to move deleted segments of {topic} to the trash ({left:,} left); see `aquifer status`"
+        return [late] if left else []
 
 
 def is_erased(
@@ -142,7 +135,7 @@ def is_erased(
     erasure = request.erasure
 
     def test(entry: TrashEntry) -> bool:
-        number = entries.segment_id_of(entry).topic_id_partition.partition
+        number = entries.partition_of(entry).partition
         below = kept[number].kept_start_offset if number in kept else 0
         if entry.deleted_ms <= erasure.deleted_until_ms:
             below = max(below, erasure.below_offsets.get(number, 0))
@@ -190,10 +183,9 @@ async def open_requests(
 ) -> list[pb.TrashRequest]:
     """Returns the unfinished requests, or the first ones. A metadata service of release 0.6.0 has none."""
     asked, found = pb.ListTrashRequestsRequest(topic=topic), list[pb.TrashRequest]()
+    stub = TrashServiceStub(channel)
     try:
-        async with aclosing(
-            call_stream(TrashServiceStub(channel).ListTrashRequests, asked)
-        ) as pages:
+        async with aclosing(call_stream(stub.ListTrashRequests, asked)) as pages:
             async for page in pages:
                 found += page.requests
                 if sum(each.is_due for each in found) >= most_due:

@@ -1,7 +1,7 @@
 """The steps of a restore and of an erasure."""
 
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
@@ -12,10 +12,9 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as log_pb
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer_core.cluster_metadata._trash import TrashReason
-from aquifer_core.cluster_metadata.gaps import merged, offsets_text, without
-from aquifer_core.cluster_metadata.store_binding import SegmentOwner
+from aquifer_core.cluster_metadata.gaps import merged, without
 from aquifer_core.errors import InvalidRequestError, PreconditionError
-from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.runtime._patience import while_it_changes
 from aquifer_core.segment import StoredSegment
@@ -28,11 +27,16 @@ from aquifer_storage.domain.remote_storage import RemoteStorage
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
 from aquifer_storage.domain.trash.parts import Part, copy_parts, find_outcomes
 from aquifer_storage.domain.trash.purge import TrashPurge
-from aquifer_storage.domain.trash.restore import Restoration, TrashRestore
+from aquifer_storage.domain.trash.restore import Restoration, TrashRestore, failure
 
 _COPY_ROUNDS: Final = 3
 _SEGMENTS_PER_REQUEST: Final = 200
 _LISTING_S: Final = 600.0
+_GONE: Final = "they are in no segment, and not in the trash"
+_UNTIERED: Final = (
+    "an open transaction, an outage or remote.log.copy.disable keeps them from being tiered;"
+    " see `aquifer status`, and restore what `aquifer trash list` still shows under another name"
+)
 _UNDECIDED: Final = "only read_uncommitted consumers get them, because no segment has the outcome of their transaction"
 
 
@@ -49,15 +53,12 @@ class TrashWork:
     async def carry_out(self, attempt: Attempt) -> None:
         """Does what is left of a request."""
         await self.storage.require_identity()
-        if attempt.request.HasField("erasure"):
-            await attempt.raise_kept_starts()
-            await self.save_kept_starts()
-            await self._erase(attempt)
-            return
-        if not attempt.request.restore.is_served:
+        if attempt.request.HasField("restore") and not attempt.request.restore.is_served:
             await _Restoring(self, attempt).run()
         await attempt.raise_kept_starts()
         await self.save_kept_starts()
+        if attempt.request.HasField("erasure"):
+            await self._erase(attempt)
 
     async def _erase(self, attempt: Attempt) -> None:
         request = attempt.request
@@ -83,7 +84,7 @@ class _Restoring:
         self._starts = {each.partition.partition: each for each in self._restore.starts}
         self._result = pb.TrashRequest()
         self._failures: list[str] = []
-        self._replaced: set[RemoteLogSegmentId] = set()
+        self._replaced: set[KafkaUuid] = set()
 
     async def run(self) -> None:
         attempt, restore = self._attempt, self._restore
@@ -102,22 +103,17 @@ class _Restoring:
         attempt.begin("recording segments")
         held = {}
         for number, segments in sorted(stored.items()):
-            where = TopicIdPartition(wanted.target_topic_id, restore.name, number)
+            where = wanted.partition(number)
             corrected = await self._corrected(wanted, number, segments)
             held[number] = await self._describe(where, await self._record(where, corrected))
         await self._erase_replaced(wanted)
         if not restore.is_partial:
-            untiered = await self._untiered()
-            missing = [
-                clause
-                for number in sorted(held.keys() | self._starts.keys())
-                for clause in self._hand_over(number, held.get(number, []), untiered.get(number))
-            ]
+            untiered, missing = await self._untiered(), []
+            for number in sorted(held.keys() | self._starts.keys()):
+                missing += self._hand_over(number, held.get(number, []), untiered.get(number, ()))
             self._failures = self._failures or missing
-        result = self._result
-        await attempt.save(
-            restore=result.restore, kept_starts=result.kept_starts, failures=self._failures + late
-        )
+        self._result.failures.extend(self._failures + late)
+        await attempt.save(self._result)
 
     async def _restoration(self) -> Restoration:
         request, target = self._attempt.request, self._restore.target
@@ -128,7 +124,7 @@ class _Restoring:
         ]
 
         def is_due(entry: TrashEntry) -> bool:
-            number = self._work.entries.segment_id_of(entry).topic_id_partition.partition
+            number = self._work.entries.partition_of(entry).partition
             is_passed = entry.end_offset in _final(self._starts.get(number))[0]
             return is_passed and entry.kept_until_ms <= request.requested_ms
 
@@ -138,27 +134,18 @@ class _Restoring:
             reasons=frozenset(self._restore.reasons),
             target_topic=self._restore.name,
             target_topic_id=KafkaUuid.parse(target.topic_id),
-            owner=SegmentOwner(
-                cluster_id=self._restore.cluster_id,
-                external=bool(target.kafka_cluster_id),
-                restored_for=target.kafka_cluster_id,
-                restored_from=request.topic_id if target.kafka_cluster_id else "",
-            ),
+            cluster_id=self._restore.cluster_id,
+            external=bool(target.kafka_cluster_id),
+            kafka_cluster_id=target.kafka_cluster_id,
             is_spared=lambda entry: any(is_taken(entry) for is_taken in (is_due, *erasures)),
         )
 
     async def _untiered(self) -> dict[int, range]:
         """Returns the deleted offsets that leaders still hold. Managers have them tiered while the request is open."""
-        return {
-            number: offsets
-            for number, now in (await self._attempt.starts()).items()
-            if (asked := self._starts.get(number))
-            and (
-                offsets := range(
-                    max(now.tiered_offset, now.kept_start_offset), asked.log_start_offset
-                )
-            )
-        }
+        now = await self._attempt.starts()
+        firsts = {key: max(each.tiered_offset, each.kept_start_offset) for key, each in now.items()}
+        ends = {key: each.log_start_offset for key, each in self._starts.items() if key in now}
+        return {key: range(firsts[key], end) for key, end in ends.items() if firsts[key] < end}
 
     async def _copy_in_place(self, wanted: Restoration, start: pb.KeptRecords) -> None:
         """Copies the deleted records in segments that the source still has. Segments may be merged meanwhile."""
@@ -178,14 +165,8 @@ class _Restoring:
             if not segments:
                 return
             tried.update(each.segment_id.id for each in segments)
-            parts = [
-                Part(
-                    convert.segment_metadata_from_pb(each),
-                    min(each.end_offset, deleted.stop - 1),
-                    _final(start),
-                )
-                for each in segments
-            ]
+            sources = map(convert.segment_metadata_from_pb, segments)
+            parts = [Part(e, min(e.end_offset, deleted[-1]), _final(start)) for e in sources]
             await self._collect(copy_parts(self._work.storage, wanted, parts))
 
     def _has_final_part(self, number: int, first: int, last: int) -> bool:
@@ -198,28 +179,25 @@ class _Restoring:
     ) -> list[segment_pb2.StoredSegment]:
         """Replaces segments with copies that lack the finally deleted records, and that know the outcomes of the log's last transactions."""
         storage, kept = self._work.storage, []
+        source = TopicIdPartition(wanted.topic_id, wanted.topic, number)
         end_offset = max(each.metadata.end_offset for each in stored)
         for each in stored:
             segment, outcomes = convert.segment_metadata_from_pb(each.metadata), {}
             if segment.end_offset == end_offset:
-                listed = await self._segments(
-                    TopicIdPartition(wanted.topic_id, wanted.topic, number)
-                )
+                listed = await self._segments(source)
                 later = (convert.segment_metadata_from_pb(e) for e in listed if e.state == FINISHED)
                 outcomes = await find_outcomes(storage, segment, later)
             if unknown := [first for first, commits in outcomes.items() if commits is None]:
                 self._fail(number, range(min(unknown), end_offset + 1), _UNDECIDED)
             has_final = self._has_final_part(number, segment.start_offset, segment.end_offset)
-            copies = []
-            if len(unknown) < len(outcomes) or (
-                has_final and await self._work.restore.is_linked(segment)
-            ):
+            copies, has_outcome = [], len(unknown) < len(outcomes)
+            if has_outcome or (has_final and await self._work.restore.is_linked(segment)):
                 final = _final(self._starts.get(number)) if has_final else ()
                 part = Part(segment, segment.end_offset, final, outcomes)
                 copies = (await self._collect(copy_parts(storage, wanted, [part])))[number]
             if copies:
                 await storage.delete_segment(segment)
-                self._replaced.add(segment.segment_id)
+                self._replaced.add(segment.segment_id.id)
             kept += copies or [each]
         return kept
 
@@ -228,10 +206,8 @@ class _Restoring:
         entries = self._work.entries
 
         def is_replaced(entry: TrashEntry) -> bool:
-            segment_id = entries.segment_id_of(entry)
-            number = segment_id.topic_id_partition.partition
-            has_final = self._has_final_part(number, entry.start_offset, entry.end_offset)
-            return has_final or segment_id in self._replaced
+            place = entries.partition_of(entry).partition, entry.start_offset, entry.end_offset
+            return entries.id_of(entry) in self._replaced or self._has_final_part(*place)
 
         listing = partial(entries.of_topic, wanted.target_topic, wanted.target_topic_id)
         if [entry async for entry in listing() if is_replaced(entry)]:
@@ -271,19 +247,18 @@ class _Restoring:
             page = new[first : first + _SEGMENTS_PER_REQUEST]
             asked = pb.RecordRestoredSegmentsRequest(segments=[plan.finished() for plan in page])
             if not (await call_unary(self._attempt.stub.RecordRestoredSegments, asked)).is_recorded:
-                refused += [plan for plan in page if not await self._add(plan)]
+                refused += [plan for plan in page if not await self._add(where.partition, plan)]
             self._attempt.request.done += len(page)
         for plan in plans:
             if plan.action is Action.HOLD:
                 self._fail(where.partition, plan.offsets, "they could return an erased key")
             is_spare = plan.action in (Action.SUPERSEDED, Action.RETIRE) and not refused
             if (is_spare or plan.action is Action.HOLD) and not plan.has_row:
-                await self._work.storage.delete_segment(
-                    convert.segment_metadata_from_pb(plan.metadata)
-                )
+                spare = convert.segment_metadata_from_pb(plan.metadata)
+                await self._work.storage.delete_segment(spare)
         return [plan.offsets for plan in plans if plan.is_readable and plan not in refused]
 
-    async def _add(self, plan: PlannedSegment) -> bool:
+    async def _add(self, number: int, plan: PlannedSegment) -> bool:
         """Records a segment that overlaps others, and returns whether it was accepted."""
         try:
             if not plan.is_known:
@@ -293,9 +268,7 @@ class _Restoring:
             finished = log_pb.UpdateRemoteLogSegmentMetadataRequest(update=update)
             await call_unary(self._log.UpdateRemoteLogSegmentMetadata, finished)
         except (PreconditionError, InvalidRequestError) as error:
-            self._fail(
-                plan.metadata.segment_id.topic_id_partition.partition, plan.offsets, error.message
-            )
+            self._fail(number, plan.offsets, error.message)
             return False
         return True
 
@@ -306,12 +279,10 @@ class _Restoring:
             return []
         kept = self._starts.get(number, pb.KeptRecords()).kept_start_offset
         if held[0].start < kept < min(each.stop for each in segments):
-            held, partition = without(held, [range(kept)]), convert.tip_to_pb(where)
-            raised = log_pb.UpdateEarliestLogOffsetRequest(
-                topic_id_partition=partition, offset=held[0].start
-            )
+            held, tip = without(held, [range(kept)]), convert.tip_to_pb(where)
+            raised = log_pb.UpdateEarliestLogOffsetRequest(topic_id_partition=tip, offset=kept)
             await call_unary(self._log.UpdateEarliestLogOffset, raised)
-            self._result.kept_starts.add(partition=partition, offset=held[0].start)
+            self._result.kept_starts.add(partition=tip, offset=kept)
         whole, result = range(held[0].start, held[-1].stop), self._result.restore
         result.partitions.add(
             partition=number, segments=len(segments), start_offset=whole.start, end_offset=whole[-1]
@@ -320,7 +291,7 @@ class _Restoring:
             result.gaps.add(partition=number, start_offset=gap.start, end_offset=gap.stop)
         return held
 
-    def _hand_over(self, number: int, held: Sequence[range], untiered: range | None) -> list[str]:
+    def _hand_over(self, number: int, held: Sequence[range], untiered: Container[int]) -> list[str]:
         """Ends the source's grace period up to the first offset that has not returned. Returns a clause for each range of those."""
         owed = [range(held[0].start, held[-1].stop)] if held else []
         final = _final(start := self._starts.get(number))
@@ -336,28 +307,15 @@ class _Restoring:
                 owed.append(range(first, start.log_start_offset))
         gaps = (each for each in self._restore.accepted if each.partition == number)
         accepted = [range(each.start_offset, each.end_offset) for each in gaps]
-        return [
-            _clause(number, offsets, self._cause(is_untiered=offsets[-1] in (untiered or ())))
-            for offsets in merged(without(owed, [*held, *accepted, *final]))
-        ]
-
-    def _cause(self, *, is_untiered: bool) -> str:
-        if is_untiered and not self._restore.target.kafka_cluster_id:
-            return (
-                "an open transaction, an outage or remote.log.copy.disable keeps them from being tiered;"
-                " see `aquifer status`, and restore what `aquifer trash list` still shows under another name"
-            )
-        return "they are in no segment, and not in the trash"
+        missing = merged(without(owed, [*held, *accepted, *final]))
+        awaited = () if self._restore.target.kafka_cluster_id else untiered
+        return [failure(number, e, _UNTIERED if e[-1] in awaited else _GONE) for e in missing]
 
     def _fail(self, number: int, offsets: range, cause: str) -> None:
-        self._failures.append(_clause(number, offsets, cause))
+        self._failures.append(failure(number, offsets, cause))
 
 
 def _final(start: pb.KeptRecords | None) -> list[range]:
     """Returns the offsets that no restore may return, those below the kept start first."""
     later = (range(each.start_offset, each.end_offset) for each in start.final) if start else ()
     return [range(start.kept_start_offset if start else 0), *later]
-
-
-def _clause(number: int, offsets: range, cause: str) -> str:
-    return f"offsets {offsets_text(offsets)} of partition {number}: {cause}"

@@ -33,9 +33,8 @@ class TrashKeys:
         """Yields a reference for each encrypted segment."""
         async with aclosing(in_order(self._entries.of_topic(), self._read, _AT_ONCE)) as results:
             async for key, _, manifest in results:
-                if manifest and manifest.encryption:
-                    key_id = manifest.encryption.key.key_id
-                    yield KeyReference(key_id=key_id, kind="trash", object_key=key)
+                if envelope := manifest and manifest.encryption:
+                    yield KeyReference(key_id=envelope.key.key_id, kind="trash", object_key=key)
 
     async def rewrap(self, key_id: str) -> int:
         """Moves the entries that need a key to the active one, and returns their number. Idempotent.

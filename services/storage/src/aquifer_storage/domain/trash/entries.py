@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from aquifer_core.errors import RemoteResourceNotFoundError
-from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId
+from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_storage.domain.manifest.codec import encode_restored, restored_as
 from aquifer_storage.domain.object_key import (
@@ -133,9 +133,13 @@ class TrashEntries:
             return []
         return [origin.log, origin.indexes, origin.manifest, self.pin_of(origin)]
 
-    def segment_id_of(self, entry: TrashEntry) -> RemoteLogSegmentId:
+    def id_of(self, entry: TrashEntry) -> KafkaUuid:
         """Returns the id that the segment had."""
-        return self._keys.segment_id_of(entry.keys)
+        return self._keys.segment_id_of(entry.keys).id
+
+    def partition_of(self, entry: TrashEntry) -> TopicIdPartition:
+        """Returns the partition that had the segment."""
+        return self._keys.segment_id_of(entry.keys).topic_id_partition
 
     async def has(self, keys: SegmentKeys) -> bool:
         """Whether a segment is in the trash, or its data is pinned. It takes one request."""
@@ -152,11 +156,9 @@ class TrashEntries:
         """Yields the latest entry of each segment of all topics, or of those with a name or id, in the order of their keys."""
         prefix = f"{name}-{topic_id or ''}" if name else ""
         async for entry in self.below(prefix):
-            if name or topic_id:
-                partition = self.segment_id_of(entry).topic_id_partition
-                if name not in ("", partition.topic) or topic_id not in (None, partition.topic_id):
-                    continue
-            yield entry
+            where = self.partition_of(entry) if name or topic_id else None
+            if not where or (name in ("", where.topic) and topic_id in (None, where.topic_id)):
+                yield entry
 
     async def below(self, prefix: str) -> AsyncIterator[TrashEntry]:
         """Yields the latest entry of each segment whose key begins so, below the store's prefix."""

@@ -1,6 +1,7 @@
 """Moves deleted segments to the trash."""
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TypeAlias
 
@@ -28,26 +29,21 @@ class Intake(Enum):
     UNWANTED_AND_WHOLE = auto()
 
 
+@dataclass
 class TrashIntake:
     """Asks metadata what becomes of a deleted segment, and moves its manifest to the trash if it is to be kept.
 
     Metadata decides because it knows why the segment goes, whoever deletes it.
     """
 
-    def __init__(
-        self,
-        objects: ObjectStore,
-        keys: ObjectKeys,
-        ask: AskDisposal,
-        clock: Clock,
-        on_added: Callable[[TrashEntry], None],
-    ) -> None:
-        self._objects = objects
-        self._keys = keys
-        self._entries = TrashEntries(objects, keys)
-        self._ask = ask
-        self._clock = clock
-        self._on_added = on_added
+    _objects: ObjectStore
+    _keys: ObjectKeys
+    _ask: AskDisposal
+    _clock: Clock
+    _on_added: Callable[[TrashEntry], None]
+
+    def __post_init__(self) -> None:
+        self._entries = TrashEntries(self._objects, self._keys)
         self._was_off = False
 
     async def keep(self, metadata: RemoteLogSegmentMetadata) -> Intake:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -30,7 +31,7 @@ from aquifer_core.runtime._streams import closing
 from aquifer_core.segment import IndexType, LogSegmentData, RemoteLogSegmentMetadata, StoredSegment
 
 from aquifer_storage.domain.remote_storage import RemoteStorage
-from aquifer_storage.domain.trash.restore import Restoration
+from aquifer_storage.domain.trash.restore import Restoration, failure
 
 _INDEX_INTERVAL_BYTES: Final = 4096
 _READ_BYTES: Final = 2 << 20
@@ -63,16 +64,14 @@ async def copy_parts(
     storage: RemoteStorage, wanted: Restoration, parts: Sequence[Part]
 ) -> AsyncGenerator[list[StoredSegment | str], None]:
     """Yields each copy, or the reason why there is none. It skips what other segments of the target have, and segments that are gone."""
-    async with closing(
-        storage.list_stored_segments(f"{wanted.target_topic}-{wanted.target_topic_id}/")
-    ) as listing:
+    folder = f"{wanted.target_topic}-{wanted.target_topic_id}/"
+    async with closing(storage.list_stored_segments(folder)) as listing:
         present = [stored.metadata async for stored in listing]
     for part in parts:
         source, number = part.source, part.source.topic_id_partition.partition
         if not (offsets := without([range(source.start_offset, part.end_offset + 1)], part.final)):
             continue
-        target = TopicIdPartition(wanted.target_topic_id, wanted.target_topic, number)
-        end_offset = offsets[-1][-1]
+        target, end_offset = wanted.partition(number), offsets[-1][-1]
         if source.topic_id_partition != target and any(
             copy.topic_id_partition == target
             and copy.start_offset <= source.start_offset <= end_offset <= copy.end_offset
@@ -84,9 +83,7 @@ async def copy_parts(
         except RemoteResourceNotFoundError:
             continue  # It has moved to the trash, or was replaced. The caller sees what is missing in the end.
         except CorruptDataError as error:
-            yield [
-                f"offsets {source.start_offset}-{end_offset} of partition {number}: {error.message}"
-            ]
+            yield [failure(number, range(source.start_offset, end_offset + 1), error.message)]
         else:
             yield [copy] if copy else []
 
@@ -100,23 +97,25 @@ async def find_outcomes(
 
     Apache Kafka records an outcome only with its marker, which can be in the `later` segments of the source.
     """
-    snapshot = await _index(storage, last, IndexType.PRODUCER_SNAPSHOT)
-    undecided = open_at_end(snapshot, last.end_offset).undecided if snapshot else ()
-    outcomes: dict[int, bool | None] = dict.fromkeys(each.first_offset for each in undecided)
-    reached = last.end_offset
-    for segment in later:
-        if None not in outcomes.values() or segment.start_offset > reached + 1:
-            break
-        if segment.end_offset <= reached:
-            continue
-        if not (snapshot := await _index(storage, segment, IndexType.PRODUCER_SNAPSHOT)):
-            break
-        reached, state = segment.end_offset, open_at_end(snapshot, segment.end_offset)
-        ended = decode_entries(await _index(storage, segment, IndexType.TRANSACTION) or b"")
-        known = {each.first_offset: False for each in (*ended, *state.aborted)}
-        still_open = {each.first_offset for each in state.undecided} - known.keys()
-        for first in (e for e in outcomes if outcomes[e] is None and e not in still_open):
-            outcomes[first] = known.get(first, True)
+    outcomes: dict[int, bool | None] = {}
+    with suppress(CorruptDataError, RemoteResourceNotFoundError):
+        snapshot = await _index(storage, last, IndexType.PRODUCER_SNAPSHOT)
+        undecided = open_at_end(snapshot, last.end_offset).undecided if snapshot else ()
+        outcomes = dict.fromkeys(each.first_offset for each in undecided)
+        reached = last.end_offset
+        for segment in later:
+            if None not in outcomes.values() or segment.start_offset > reached + 1:
+                break
+            if segment.end_offset <= reached:
+                continue
+            if not (snapshot := await _index(storage, segment, IndexType.PRODUCER_SNAPSHOT)):
+                break
+            reached, state = segment.end_offset, open_at_end(snapshot, segment.end_offset)
+            ended = decode_entries(await _index(storage, segment, IndexType.TRANSACTION) or b"")
+            aborted = {each.first_offset for each in (*ended, *state.aborted)}
+            still_open = {each.first_offset for each in state.undecided} - aborted
+            for first in (e for e in outcomes if outcomes[e] is None and e not in still_open):
+                outcomes[first] = first not in aborted
     return outcomes
 
 
@@ -139,9 +138,7 @@ async def _copy(
         unmarked = [*aborted[len(indexed) :], *later.aborted]
         unmarked += (e for e in later.undecided if part.outcomes.get(e.first_offset) is False)
         undecided = [e for e in later.undecided if part.outcomes.get(e.first_offset) is None]
-        if (
-            owner.restored_for
-        ):  # No leader will write their markers, so only the index can hide them.
+        if owner.restored_for:  # No leader will write markers, so only the index can hide them.
             begun = (entry for entry in unmarked if entry.first_offset <= end_offset)
             indexed += (replace(entry, last_offset=end_offset) for entry in begun)
             unmarked = []
@@ -149,22 +146,19 @@ async def _copy(
     ended = b"".join(map(encode_entry, indexed))
     epochs = parse_leader_epochs(await storage.fetch_index(source, IndexType.LEADER_EPOCH))
     offset_index, time_index = indexes.finish()
-    rewrite = (await storage.describe_segment(source)).metadata.rewrite
+    starts = source.segment_leader_epochs.items()
+    if rewrite := (await storage.describe_segment(source)).metadata.rewrite:
+        rewrite = replace(rewrite, compacted_below=min(rewrite.compacted_below, end_offset + 1))
     metadata = replace(
         source,
         segment_id=RemoteLogSegmentId.generate(target),
         end_offset=end_offset,
         segment_size_bytes=size_bytes,
         max_timestamp_ms=indexes.max_timestamp_ms,
-        segment_leader_epochs={
-            epoch: start
-            for epoch, start in source.segment_leader_epochs.items()
-            if start <= end_offset
-        },
+        segment_leader_epochs={epoch: start for epoch, start in starts if start <= end_offset},
         txn_index_empty=not ended,
         custom_metadata=None,
-        rewrite=rewrite
-        and replace(rewrite, compacted_below=min(rewrite.compacted_below, end_offset + 1)),
+        rewrite=rewrite,
     )
     data = LogSegmentData(
         log_segment=_CutLog(storage, part, size_bytes),
@@ -172,9 +166,7 @@ async def _copy(
         time_index=time_index,
         transaction_index=ended or None,
         producer_snapshot=snapshot,
-        leader_epochs=format_leader_epochs(
-            entry for entry in epochs if entry.start_offset <= end_offset
-        ),
+        leader_epochs=format_leader_epochs(e for e in epochs if e.start_offset <= end_offset),
     )
     await storage.copy_log_segment_data(metadata, data, owner)
     return await storage.describe_segment(metadata)
@@ -198,12 +190,9 @@ async def _cut(storage: RemoteStorageManager, part: Part) -> AsyncIterator[list[
     for batch in last:
         if not batch.is_control:
             yield [await asyncio.to_thread(_cut_batch, batch, part.end_offset, part)]
-        elif (
-            batch.last_offset > part.end_offset
-        ):  # Only an accepted gap's filler has several offsets.
-            yield [
-                filler(range(batch.base_offset, part.end_offset + 1), batch.partition_leader_epoch)
-            ]
+        elif batch.last_offset > part.end_offset:  # Only a gap's filler has several offsets.
+            offsets = range(batch.base_offset, part.end_offset + 1)
+            yield [filler(offsets, batch.partition_leader_epoch)]
         else:
             yield [batch]
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
 from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
@@ -43,8 +44,21 @@ class Restoration:
     reasons: Collection[str]
     target_topic: str
     target_topic_id: KafkaUuid
-    owner: SegmentOwner
+    cluster_id: str
+    external: bool = False
+    kafka_cluster_id: str = ""
     is_spared: Callable[[TrashEntry], bool] = lambda _: False
+
+    @property
+    def owner(self) -> SegmentOwner:
+        """The owner that the restored segments name."""
+        owner = SegmentOwner(cluster_id=self.cluster_id, external=self.external)
+        source = str(self.topic_id) if self.kafka_cluster_id else ""
+        return replace(owner, restored_for=self.kafka_cluster_id, restored_from=source)
+
+    def partition(self, number: int) -> TopicIdPartition:
+        """Returns a partition of the target."""
+        return TopicIdPartition(self.target_topic_id, self.target_topic, number)
 
 
 class TrashRestore:
@@ -94,12 +108,9 @@ class TrashRestore:
                 yield None, stored.stored_segment()
         source = f"{self._keys.prefix}{wanted.topic}-{wanted.topic_id}/"
         sizes = {info.key: info.size_bytes async for info in self._objects.list_objects(source)}
-        entries = (
-            entry
-            async for entry in self._entries.of_topic(wanted.topic, wanted.topic_id)
-            if (not wanted.reasons or entry.reason in wanted.reasons)
-            and not wanted.is_spared(entry)
-        )
+        listed = self._entries.of_topic(wanted.topic, wanted.topic_id)
+        meant = (e async for e in listed if not wanted.reasons or e.reason in wanted.reasons)
+        entries = (each async for each in meant if not wanted.is_spared(each))
         attempts = in_order(entries, partial(self._attempt, wanted, sizes), _AHEAD)
         async with aclosing(attempts):
             async for attempt in attempts:
@@ -111,10 +122,8 @@ class TrashRestore:
         async with self._slots:
             result = await self._link(wanted, sizes, entry)
         if isinstance(result, str):
-            number = self._entries.segment_id_of(entry).topic_id_partition.partition
-            result = (
-                f"offsets {entry.start_offset}-{entry.end_offset} of partition {number}: {result}"
-            )
+            offsets = range(entry.start_offset, entry.end_offset + 1)
+            result = failure(self._entries.partition_of(entry).partition, offsets, result)
         return entry, result
 
     async def _link(
@@ -137,9 +146,8 @@ class TrashRestore:
         self, entry: TrashEntry, deleted: Manifest, manifest: Manifest
     ) -> StoredSegment | str:
         origin, own = self._keys.of(deleted.data_metadata), self._keys.of(manifest.metadata)
-        if (entry.is_pinned or entry.was_restored) and (
-            holder := await self._entries.other_holder(origin, entry.keys, own)
-        ):
+        may_be_held = entry.is_pinned or entry.was_restored
+        if may_be_held and (holder := await self._entries.other_holder(origin, entry.keys, own)):
             return f"it was restored as {holder}"
         target = own.manifest.removeprefix(self._keys.prefix)
         is_marked = await self._objects.create(entry.keys.manifest, encode_restored(target))
@@ -170,10 +178,8 @@ class TrashRestore:
         if other == target:
             return None
         successor = keys_of_manifest(self._keys.prefix + other)
-        mark = encode_restored(target)
-        if not await self._entries.is_live_or_trashed(successor) and await self._objects.replace(
-            entry.keys.manifest, mark, found=found
-        ):
+        take = partial(self._objects.replace, entry.keys.manifest, encode_restored(target))
+        if not await self._entries.is_live_or_trashed(successor) and await take(found=found):
             return None
         return f"it was restored as {other.partition('/')[0]}"
 
@@ -186,18 +192,15 @@ class TrashRestore:
                 raise next(iter(failed.values()))
 
 
+def failure(number: int, offsets: range, cause: str) -> str:
+    """Returns a clause about offsets of a partition that were not restored."""
+    return f"offsets {offsets_text(offsets)} of partition {number}: {cause}"
+
+
 def _for_target(deleted: Manifest, wanted: Restoration) -> Manifest:
     """Returns the restored segment's manifest. Its id is new, but derived from the old, so that a repeated restore writes the same manifest."""
     old = deleted.metadata.segment_id
-    partition = TopicIdPartition(
-        wanted.target_topic_id, wanted.target_topic, old.topic_id_partition.partition
-    )
-    new_id = restored_id(wanted.target_topic_id, old.id)
-    return replace(
-        deleted,
-        metadata=replace(
-            deleted.metadata, segment_id=RemoteLogSegmentId(partition, new_id), custom_metadata=None
-        ),
-        origin=deleted.origin or old,
-        owner=wanted.owner,
-    )
+    partition = wanted.partition(old.topic_id_partition.partition)
+    new_id = RemoteLogSegmentId(partition, restored_id(wanted.target_topic_id, old.id))
+    metadata = replace(deleted.metadata, segment_id=new_id, custom_metadata=None)
+    return replace(deleted, metadata=metadata, origin=deleted.origin or old, owner=wanted.owner)
