@@ -198,3 +198,16 @@ async def test_what_an_unfinished_restore_has_taken_can_be_erased(cluster, monke
     assert "erased from the trash during its restore" in request.failures[0]
     await eventually(lambda: not list(cluster.store.glob(f"*/0/{0:020d}-*.log")))
     assert "back" not in await cluster.topics()
+
+
+async def test_a_restore_does_not_miss_what_a_partial_one_has_taken(cluster):
+    await cluster.json("aquifer topics alter tiered --set retention.bytes=0 --yes")
+    await eventually(lambda: not list(cluster.store.glob("tiered-*/0/*.manifest")))
+    await cluster.until_trashed("tiered", 20)
+
+    await cluster.json("aquifer trash restore tiered --as first --reason retention_size")
+    await cluster.json(RESTORE)
+
+    await cluster.assert_serves("first", range(10, 20))
+    await cluster.assert_serves("back", range(10))
+    await cluster.until_trashed("tiered", 0)

@@ -291,3 +291,24 @@ async def test_switching_tiering_off_and_on_makes_no_live_record_final(cluster):
     await cluster.delete_records("tiered", 15)
 
     await assert_restores(cluster, "tiered", range(15))
+
+
+@pytest.mark.wide
+async def test_what_was_deleted_while_tiering_was_off_does_not_return(cluster):
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await cluster.json(f"aquifer topics alter tiered {DISABLE}")
+    await eventually(lambda: not list(cluster.store.glob("tiered-*/0/*.manifest")))
+    await cluster.write("tiered")
+    await cluster.delete_records("tiered", 15)
+    enable = "aquifer topics alter tiered --set remote.storage.enable=true"
+    await eventually(lambda: cluster.json(enable), interval_s=0.2)
+    await cluster.tier("tiered")
+    await cluster.delete_records("tiered", 25)
+
+    [back] = (await cluster.json("aquifer trash restore tiered --as back"))["partitions"]
+
+    assert (back["start_offset"], back["end_offset"]) == (0, 24)
+    await cluster.side("back").until_offset(LATEST, 25)
+    kept = [b"%d" % each for each in (*range(10), *range(15, 25))]
+    assert await read_committed(bootstrap(cluster.nodes[1]), "back") == kept

@@ -16,7 +16,7 @@ COMPACTED = {"cleanup.policy": "compact,delete"}
     [(None, True, DAY), (None, False, 0), (0, True, 0), (HOUR, False, HOUR)],
 )
 def test_only_a_new_cluster_has_a_trash_by_default(grace_ms, by_default, expected):
-    assert TrashPolicy(grace_ms=grace_ms).cluster_grace_ms(by_default=by_default) == expected
+    assert TrashPolicy(grace_ms=grace_ms).rules(by_default=by_default).grace_ms == expected
 
 
 @pytest.mark.parametrize(

@@ -107,6 +107,7 @@ from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
 from aquifer_metadata.adapters.postgres.trash.forgetting import TopicForgetting
 from aquifer_metadata.adapters.postgres.trash.kept_starts import SqlKeptStarts
 from aquifer_metadata.adapters.postgres.trash.requests import SqlTrashRequests
+from aquifer_metadata.adapters.postgres.trash.reservations import SqlReservations
 from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
 from aquifer_metadata.adapters.postgres.wal import epochs
 from aquifer_metadata.adapters.postgres.wal.catalog import SqlWalCatalog
@@ -338,17 +339,15 @@ def _trash_policy(settings: MetadataSettings) -> TrashPolicy:
 def _serve_trash(
     settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
 ) -> SupervisedLoop:
-    store = SqlTrashStore(
-        database,
-        signal,
-        _trash_policy(settings),
-        clock=SystemClock(),
-        trace_id=current_trace_id,
-        defaults=_topic_defaults(settings),
+    policy, clock, defaults = _trash_policy(settings), SystemClock(), _topic_defaults(settings)
+    store = SqlTrashStore(database, signal, policy, clock, current_trace_id, defaults)
+    reservations = SqlReservations(
+        database, signal, policy, defaults.max_partitions, clock, current_trace_id
     )
-    requests = SqlTrashRequests(database, signal, store, _topic_store(settings, database, signal))
-    kept_starts = SqlKeptStarts(database, _trash_policy(settings), SystemClock())
-    servicer = TrashServicer(store, kept_starts, requests, SystemClock())
+    topics = _topic_store(settings, database, signal)
+    requests = SqlTrashRequests(database, signal, reservations, topics)
+    kept_starts = SqlKeptStarts(database, policy, clock)
+    servicer = TrashServicer(store, reservations, kept_starts, requests, clock)
     server.add(add_TrashServiceServicer_to_server, servicer)
 
     async def tend() -> None:
@@ -460,6 +459,7 @@ def _serve_remote_logs(
     server.add(add_MetadataTopicServiceServicer_to_server, MetadataTopicServicer(topic))
     manager = _remote_log_manager(settings, database, signal)
     segments = RemoteLogHistoryServicer(manager, manager.past, topic.ownership)
+    segments.on_partly_deleted = _fates(settings, database).copy_begins_below
     server.add(add_RemoteLogMetadataServiceServicer_to_server, segments)
     watch = SegmentWatchServicer(manager.watches, topic.ownership)
     server.add(add_SegmentWatchServiceServicer_to_server, watch)

@@ -5,6 +5,7 @@ import asyncio
 import builders
 import pytest
 from aquifer_core.errors import CorruptDataError, UnavailableError
+from aquifer_core.state import RemoteLogSegmentState
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.new_partitions import TopicDefaults
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal
@@ -26,6 +27,7 @@ from sqlalchemy import text
 
 HOUR = 3_600_000
 DAY = 24 * HOUR
+GONE = RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
 
 
 class Service:
@@ -151,6 +153,51 @@ async def test_records_that_kafka_serves_again_are_not_deleted(service):
     await now.report(50, epoch=2)
 
     assert await now.deleted() == (50, 50)
+
+
+@pytest.mark.parametrize(
+    ("state", "kept_start"),
+    [("new", 60), ("tiered", 0), ("overtaken", 40), ("reported", 0), ("outdated", 0), ("empty", 0)],
+)
+@pytest.mark.wide
+async def test_what_kafka_deleted_before_its_first_tiering_is_final(
+    service, metadata_database, state, kept_start
+):
+    now, admission = service(DAY), "refused" if state == "empty" else "admitted"
+    await metadata_database.execute(text(f"UPDATE cluster SET admission = '{admission}'"))
+    if state == "tiered":
+        await now.tier(0, 99)
+    if state == "reported":
+        await now.report(0)
+    if state in ("overtaken", "reported"):
+        await now.kafka.claim("c", [now.where.topic_id])
+        segment = await brought_to(now.log, builders.remote_segment(now.where, 0, 99), FINISHED)
+        await now.fates.copy_begins_below(segment, 40)
+    if state == "outdated":
+        await metadata_database.write(lambda each: save_state(each, RecoveryState(outdated=True)))
+
+    await now.report(60)
+    await now.report(70)
+
+    assert await now.deleted() == (kept_start, 70)
+
+
+@pytest.mark.parametrize(("was_off", "final"), [(True, [(50, 60)]), (False, [])])
+@pytest.mark.wide
+async def test_what_kafka_deleted_while_its_tiering_was_off_is_final(
+    service, metadata_database, was_off, final
+):
+    now = service(DAY)
+    await metadata_database.execute(text("UPDATE cluster SET admission = 'admitted'"))
+    await now.report(0)
+    await brought_to(now.log, builders.remote_segment(now.where, 0, 49), GONE)
+    if was_off:
+        await now.kafka.report("c", 1, [], b"")
+
+    await now.report(60)
+
+    assert await now.deleted() == (0, 60)
+    assert [(each.start_offset, each.end_offset) for each in (await now.listed()).final] == final
 
 
 @pytest.mark.wide

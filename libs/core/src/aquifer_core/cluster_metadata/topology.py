@@ -339,7 +339,10 @@ class Coordination:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewTopic:
-    """A topic to create. Counts of -1 use the defaults, assignments override them, and a missing id is generated."""
+    """A topic to create. Counts of -1 use the defaults, assignments override them, and a missing id is generated.
+
+    With `from_trash`, it is refused if the topic with its id has been erased.
+    """
 
     name: str
     num_partitions: int = -1
@@ -347,6 +350,7 @@ class NewTopic:
     assignments: Mapping[int, tuple[int, ...]] = field(default_factory=dict)
     configs: Mapping[str, str] = field(default_factory=dict)
     topic_id: KafkaUuid | None = None
+    from_trash: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -243,6 +243,7 @@ def new_topic_to_pb(topic: NewTopic) -> pb.NewTopic:
         assignments=_assignments_to_pb(topic.assignments),
         configs=topic.configs,
         topic_id=_id_to_pb(topic.topic_id) or None,
+        from_trash=topic.from_trash,
     )
 
 
@@ -257,6 +258,7 @@ def new_topic_from_pb(message: pb.NewTopic) -> NewTopic:
         topic_id=(
             uuid_from_pb(message.topic_id, "topic_id") if message.HasField("topic_id") else None
         ),
+        from_trash=message.from_trash,
     )
 
 

@@ -1,16 +1,16 @@
 """Decides what the trash keeps, and for how long."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 from aquifer_core.cluster_metadata._trash import TRASH_ENABLE, TrashReason, TrashRules
 from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.ids import KafkaUuid
 from aquifer_core.remote_log.replacement import REPLACED
 from aquifer_core.remote_log.retention_values import RetentionReason
 
@@ -49,16 +49,11 @@ class TrashPolicy:
     grace_ms: int | None = None
     final_topics: re.Pattern[str] | None = None
 
-    def cluster_grace_ms(self, *, by_default: bool) -> int:
-        """Returns the grace period. `by_default` says that the cluster is not older than the trash."""
-        if self.grace_ms is not None:
-            return self.grace_ms
-        return DEFAULT_GRACE_MS if by_default else 0
-
     def rules(self, *, by_default: bool) -> TrashRules:
-        """Returns which topics have a trash. `by_default` is as for `cluster_grace_ms`."""
+        """Returns which topics have a trash. `by_default` says that the cluster is not older than the trash."""
+        default_ms = DEFAULT_GRACE_MS if by_default else 0
         return TrashRules(
-            grace_ms=self.cluster_grace_ms(by_default=by_default),
+            grace_ms=default_ms if self.grace_ms is None else self.grace_ms,
             final_topics=self.final_topics.pattern if self.final_topics else "",
         )
 
@@ -126,25 +121,6 @@ def reason_of(segment: DeletedSegment) -> TrashReason:
         return TrashReason.BELOW_LOG_START  # A log forgets the leader epochs below its start.
     if segment.configs is None:
         return reason
-    of_nodes = {
-        TrashReason.PARTITION_DELETED: TrashReason.TIERING_DISABLED,
-        TrashReason.APACHE_KAFKA: TrashReason.UNKNOWN,
-    }
-    return of_nodes.get(reason, reason)
-
-
-class KeptRecords(NamedTuple):
-    """The two starts of a partition; see the message `KeptRecords`."""
-
-    partition: TopicIdPartition
-    kept_start_offset: int
-    log_start_offset: int
-    owed_offset: int | None
-    stored_offset: int | None
-    tiered_offset: int
-    size_bytes: int
-    first_deleted_ms: int
-    last_deleted_ms: int
-    kept_until_ms: int
-    deleting_offset: int | None
-    final: Sequence[range]
+    if reason is TrashReason.PARTITION_DELETED:
+        return TrashReason.TIERING_DISABLED
+    return TrashReason.UNKNOWN if reason is TrashReason.APACHE_KAFKA else reason

@@ -1,6 +1,6 @@
 """gRPC servicer of RemoteLogMetadataService."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, TypeAlias
 
 import grpc.aio
@@ -39,7 +39,9 @@ _RUN_BYTES = 1 << 20
 
 
 class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
-    """Serves any RemoteLogMetadataManager."""
+    """Serves any RemoteLogMetadataManager. `on_partly_deleted` gets each new segment that begins below its log's start, and that start."""
+
+    on_partly_deleted: Callable[[RemoteLogSegmentMetadata, int], Awaitable[None]] | None = None
 
     def __init__(
         self, manager: RemoteLogMetadataManager, ownership: SegmentOwnership | None = None
@@ -83,6 +85,10 @@ class RemoteLogMetadataServicer(RemoteLogMetadataServiceServicer):
         await self._manager.add_remote_log_segment_metadata(
             segment, leader_epoch=_leader_epoch(request)
         )
+        # A leader drops the epochs of the records below its log start.
+        log_start = min(request.metadata.segment_leader_epochs.values())
+        if log_start > segment.start_offset and self.on_partly_deleted:
+            await self.on_partly_deleted(segment, log_start)
         return pb.AddRemoteLogSegmentMetadataResponse()
 
     async def UpdateRemoteLogSegmentMetadata(

@@ -1,10 +1,11 @@
 """gRPC front end of `TrashStore`."""
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from dataclasses import asdict
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence, Sized
+from dataclasses import asdict, dataclass
 from typing import Final, Protocol
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
+from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicRequest as Reservation
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceServicer
 from aquifer_core.bounds.services import DELETED_SEGMENTS
 from aquifer_core.cluster_metadata._trash import Disposal
@@ -15,10 +16,9 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 
 from aquifer_metadata.domain.topic_names import check_topic_name
-from aquifer_metadata.domain.trash import KEEPING_CONFIGS, KeptRecords
+from aquifer_metadata.domain.trash import KEEPING_CONFIGS
 
-_MAX_SEGMENTS: Final = 500
-_MAX_PARTITIONS: Final = 500
+_MAX_ITEMS: Final = 500
 
 
 class TrashStore(Protocol):
@@ -33,9 +33,12 @@ class TrashStore(Protocol):
     ) -> AsyncIterator[list[pb.DeletedTopic]]: ...
     async def fates(self, topic_ids: Sequence[KafkaUuid]) -> Mapping[KafkaUuid, bool]: ...
     async def release(self, deleted_ms: Mapping[KafkaUuid, int | None]) -> None: ...
-    async def reserve(
-        self, name: str, source: KafkaUuid | None, partitions: int
-    ) -> pb.ReserveRestoredTopicResponse: ...
+
+
+class Reservations(Protocol):
+    """Keeps the topics that restores fill. Its methods are those of `TrashService`."""
+
+    async def reserve(self, asked: Reservation) -> pb.ReserveRestoredTopicResponse: ...
     async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool: ...
 
 
@@ -43,31 +46,28 @@ class KeptStartStore(Protocol):
     """Keeps the second start of tiered logs. Its methods are those of `TrashService`."""
 
     async def kept_start(self, partition: TopicIdPartition, log_start_offset: int) -> int: ...
-    def kept_records(self, name: str) -> AsyncIterator[Sequence[KeptRecords]]: ...
+    def kept_records(self, name: str) -> AsyncIterator[Sequence[pb.KeptRecords]]: ...
     async def raise_to(self, offsets: Mapping[TopicIdPartition, int]) -> None: ...
 
 
 class TrashRequests(Protocol):
     """Keeps restores and erasures. Its methods are those of `TrashService`."""
 
-    async def arrivals(
-        self, name: str, until_ms: int, *, for_restore: bool
-    ) -> Mapping[str, int]: ...
+    async def arrivals(self, name: str, until_ms: int, for_restore: bool) -> Mapping[str, int]: ...
     def listed(self, name: str, *, with_finished: bool) -> AsyncIterator[pb.TrashRequest]: ...
     async def submit(self, given: pb.TrashRequest) -> pb.TrashRequest: ...
     async def update(self, given: pb.TrashRequest) -> pb.TrashRequest: ...
 
 
+@dataclass(frozen=True)
 class TrashServicer(TrashServiceServicer):
     """Serves `TrashService`."""
 
-    def __init__(
-        self, store: TrashStore, kept_starts: KeptStartStore, requests: TrashRequests, clock: Clock
-    ) -> None:
-        self._requests = requests
-        self._clock = clock
-        self._store = store
-        self._kept_starts = kept_starts
+    _store: TrashStore
+    _reservations: Reservations
+    _kept_starts: KeptStartStore
+    _requests: TrashRequests
+    _clock: Clock
 
     async def DescribeTrash(
         self, request: pb.DescribeTrashRequest, context: object
@@ -84,24 +84,19 @@ class TrashServicer(TrashServiceServicer):
         DELETED_SEGMENTS.check(len(request.segment_ids))
         segment_ids = [convert.segment_id_from_pb(message) for message in request.segment_ids]
         disposals = await self._store.disposals(segment_ids)
-        return pb.GetDisposalsResponse(
-            disposals=(pb.Disposal(**asdict(disposal)) for disposal in disposals)
-        )
+        return pb.GetDisposalsResponse(disposals=(pb.Disposal(**asdict(e)) for e in disposals))
 
     async def ListTrashedTopics(
         self, request: pb.ListTrashedTopicsRequest, context: object
     ) -> AsyncIterator[pb.ListTrashedTopicsResponse]:
-        async for page in self._store.deleted_topics(
-            _name(request.topic), with_sizes=request.with_sizes
-        ):
+        name = _name(request.topic)
+        async for page in self._store.deleted_topics(name, with_sizes=request.with_sizes):
             yield pb.ListTrashedTopicsResponse(topics=page)
 
     async def GetTopicFates(
         self, request: pb.GetTopicFatesRequest, context: object
     ) -> pb.GetTopicFatesResponse:
-        fates = await self._store.fates(
-            [convert.uuid_from_pb(topic_id, "topic_ids") for topic_id in request.topic_ids]
-        )
+        fates = await self._store.fates(_ids(request.topic_ids))
         return pb.GetTopicFatesResponse(
             kept=(str(topic_id) for topic_id, is_kept in fates.items() if is_kept),
             gone=(str(topic_id) for topic_id, is_kept in fates.items() if not is_kept),
@@ -110,12 +105,8 @@ class TrashServicer(TrashServiceServicer):
     async def ReleaseDeletedTopics(
         self, request: pb.ReleaseDeletedTopicsRequest, context: object
     ) -> pb.ReleaseDeletedTopicsResponse:
-        await self._store.release(
-            {
-                convert.uuid_from_pb(topic_id, "topic_ids"): request.deleted_ms.get(topic_id)
-                for topic_id in request.topic_ids
-            }
-        )
+        times = map(request.deleted_ms.get, request.topic_ids)
+        await self._store.release(dict(zip(_ids(request.topic_ids), times, strict=True)))
         return pb.ReleaseDeletedTopicsResponse()
 
     async def GetKeptStart(
@@ -129,45 +120,35 @@ class TrashServicer(TrashServiceServicer):
         self, request: pb.ListKeptRecordsRequest, context: object
     ) -> AsyncIterator[pb.ListKeptRecordsResponse]:
         async for page in self._kept_starts.kept_records(_name(request.topic)):
-            yield pb.ListKeptRecordsResponse(partitions=map(_records_to_pb, page))
+            yield pb.ListKeptRecordsResponse(partitions=page)
 
     async def RaiseKeptStarts(
         self, request: pb.RaiseKeptStartsRequest, context: object
     ) -> pb.RaiseKeptStartsResponse:
-        if len(request.starts) > _MAX_PARTITIONS:
-            raise InvalidRequestError(
-                f"a request raises at most {_MAX_PARTITIONS} starts; send them in parts"
-            )
+        _check_count(request.starts, "starts")
         await self._raise(request.starts)
         return pb.RaiseKeptStartsResponse()
 
     async def ReserveRestoredTopic(
-        self, request: pb.ReserveRestoredTopicRequest, context: object
+        self, request: Reservation, context: object
     ) -> pb.ReserveRestoredTopicResponse:
-        given = request.source_topic_id
-        source = convert.uuid_from_pb(given, "source_topic_id") if given else None
-        return await self._store.reserve(request.name, source, request.partitions)
+        return await self._reservations.reserve(request)
 
     async def RecordRestoredSegments(
         self, request: pb.RecordRestoredSegmentsRequest, context: object
     ) -> pb.RecordRestoredSegmentsResponse:
-        if len(request.segments) > _MAX_SEGMENTS:
-            raise InvalidRequestError(
-                f"a request records at most {_MAX_SEGMENTS} segments; send them in parts"
-            )
+        _check_count(request.segments, "segments")
         segments = [convert.segment_metadata_from_pb(segment) for segment in request.segments]
         for segment in segments:
             check_topic_name(segment.topic_id_partition.topic)
-        is_recorded = await self._store.record_restored(segments)
+        is_recorded = bool(segments) and await self._reservations.record_restored(segments)
         return pb.RecordRestoredSegmentsResponse(is_recorded=is_recorded)
 
     async def CountArrivals(
         self, request: pb.CountArrivalsRequest, context: object
     ) -> pb.CountArrivalsResponse:
-        until_ms = request.begun_until_ms or self._clock.now_ms()
-        segments = await self._requests.arrivals(
-            _name(request.topic), until_ms, for_restore=request.for_restore
-        )
+        name, until_ms = _name(request.topic), request.begun_until_ms or self._clock.now_ms()
+        segments = await self._requests.arrivals(name, until_ms, request.for_restore)
         return pb.CountArrivalsResponse(segments=segments, begun_until_ms=until_ms)
 
     async def SubmitTrashRequest(
@@ -176,13 +157,10 @@ class TrashServicer(TrashServiceServicer):
         given = request.request
         check_topic_name(given.topic)
         topic_id = convert.uuid_from_pb(given.topic_id, "topic_id")
-        new = pb.TrashRequest(
-            topic=given.topic, topic_id=str(topic_id), requested_ms=self._clock.now_ms()
-        )
+        now_ms = self._clock.now_ms()
+        new = pb.TrashRequest(topic=given.topic, topic_id=str(topic_id), requested_ms=now_ms)
         if given.HasField("erasure"):
-            if any(
-                convert.tip_from_pb(e.partition).topic_id != topic_id for e in given.kept_starts
-            ):
+            if {convert.tip_from_pb(e.partition).topic_id for e in given.kept_starts} - {topic_id}:
                 raise InvalidRequestError("an erasure raises only the kept starts of its own topic")
             new.MergeFrom(pb.TrashRequest(erasure=given.erasure, kept_starts=given.kept_starts))
         else:
@@ -191,8 +169,7 @@ class TrashServicer(TrashServiceServicer):
                 new.restore.MergeFrom(pb.Restore(**{field: getattr(given.restore, field)}))
             new.restore.cluster_id = (await self._store.describe("", None, {})).cluster_id
             async for page in self._kept_starts.kept_records(given.topic):
-                own = (row for row in page if row.partition.topic_id == topic_id)
-                new.restore.starts.extend(map(_records_to_pb, own))
+                new.restore.starts.extend(e for e in page if e.partition.topic_id == new.topic_id)
         recorded = await self._requests.submit(new)
         await self._raise(recorded.kept_starts)
         return pb.SubmitTrashRequestResponse(request=recorded)
@@ -214,9 +191,17 @@ class TrashServicer(TrashServiceServicer):
 
     async def _raise(self, starts: Iterable[pb.KeptStart]) -> None:
         rising = sorted(starts, key=lambda each: each.offset)
-        await self._kept_starts.raise_to(
-            {convert.tip_from_pb(e.partition): e.offset for e in rising}
-        )
+        offsets = {convert.tip_from_pb(each.partition): each.offset for each in rising}
+        await self._kept_starts.raise_to(offsets)
+
+
+def _ids(texts: Iterable[str]) -> list[KafkaUuid]:
+    return [convert.uuid_from_pb(each, "topic_ids") for each in texts]
+
+
+def _check_count(items: Sized, noun: str) -> None:
+    if len(items) > _MAX_ITEMS:
+        raise InvalidRequestError(f"a request has at most {_MAX_ITEMS} {noun}; send them in parts")
 
 
 def _name(topic: str) -> str:
@@ -224,9 +209,3 @@ def _name(topic: str) -> str:
     if topic:
         check_topic_name(topic)
     return topic
-
-
-def _records_to_pb(row: KeptRecords) -> pb.KeptRecords:
-    final = [pb.MissingOffsets(start_offset=e.start, end_offset=e.stop) for e in row.final]
-    converted = {"partition": convert.tip_to_pb(row.partition), "final": final}
-    return pb.KeptRecords(**row._asdict() | converted)

@@ -701,8 +701,8 @@ class ListLogUsageResponse(_message.Message):
     TRAFFIC_FIELD_NUMBER: _builtins.int
     IS_DISK_NEARLY_FULL_FIELD_NUMBER: _builtins.int
     is_disk_nearly_full: _builtins.bool
-    """One of the requested logs is on a disk of which less than a tenth is free, where deleted topics may be erased early. Earlier
-    releases omit it.
+    """One of the requested logs is on a disk of which less than a tenth is free, where deleted topics may be erased early. If none
+    is on a disk, any disk counts. Earlier releases omit it.
     """
     @_builtins.property
     def logs(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogUsage]:

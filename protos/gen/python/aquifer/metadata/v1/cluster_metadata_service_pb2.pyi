@@ -608,6 +608,7 @@ class NewTopic(_message.Message):
     ASSIGNMENTS_FIELD_NUMBER: _builtins.int
     CONFIGS_FIELD_NUMBER: _builtins.int
     TOPIC_ID_FIELD_NUMBER: _builtins.int
+    FROM_TRASH_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name."""
     num_partitions: _builtins.int
@@ -618,6 +619,8 @@ class NewTopic(_message.Message):
     """Id for the topic; absent for a new one. If remote segments exist under this id, partitions start above their leader epochs,
     and a deletion that has not started is cancelled.
     """
+    from_trash: _builtins.bool
+    """Refuse with TOPIC_NOT_FOUND if the topic with that id has been erased from the trash. Release 0.6.0 ignores it."""
     @_builtins.property
     def assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaAssignment]:
         """Chosen replicas; empty: spread over the live brokers."""
@@ -635,10 +638,11 @@ class NewTopic(_message.Message):
         assignments: _abc.Iterable[Global___ReplicaAssignment] | None = ...,
         configs: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         topic_id: _builtins.str | None = ...,
+        from_trash: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_topic_id", b"_topic_id", "topic_id", b"topic_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_topic_id", b"_topic_id", "assignments", b"assignments", "configs", b"configs", "name", b"name", "num_partitions", b"num_partitions", "replication_factor", b"replication_factor", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_topic_id", b"_topic_id", "assignments", b"assignments", "configs", b"configs", "from_trash", b"from_trash", "name", b"name", "num_partitions", b"num_partitions", "replication_factor", b"replication_factor", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__topic_id: _TypeAlias = _typing.Literal["topic_id"]  # noqa: Y015
     _WhichOneofArgType__topic_id: _TypeAlias = _typing.Literal["_topic_id", b"_topic_id"]  # noqa: Y015

@@ -248,6 +248,7 @@ class DeletedTopic(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     RESTORED_FROM_FIELD_NUMBER: _builtins.int
     OFFSETS_FIELD_NUMBER: _builtins.int
+    MISSING_OFFSETS_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     name: _builtins.str
@@ -268,6 +269,8 @@ class DeletedTopic(_message.Message):
     """For a topic that `ReserveRestoredTopic` has made, the id of the topic whose segments it gets."""
     offsets: _builtins.int
     """With the sizes, the number of offsets in its logs as last recorded. Its leaders may know of more."""
+    missing_offsets: _builtins.int
+    """The recorded offsets that no broker has any more, as after they were given up for space."""
     def __init__(
         self,
         *,
@@ -281,10 +284,11 @@ class DeletedTopic(_message.Message):
         size_bytes: _builtins.int = ...,
         restored_from: _builtins.str = ...,
         offsets: _builtins.int = ...,
+        missing_offsets: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_ms", b"deleted_ms", "groups", b"groups", "kept_until_ms", b"kept_until_ms", "name", b"name", "offsets", b"offsets", "partitions", b"partitions", "restored_from", b"restored_from", "segments", b"segments", "size_bytes", b"size_bytes", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_ms", b"deleted_ms", "groups", b"groups", "kept_until_ms", b"kept_until_ms", "missing_offsets", b"missing_offsets", "name", b"name", "offsets", b"offsets", "partitions", b"partitions", "restored_from", b"restored_from", "segments", b"segments", "size_bytes", b"size_bytes", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -986,7 +990,7 @@ class Restore(_message.Message):
 
     @_builtins.property
     def accepted(self) -> _containers.RepeatedCompositeFieldContainer[Global___MissingOffsets]:
-        """The source's lost offsets whose loss was accepted."""
+        """The source's offsets that the trash does not owe: their loss was accepted, or a partial restore has taken them."""
 
     @_builtins.property
     def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredPartition]:

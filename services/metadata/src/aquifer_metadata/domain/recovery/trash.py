@@ -11,7 +11,7 @@ from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_true
 from aquifer_metadata.domain.recovery.reconciliation import TopicEvidence, recovered_configs
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class TrashedTopic:
     """What the trash has saved of a topic. A partition is an empty mapping if it has never been on a broker."""
 
@@ -44,9 +44,7 @@ def _partition(saved: Mapping[str, Any], found: TopicEvidence, number: int) -> M
     """Adds the brokers that have a log of a partition, and takes its epochs above theirs. Its ISR is unknown."""
     holders = found.local.get(number, {})
     sources = [found.remote.get(number), found.journal.get(number), *holders.values()]
-    leader_epoch = max(
-        [saved.get("leader_epoch", -1), *(source.leader_epoch for source in sources if source)]
-    )
+    leader_epoch = max([saved.get("leader_epoch", -1), *(e.leader_epoch for e in sources if e)])
     if leader_epoch < 0 and not holders:
         return saved
     return {

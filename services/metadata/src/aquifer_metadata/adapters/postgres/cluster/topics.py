@@ -53,6 +53,7 @@ from aquifer_metadata.adapters.postgres.cluster.rows import (
     has_text_of,
     insert_partitions,
     load_broker_defaults,
+    load_hosted_topics,
     load_some_configs,
     load_topics,
     to_uuid,
@@ -266,6 +267,10 @@ class SqlTopicStore:
                 kept := await restoring.find_kept(connection, to_uuid(new.topic_id))
             ):
                 return await self._restored(creation, kept, new)
+            ids = [to_uuid(new.topic_id)] if new.topic_id else []
+            if new.from_trash and not await load_hosted_topics(connection, ids):
+                cause = f"topic {new.name!r} has just been erased from the trash"
+                return TopicResult(name=new.name, reason=ErrorReason.TOPIC_NOT_FOUND, message=cause)
             return await self._made(creation, new)
         except AquiferError as error:
             return TopicResult.failed(new.name, error, _existing_id(error))

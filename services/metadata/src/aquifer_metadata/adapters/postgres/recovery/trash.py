@@ -13,10 +13,7 @@ from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import bindparam, exists, select, text, update
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.deleted_topics import (
-    DATABASE_NOW_MS,
-    restore_starts,
-)
+from aquifer_metadata.adapters.postgres.cluster import deleted_topics
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.recovery.manifest import ClusterManifest
 from aquifer_metadata.adapters.postgres.tables import deleted_topic, topic
@@ -34,7 +31,7 @@ _KEPT: Final = deleted_topic.c
 _IS_LIVE: Final = exists().where(topic.c.topic_id == _KEPT.topic_id)
 _REVISE: Final = update(deleted_topic).where(_KEPT.topic_id == bindparam("id"))
 _EXTEND: Final = text(f"""
-UPDATE deleted_topic SET kept_until_ms = greatest(kept_until_ms, {DATABASE_NOW_MS} + least(kept_until_ms - deleted_ms, {DEFAULT_GRACE_MS}))
+UPDATE deleted_topic SET kept_until_ms = greatest(kept_until_ms, {deleted_topics.DATABASE_NOW_MS} + least(kept_until_ms - deleted_ms, {DEFAULT_GRACE_MS}))
 """)
 _UNMARK: Final = text(f"""
 UPDATE remote_log_partition SET delete_state = NULL, delete_event_timestamp_ms = NULL, delete_broker_id = NULL
@@ -50,9 +47,8 @@ async def hold_trash(connection: AsyncConnection, manifest: ClusterManifest) -> 
     if not (trash := manifest.trash):
         return
     paused = {EXPIRATION_PAUSED: "true"}
-    await connection.execute(
-        _REVISE, [{"id": kept.topic_id, "configs": kept.configs | paused} for kept in trash]
-    )
+    rows = [{"id": kept.topic_id, "configs": kept.configs | paused} for kept in trash]
+    await connection.execute(_REVISE, rows)
     tiered = [kept.topic_id for kept in trash if is_true(kept.configs, REMOTE_STORAGE_ENABLE)]
     await connection.execute(_UNMARK, {"topic_ids": tiered})
 
@@ -84,10 +80,8 @@ async def revise_trash(
         trashed.append(found)
         if found.remote:
             # Otherwise deleted records that a disk still has would look like a gap before the first segment.
-            await restore_starts(connection, row.topic_id)
-        kept = TrashedTopic(
-            configs=row.configs, partitions=row.partitions, deleted_ms=row.deleted_ms
-        )
+            await deleted_topics.restore_starts(connection, row.topic_id)
+        kept = TrashedTopic(row.configs, row.partitions, row.deleted_ms)
         if (newer := revised(kept, found)) != kept:
             values = {"id": row.topic_id, "configs": newer.configs, "partitions": newer.partitions}
             await connection.execute(_REVISE, values)

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.segment import RemoteLogSegmentMetadata
 from sqlalchemy import Row, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -60,13 +61,28 @@ _UNRECORDED: Final = text(f"""
 SELECT topic_id, partition FROM (SELECT topic_id, partition FROM remote_log_partition) q {FATE_JOINS}
 WHERE {_IS_UNRECORDED} AND NOT {DELETION_SUSPENDED} LIMIT 500
 """)
-# After tiering was switched off, the audit has only an upper bound of the log start. A rebuild forgets that it was.
-_DELETED_UNTIERED: Final = text(f"""
-SELECT topic_id, partition, start_offset,
-  (SELECT {DATABASE_NOW_MS} - number / 1000 FROM database_position WHERE writer = '{REBUILD_WRITER}') AS rebuilt_for_ms
-FROM partition_bounds WHERE topic_id = :topic_id AND start_offset > 0
-  AND NOT EXISTS (SELECT FROM remote_log_partition WHERE topic_id = :topic_id)
-""")
+_OWN: Final = "(x.topic_id, x.partition) = (q.topic_id, q.partition)"
+# The segments of an earlier time of tiering are in the trash on their own terms. A purge's events, in version 0, do not say where they ended.
+_UNTIERED: Final = f"""
+SELECT q.*, gone.*, (SELECT {DATABASE_NOW_MS} - number / 1000 FROM database_position WHERE writer = '{REBUILD_WRITER}') AS rebuilt_for_ms
+FROM ({{logs}}) q, LATERAL (
+  SELECT coalesce(max((gone_segment ->> 'end_offset')::bigint) + 1, 0) AS tiered_offset, max(timestamp_ms) AS gone_ms
+  FROM remote_log_segment_event x WHERE {_OWN} AND segment_id IS NOT NULL HAVING coalesce(min(version), 1) > 0) gone
+WHERE start_offset > tiered_offset
+"""
+# Switching tiering off has raised this bound to the end of the segments, so it is the log start only above them.
+_OF_NODES: Final = f"""
+SELECT topic_id, partition, start_offset FROM partition_bounds q WHERE topic_id = :topic_id AND (
+  NOT EXISTS (SELECT FROM remote_log_partition x WHERE {_OWN}) OR EXISTS (SELECT FROM remote_log_segment_event x WHERE {_OWN} AND gone_segment IS NOT NULL))"""
+# An empty or outdated database lacks what Apache Kafka has copied.
+_IS_COMPLETE: Final = f"(SELECT admission = 'admitted' FROM cluster) AND NOT {DELETION_SUSPENDED}"
+_OF_REPORT: Final = f"""
+SELECT topic_id, partition, log_start_offset AS start_offset FROM {_GIVEN} JOIN kafka_partition USING (topic_id, partition)
+WHERE {_IS_COMPLETE} AND NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN})"""
+_OF_COPY: Final = f"""
+SELECT topic_id, partition, CAST(:offset AS bigint) AS start_offset FROM {_GIVEN} JOIN kafka_topic USING (topic_id)
+WHERE {_IS_COMPLETE} AND NOT EXISTS (SELECT FROM remote_log_segment x WHERE {_OWN} OFFSET 1)
+  AND NOT EXISTS (SELECT FROM kafka_broker WHERE broker_id = :broker_id AND q.topic_id = ANY (topic_ids))"""
 
 
 def kept_start_of(offset: int | None, steps: Sequence[Sequence[Any]] | None) -> KeptStart:
@@ -121,14 +137,30 @@ class Fates:
         await self.change(offsets, declared)
 
     async def tiering_begins(self, connection: AsyncConnection, topic_id: uuid.UUID) -> None:
-        """Records that the deletions before a topic's first tiering were final, because its first segments can have those records."""
-        found = await connection.execute(_DELETED_UNTIERED, {"topic_id": topic_id})
+        """Records that the deletions while a topic was not tiered were final, because its first segments can have those records."""
+        await self._record_final(connection, _OF_NODES, {"topic_id": topic_id})
+
+    async def kafka_tiering_begins(self, connection: AsyncConnection, keys: Sequence[Key]) -> None:
+        """The same for partitions that a broker of Apache Kafka has begun to report. Call it before `log_starts_moved`."""
+        await self._record_final(connection, _OF_REPORT, _given(keys))
+
+    async def copy_begins_below(self, segment: RemoteLogSegmentMetadata, log_start: int) -> None:
+        """The same if Apache Kafka's first copy has overtaken that report, given the log start that the copy has seen."""
+        values = _given([key_of(segment.topic_id_partition)])
+        values |= {"offset": log_start, "broker_id": segment.broker_id}
+        await self._database.write(lambda each: self._record_final(each, _OF_COPY, values))
+
+    async def _record_final(
+        self, connection: AsyncConnection, query: str, values: Mapping[str, object]
+    ) -> None:
+        found = await connection.execute(text(_UNTIERED.format(logs=query)), values)
         logs = {(log.topic_id, log.partition): log for log in found}
 
         def final(key: Key, row: Row[Any]) -> KeptStart:
-            log, kept = logs[key], self.current(row)
+            log, kept = logs[key], kept_start_of(row.start_offset, row.steps)
             if log.rebuilt_for_ms is not None and log.rebuilt_for_ms < self.grace_ms(row):
                 return kept
+            kept = self._after_rise(kept, row, None, log.tiered_offset, log.gone_ms)
             # Without a time, it counts only as far as the leader confirms it.
             return kept.after_rise(None, log.start_offset, 0, 0)
 
@@ -136,10 +168,12 @@ class Fates:
 
     async def record_missed(self) -> None:
         """Records the rises that an earlier release or a rebuild has left unrecorded."""
-        while keys := [
-            (row.topic_id, row.partition) for row in await self._database.rows(_UNRECORDED)
-        ]:
-            await self.change(keys, lambda _, row: self.current(row))
+        while rows := await self._database.rows(_UNRECORDED):
+            await self.record([(row.topic_id, row.partition) for row in rows])
+
+    async def record(self, keys: Collection[Key]) -> Sequence[Row[Any]]:
+        """Brings the rows of these partitions up to date, and returns them as they were."""
+        return await self.change(keys, lambda _, row: self.current(row))
 
     async def change(
         self, keys: Collection[Key], changed: Callable[[Key, Row[Any]], KeptStart]
@@ -183,7 +217,7 @@ class Fates:
         keys: Collection[Key],
         changed: Callable[[Key, Row[Any]], KeptStart],
     ) -> Sequence[Row[Any]]:
-        given = {"topic_ids": [key[0] for key in keys], "partitions": [key[1] for key in keys]}
+        given = _given(keys)
         for lock in _LOCKS:
             await connection.execute(lock, given)
         rows, saved = [row for row in await connection.execute(_READ, given) if row.topic], []
@@ -203,6 +237,10 @@ class Fates:
         if saved:
             await connection.execute(_SAVE, {"rows": json.dumps(saved)})
         return rows
+
+
+def _given(keys: Collection[Key]) -> dict[str, object]:
+    return {"topic_ids": [key[0] for key in keys], "partitions": [key[1] for key in keys]}
 
 
 def is_being_confirmed(row: Row[Any]) -> bool:

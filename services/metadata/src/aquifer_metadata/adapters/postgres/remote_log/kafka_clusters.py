@@ -40,6 +40,9 @@ SET {_TIMES}, topic_ids = excluded.topic_ids, report = excluded.report, revision
 _REPORT_CHANGED: Final = text(f"""
 UPDATE kafka_broker SET {_TIMES}, topic_ids = CAST(:topic_ids AS uuid[]), report = :report, revision = :revision WHERE {_HAS_PREVIOUS}
 """)
+_NAMED_BEFORE: Final = text(
+    "SELECT unnest(topic_ids) FROM kafka_broker WHERE cluster_id = :cluster_id AND broker_id = :broker_id"
+)
 _REPORT_UNCHANGED: Final = text(f"UPDATE kafka_broker SET {_TIMES} WHERE {_HAS_PREVIOUS}")
 # A service of release 0.4.0 stores reports without a revision.
 _REVISIONS: Final = text("""
@@ -151,6 +154,7 @@ class SqlKafkaClusters:
         ]
 
         async def work(connection: AsyncConnection) -> int:
+            named = set(await connection.scalars(_NAMED_BEFORE, values) if changes else ())
             if not previous_revision:
                 await connection.execute(_REPORT, values)
             elif not (await connection.execute(_REPORT_CHANGED, values)).rowcount:
@@ -165,6 +169,8 @@ class SqlKafkaClusters:
                     if row.log_start_offset != (row.before or 0)
                 }
                 if before and self._fates:
+                    if new := [key for key in before if before[key] is None or key[0] not in named]:
+                        await self._fates.kafka_tiering_begins(connection, new)
                     await self._fates.log_starts_moved(connection, before)
             return revision
 

@@ -4,10 +4,12 @@ import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Final
 
+from aquifer.metadata.v1.trash_service_pb2 import KeptRecords, MissingOffsets
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.remote_log.replacement import REPLACED_BROKER_ID
 from aquifer_core.state import RemoteLogSegmentState
+from aquifer_rpc.convert import tip_to_pb
 from sqlalchemy import Row, text
 
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
@@ -23,7 +25,7 @@ from aquifer_metadata.adapters.postgres.remote_log.fates import (
     key_of,
 )
 from aquifer_metadata.domain.kept_start import KeptStart
-from aquifer_metadata.domain.trash import DeletedSegment, KeptRecords, TrashPolicy, keep_ms
+from aquifer_metadata.domain.trash import DeletedSegment, TrashPolicy, keep_ms
 
 _PAGE: Final = 500
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
@@ -71,9 +73,7 @@ class SqlKeptStarts:
         self._fates = Fates(database, policy, clock)
 
     async def kept_start(self, partition: TopicIdPartition, log_start_offset: int) -> int:
-        rows = await self._fates.change(
-            [key_of(partition)], lambda _, row: self._fates.current(row)
-        )
+        rows = await self._fates.record([key_of(partition)])
         if not rows or not rows[0].is_tiered:
             return 0
         kept = self._fates.current(rows[0])
@@ -115,8 +115,10 @@ class SqlKeptStarts:
         until_ms = min([row.now_ms + most_ms, *(step.until_ms for step in kept.steps[:1])])
         # The segments of a deleted partition leave whole, so it keeps nothing in place.
         has_trash = row.is_tiered and (kept.steps or self._fates.grace_ms(row))
+        where = TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition)
+        final = kept.final_ranges(self._fates.earlier_ms(row))
         return KeptRecords(
-            partition=TopicIdPartition(from_uuid(row.topic_id), row.topic, row.partition),
+            partition=tip_to_pb(where),
             kept_start_offset=kept.offset,
             log_start_offset=max(start, kept.offset),
             # Compaction may end the grace period early.
@@ -128,11 +130,11 @@ class SqlKeptStarts:
             last_deleted_ms=kept.steps[-1].last_ms if kept.steps else row.now_ms,
             kept_until_ms=until_ms if has_trash else 0,
             deleting_offset=row.deleting_offset,
-            final=kept.final_ranges(self._fates.earlier_ms(row)),
+            final=(MissingOffsets(start_offset=each.start, end_offset=each.stop) for each in final),
         )
 
 
 def _are_in_place(records: KeptRecords) -> bool:
-    first = records.tiered_offset if records.stored_offset is None else records.stored_offset
-    is_moving = records.deleting_offset is not None
+    first = records.stored_offset if records.HasField("stored_offset") else records.tiered_offset
+    is_moving = records.HasField("deleting_offset")
     return is_moving or max(first, records.kept_start_offset) < records.log_start_offset

@@ -1,10 +1,13 @@
 """Keeps the restores and erasures that storage services carry out; see `TrashRequest`."""
 
+import uuid
 from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
 from typing import Any, Final
 
 from aquifer.metadata.v1.trash_service_pb2 import MissingOffsets, TrashRequest
-from aquifer_core.cluster_metadata.gaps import Gap
+from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicRequest as Reservation
+from aquifer_core.cluster_metadata.gaps import Gap, without
 from aquifer_core.cluster_metadata.topology import NewTopic
 from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, PreconditionError
 from aquifer_core.ids import KafkaUuid
@@ -24,8 +27,7 @@ from aquifer_metadata.adapters.postgres.hosted_topics import HOSTED
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.recovery.audit import record_gaps
 from aquifer_metadata.adapters.postgres.recovery.state import check_not_recovering
-from aquifer_metadata.adapters.postgres.trash.reservations import IS_RESERVED
-from aquifer_metadata.adapters.postgres.trash.store import SqlTrashStore
+from aquifer_metadata.adapters.postgres.trash.reservations import IS_RESERVED, SqlReservations
 from aquifer_metadata.domain import trash
 
 _PAGE: Final = 100
@@ -51,9 +53,8 @@ _LIST: Final = text(f"""
 SELECT topic_id, new_name, request, updated_ms + {_LEASE_MS} < {DATABASE_NOW_MS} AS is_stale FROM trash_request
 WHERE (topic_id, new_name) > (:topic_id, :new_name) AND :name IN (topic, '') AND (is_open OR :with_finished) ORDER BY 1, 2 LIMIT {_PAGE}
 """)
-_READ: Final = text(
-    "SELECT request FROM trash_request WHERE (topic_id, new_name) = (:topic_id, :new_name) FOR UPDATE"
-)
+_OF_TOPIC: Final = "SELECT request FROM trash_request WHERE topic_id = :topic_id"
+_READ: Final = text(f"{_OF_TOPIC} AND new_name = :new_name FOR UPDATE")
 _RIVAL: Final = text("""
 SELECT topic, new_name FROM trash_request
 WHERE is_open AND new_name <> '' AND (topic_id = :topic_id) <> (new_name = :new_name)
@@ -73,18 +74,16 @@ _ACCEPTED: Final = text(
 )
 
 
+@dataclass(frozen=True, slots=True)
 class SqlTrashRequests:
     """Implements `TrashRequests`."""
 
-    def __init__(
-        self, database: Database, signal: ChangeSignal, store: SqlTrashStore, topics: SqlTopicStore
-    ) -> None:
-        self._database = database
-        self._signal = signal
-        self._store = store
-        self._topics = topics
+    _database: Database
+    _signal: ChangeSignal
+    _reservations: SqlReservations
+    _topics: SqlTopicStore
 
-    async def arrivals(self, name: str, until_ms: int, *, for_restore: bool) -> Mapping[str, int]:
+    async def arrivals(self, name: str, until_ms: int, for_restore: bool) -> Mapping[str, int]:
         values = {"name": name, "until_ms": until_ms, "for_restore": for_restore}
         rows = await self._database.rows(_ARRIVALS, values)
         return {str(from_uuid(topic_id)): count for topic_id, count in rows}
@@ -100,7 +99,6 @@ class SqlTrashRequests:
             values |= {"topic_id": rows[-1].topic_id, "new_name": rows[-1].new_name}
 
     async def submit(self, given: TrashRequest) -> TrashRequest:
-
         async def work(connection: AsyncConnection) -> TrashRequest:
             await change_log.begin(connection)
             await check_not_recovering(connection)
@@ -116,13 +114,10 @@ class SqlTrashRequests:
             if (restore := request.restore).name:
                 if earlier.revision and not earlier.is_finished:
                     return earlier
-                source = KafkaUuid.parse(request.topic_id)
-                target = await self._store.reserve_within(
-                    connection, restore.name, source, restore.min_partitions
-                )
-                restore.target.CopyFrom(target)
-                accepted = await connection.execute(_ACCEPTED, _key(request))
-                restore.accepted.extend(MissingOffsets(**gap._asdict()) for gap in accepted)
+                asked = Reservation(name=restore.name, partitions=restore.min_partitions)
+                asked.source_topic_id = request.topic_id
+                restore.target.CopyFrom(await self._reservations.reserve_within(asked, connection))
+                restore.accepted.extend([gap async for gap in _not_owed(connection, request)])
             request.revision, request.is_due = earlier.revision, True
             await _save(connection, request)
             await connection.execute(_PRUNE)
@@ -144,8 +139,8 @@ class SqlTrashRequests:
                 raise ConcurrentUpdateError("the request was replaced, or another service has it")
             request.is_due = False
             if unserved_id := _unserved_id(request):
-                if not await connection.scalar(IS_RESERVED, {"topic_id": to_uuid(unserved_id)}):
-                    options = f"--topic-id={unserved_id} --heal"
+                if not await connection.scalar(IS_RESERVED, {"topic_id": unserved_id}):
+                    options = f"--topic-id={from_uuid(unserved_id)} --heal"
                     _fail(
                         request,
                         f"topic {request.restore.name!r} was erased from the trash during its restore, and with it the records that it had taken;"
@@ -162,19 +157,19 @@ class SqlTrashRequests:
         return request
 
     async def _serve(
-        self, connection: AsyncConnection, request: TrashRequest, topic_id: KafkaUuid
+        self, connection: AsyncConnection, request: TrashRequest, topic_id: uuid.UUID
     ) -> None:
         """Creates the topic for broker nodes. Read replicas of Apache Kafka only need the request to say that it is served."""
         restore = request.restore
         if not restore.target.kafka_cluster_id:
-            new = NewTopic(name=restore.name, topic_id=topic_id)
+            new = NewTopic(name=restore.name, topic_id=from_uuid(topic_id))
             (result,) = (await self._topics.create_within(connection, [new])).results
             if result.reason:
                 command = f"`aquifer trash restore {shell_arguments(restore.name)}`"
                 _fail(request, f"{result.message}; the segments wait in the trash for {command}")
                 return
         gaps = [Gap(e.partition, e.start_offset, e.end_offset, True) for e in restore.gaps]
-        await record_gaps(connection, to_uuid(topic_id), gaps)
+        await record_gaps(connection, topic_id, gaps)
         restore.is_served = True
 
 
@@ -188,9 +183,9 @@ def _copy(request: TrashRequest) -> TrashRequest:
     return TrashRequest.FromString(request.SerializeToString())
 
 
-def _unserved_id(request: TrashRequest) -> KafkaUuid | None:
-    topic_id = request.restore.target.topic_id
-    return KafkaUuid.parse(topic_id) if topic_id and not request.restore.is_served else None
+def _unserved_id(request: TrashRequest) -> uuid.UUID | None:
+    topic_id = "" if request.restore.is_served else request.restore.target.topic_id
+    return to_uuid(KafkaUuid.parse(topic_id)) if topic_id else None
 
 
 def _fail(request: TrashRequest, cause: str) -> None:
@@ -200,17 +195,27 @@ def _fail(request: TrashRequest, cause: str) -> None:
     del request.kept_starts[:], request.restore.partitions[:], request.restore.gaps[:]
 
 
+async def _not_owed(
+    connection: AsyncConnection, request: TrashRequest
+) -> AsyncIterator[MissingOffsets]:
+    """Yields the offsets whose loss was accepted, and those that restores have taken without raising the kept start."""
+    for gap in await connection.execute(_ACCEPTED, _key(request)):
+        yield MissingOffsets(**gap._asdict())
+    for stored in await connection.scalars(text(_OF_TOPIC), _key(request)):
+        restore = TrashRequest.FromString(stored).restore
+        for held in restore.partitions if restore.is_served and restore.is_partial else ():
+            number, whole = held.partition, range(held.start_offset, held.end_offset + 1)
+            gaps = (e for e in restore.gaps if e.partition == number)
+            for e in without([whole], (range(gap.start_offset, gap.end_offset) for gap in gaps)):
+                yield MissingOffsets(partition=number, start_offset=e.start, end_offset=e.stop)
+
+
 async def _read(connection: AsyncConnection, request: TrashRequest) -> TrashRequest:
     return TrashRequest.FromString(await connection.scalar(_READ, _key(request)) or b"")
 
 
 async def _save(connection: AsyncConnection, request: TrashRequest) -> None:
     request.revision += 1
-    unserved_id = _unserved_id(request)
-    values = {
-        "topic": request.topic,
-        "request": request.SerializeToString(),
-        "is_open": not request.is_finished,
-        "unserved_id": unserved_id and to_uuid(unserved_id),
-    }
-    await connection.execute(_SAVE, _key(request) | values)
+    values = _key(request) | {"topic": request.topic, "request": request.SerializeToString()}
+    state = {"is_open": not request.is_finished, "unserved_id": _unserved_id(request)}
+    await connection.execute(_SAVE, values | state)

@@ -1,10 +1,13 @@
 """Reserves the topics that receive segments from the trash."""
 
 import json
-import uuid
-from typing import Final
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
 
-from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicResponse
+from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicRequest as Reservation
+from aquifer.metadata.v1.trash_service_pb2 import ReserveRestoredTopicResponse as Reserved
 from aquifer_core.cluster_metadata.metadata_topic import wrong_backend
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import NewTopic
@@ -18,17 +21,28 @@ from aquifer_core.errors import (
     RemoteResourceNotFoundError,
 )
 from aquifer_core.ids import KafkaUuid
+from aquifer_core.ports import Clock
+from aquifer_core.segment import RemoteLogSegmentMetadata
 from sqlalchemy import select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, load_brokers, to_uuid
+from aquifer_metadata.adapters.postgres.engine.change_signal import (
+    CLUSTER,
+    ChangeSignal,
+    partition_signal,
+)
+from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.read_replica.guards import check_topics_writable
 from aquifer_metadata.adapters.postgres.read_replica.source import KAFKA_TOPICS
+from aquifer_metadata.adapters.postgres.recovery.appended_segments import append_finished
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.tables import topic
-from aquifer_metadata.domain import stateless
+from aquifer_metadata.domain.stateless import with_default_mode
 from aquifer_metadata.domain.topic_names import check_new_name, check_topic_name, collision_name
+from aquifer_metadata.domain.trash import DEFAULT_GRACE_MS, TrashPolicy
 
 _CONFIGS: Final = {
     REMOTE_STORAGE_ENABLE: "true",
@@ -84,60 +98,85 @@ SELECT greatest(0, (SELECT max(partition) + 1 FROM topic_partition WHERE topic_i
 """)
 
 
-async def reserve(
-    connection: AsyncConnection,
-    name: str,
-    source: uuid.UUID | None,
-    *,
-    partitions: int,
-    max_partitions: int,
-    grace_ms: int,
-) -> ReserveRestoredTopicResponse:
-    """Reserves a topic id for the segments of `source`; see `ReserveRestoredTopic`. The caller holds the cluster's lock."""
-    check_topic_name(name)
-    check_new_name(NewTopic(name=name))
-    await check_topics_writable(connection)
-    if not (source := source or await connection.scalar(_RESERVED_FOR, {"name": name})):
-        raise RemoteResourceNotFoundError(
-            f"no restore has reserved the name {name!r}", reason=ErrorReason.TOPIC_NOT_FOUND
-        )
-    reserved = ReserveRestoredTopicResponse(source_topic_id=str(from_uuid(source)))
-    values = {"name": name, "source": source, "topic_id": to_uuid(KafkaUuid.random())}
-    if cluster_id := await connection.scalar(_KAFKA_CLUSTER, values):
-        served = await connection.execute(KAFKA_TOPICS, {"cluster_id": cluster_id})
-        _refuse_taken(next((row.name for row in served if row.name == name), None))
-        topic_id = await connection.scalar(_FOR_KAFKA, values | {"cluster_id": cluster_id})
-        reserved.topic_id, reserved.kafka_cluster_id = str(from_uuid(topic_id)), cluster_id
+@dataclass(frozen=True, slots=True)
+class SqlReservations:
+    """Implements `Reservations`."""
+
+    database: Database
+    signal: ChangeSignal
+    policy: TrashPolicy
+    max_partitions: int
+    clock: Clock
+    trace_id: Callable[[], str]
+
+    async def reserve(self, asked: Reservation) -> Reserved:
+        reserved = await self.database.write_contended(partial(self.reserve_within, asked))
+        self.signal.changed(CLUSTER)
         return reserved
-    if await connection.scalar(STATE_IN_USE):
-        raise wrong_backend(
-            "restoring segments needs their metadata in PostgreSQL, but the cluster uses the metadata topic;"
-            " move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
-        )
-    query = select(topic.c.name).where(topic.c.collision_name == collision_name(name))
-    _refuse_taken(await connection.scalar(query))
-    if not await connection.scalar(_HAS_NODES):
-        raise PreconditionError(
-            "nothing could serve the segments, so they stay in the trash: no broker node has registered, and no Apache Kafka"
-            " cluster is known to own them. If Kafka keeps its segment metadata itself, start a broker node and repeat"
-        )
-    count = max(partitions, await connection.scalar(_SOURCE_PARTITIONS, values))
-    if not 0 < count <= max_partitions:
-        raise InvalidRequestError(
-            f"number of partitions of topic {name!r}: {count} is not between 1 and {max_partitions}",
-            reason=ErrorReason.INVALID_PARTITIONS,
-        )
-    configs = configs_to_store(
-        stateless.with_default_mode(_CONFIGS, await load_brokers(connection))
-    )
-    shape = {"configs": json.dumps(configs), "partitions": json.dumps([{}] * count), "count": count}
-    topic_id = await connection.scalar(_FOR_NODES, values | shape | {"grace_ms": grace_ms})
-    reserved.topic_id = str(from_uuid(topic_id))
-    return reserved
+
+    async def reserve_within(self, asked: Reservation, connection: AsyncConnection) -> Reserved:
+        """As `reserve`, in a larger transaction."""
+        check_topic_name(name := asked.name)
+        check_new_name(NewTopic(name=name))
+        changes = await change_log.begin(connection)
+        await check_topics_writable(connection)
+        source = asked.source_topic_id and to_uuid(KafkaUuid.parse(asked.source_topic_id))
+        if not (source_id := source or await connection.scalar(_RESERVED_FOR, {"name": name})):
+            raise RemoteResourceNotFoundError(
+                f"no restore has reserved the name {name!r}", reason=ErrorReason.TOPIC_NOT_FOUND
+            )
+        values = {"name": name, "source": source_id, "topic_id": to_uuid(KafkaUuid.random())}
+        if cluster_id := await connection.scalar(_KAFKA_CLUSTER, values):
+            served = await connection.execute(KAFKA_TOPICS, {"cluster_id": cluster_id})
+            _refuse_taken(next((row.name for row in served if row.name == name), None))
+            topic_id = await connection.scalar(_FOR_KAFKA, values | {"cluster_id": cluster_id})
+        else:
+            topic_id = await self._for_nodes(connection, values, asked.partitions)
+        await changes.finish(force=True)
+        target, origin = str(from_uuid(topic_id)), str(from_uuid(source_id))
+        return Reserved(topic_id=target, source_topic_id=origin, kafka_cluster_id=cluster_id)
+
+    async def _for_nodes(
+        self, connection: AsyncConnection, values: dict[str, Any], least: int
+    ) -> Any:
+        if await connection.scalar(STATE_IN_USE):
+            raise wrong_backend(
+                "restoring segments needs their metadata in PostgreSQL, but the cluster uses the metadata topic;"
+                " move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
+            )
+        query = select(topic.c.name).where(topic.c.collision_name == collision_name(values["name"]))
+        _refuse_taken(await connection.scalar(query))
+        if not await connection.scalar(_HAS_NODES):
+            raise PreconditionError(
+                "nothing could serve the segments, so they stay in the trash: no broker node has registered, and no Apache Kafka"
+                " cluster is known to own them. If Kafka keeps its segment metadata itself, start a broker node and repeat"
+            )
+        count = max(least, await connection.scalar(_SOURCE_PARTITIONS, values))
+        if not 0 < count <= self.max_partitions:
+            raise InvalidRequestError(
+                f"number of partitions of topic {values['name']!r}: {count} is not between 1 and {self.max_partitions}",
+                reason=ErrorReason.INVALID_PARTITIONS,
+            )
+        configs = configs_to_store(with_default_mode(_CONFIGS, await load_brokers(connection)))
+        shape = {"configs": json.dumps(configs), "partitions": json.dumps([{}] * count)}
+        grace_ms = max(self.policy.grace_ms or 0, DEFAULT_GRACE_MS)
+        values = values | shape | {"count": count, "grace_ms": grace_ms}
+        return await connection.scalar(_FOR_NODES, values)
+
+    async def record_restored(self, segments: Sequence[RemoteLogSegmentMetadata]) -> bool:
+        where, reason = segments[0].topic_id_partition, "restored from the trash"
+        append = partial(append_finished, now_ms=self.clock.now_ms(), trace_id=self.trace_id())
+
+        async def work(connection: AsyncConnection) -> bool:
+            is_own = await connection.scalar(IS_RESERVED, {"topic_id": to_uuid(where.topic_id)})
+            return bool(is_own and await append(connection, [segments], reason=reason))
+
+        if is_recorded := await self.database.write(work):
+            self.signal.changed(partition_signal(where))
+        return is_recorded
 
 
 def _refuse_taken(name: str | None) -> None:
     if name:
-        raise AlreadyExistsError(
-            f"topic {name!r} exists; choose another name", metadata={"topic": name}
-        )
+        cause = f"topic {name!r} exists; choose another name"
+        raise AlreadyExistsError(cause, metadata={"topic": name})

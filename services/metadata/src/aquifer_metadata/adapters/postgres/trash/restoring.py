@@ -93,11 +93,8 @@ class KeptTopic:
         for key in (REMOTE_STORAGE_ENABLE, DISKLESS_ENABLE, CONVERSION):
             if self.configs.get(key, "false").lower() != configs.get(key, "false").lower():
                 named = DISKLESS_MODE if key == CONVERSION else key
-                raise refusal(
-                    named,
-                    given.configs.get(named, configs.get(named, "")),
-                    "a deleted topic returns as the kind of topic that it was; change that afterwards",
-                )
+                rule = "a deleted topic returns as the kind of topic that it was; change that afterwards"
+                raise refusal(named, given.configs.get(named, configs.get(named, "")), rule)
         return configs
 
     def check_partitions(self, given: NewTopic, partitions: Sequence[PartitionInfo]) -> None:
@@ -106,26 +103,17 @@ class KeptTopic:
         Raises:
             InvalidRequestError: It has fewer partitions or other replicas than the topic.
         """
+        refused = partial(InvalidRequestError, metadata={"topic": given.name})
         if 0 <= (len(given.assignments) or given.num_partitions) < len(partitions):
-            raise InvalidRequestError(
-                f"topic id {given.topic_id} had {len(partitions)} partitions; create enough"
-                " partitions to include them, or leave the count out",
-                reason=ErrorReason.INVALID_PARTITIONS,
-                metadata={"topic": given.name},
-            )
-        if not is_coordinated(self.configs) and (
-            given.replication_factor not in (-1, partitions[0].replication_factor)
-            or any(
-                set(given.assignments.get(each.partition, each.replicas)) != set(each.replicas)
-                for each in partitions
-            )
-        ):
-            raise InvalidRequestError(
-                f"topic id {given.topic_id} returns to the brokers that have its logs; leave the"
-                " replicas out, and reassign it afterwards",
-                reason=ErrorReason.INVALID_REPLICATION_FACTOR,
-                metadata={"topic": given.name},
-            )
+            cause = f"topic id {given.topic_id} had {len(partitions)} partitions; create enough partitions to include them, or leave the count out"
+            raise refused(cause, reason=ErrorReason.INVALID_PARTITIONS)
+        moves = (
+            {*given.assignments.get(e.partition, e.replicas)} != {*e.replicas} for e in partitions
+        )
+        is_resized = given.replication_factor not in (-1, partitions[0].replication_factor)
+        if not is_coordinated(self.configs) and (is_resized or any(moves)):
+            cause = f"topic id {given.topic_id} returns to the brokers that have its logs; leave the replicas out, and reassign it afterwards"
+            raise refused(cause, reason=ErrorReason.INVALID_REPLICATION_FACTOR)
 
     def replicas_among(self, known: Collection[int]) -> list[tuple[int, ...]]:
         """Returns the saved replicas of each partition, without those on other brokers."""
@@ -161,12 +149,8 @@ async def partitions_of(
     if not kept.saved:
         (hidden,) = await load_hosted_topics(connection, [kept.topic_id])
         return hidden.partitions
-    new = NewTopic(
-        name=kept.name,
-        topic_id=from_uuid(kept.topic_id),
-        configs=kept.configs,
-        num_partitions=len(kept.saved),
-    )
+    topic_id, count = from_uuid(kept.topic_id), len(kept.saved)
+    new = NewTopic(name=kept.name, topic_id=topic_id, configs=kept.configs, num_partitions=count)
     live = {broker.broker_id for broker in await factory.brokers(connection) if broker.alive}
     replicas = kept.replicas_among(await known_brokers(connection))
     has_replicas = not is_coordinated(kept.configs)
@@ -183,11 +167,8 @@ def _returned(new: PartitionInfo, saved: Mapping[str, Any], *, has_replicas: boo
     """Leaves a partition without a leader until its replicas have compared their logs, since any of them may have lost records."""
     if not saved:
         return new
-    new = replace(
-        new,
-        leader_epoch=max(new.leader_epoch, saved["leader_epoch"] + 1),
-        partition_epoch=saved["partition_epoch"] + 1,
-    )
+    leader_epoch = max(new.leader_epoch, saved["leader_epoch"] + 1)
+    new = replace(new, leader_epoch=leader_epoch, partition_epoch=saved["partition_epoch"] + 1)
     if not has_replicas:
         return new
     if len(new.replicas) == 1:
@@ -206,22 +187,14 @@ async def hide(
 ) -> None:
     """Gives a saved topic the rows of its partitions, so that brokers host it."""
     connection, topic_id = changes.connection, kept.topic_id
+    event: dict[str, Any] = {"now_ms": now_ms, "trace_id": trace_id}
     await deleted_topics.restore_starts(connection, topic_id)
     if is_true(kept.configs, REMOTE_STORAGE_ENABLE):
-        await known_topics.take_deletion_back(
-            connection, from_uuid(topic_id), now_ms=now_ms, trace_id=trace_id
-        )
+        await known_topics.take_deletion_back(connection, from_uuid(topic_id), **event)
     elif await known_topics.has_segments(connection, topic_id):
         # The topic gave up its segments when tiering was disabled, which a rebuild may have forgotten.
-        await mark_topic(
-            connection,
-            topic_id,
-            kept.name,
-            tiered=False,
-            now_ms=now_ms,
-            trace_id=trace_id,
-            reason="tiering disabled",
-        )
+        reason = "tiering disabled"
+        await mark_topic(connection, topic_id, kept.name, tiered=False, reason=reason, **event)
     await insert_partitions(connection, [(topic_id, partition) for partition in partitions])
     await connection.execute(_UNPACK, {"topic_id": topic_id})
     if is_coordinated(kept.configs) and not is_being_copied(kept.configs):
@@ -245,15 +218,9 @@ async def reveal(
 ) -> TopicInfo:
     """Gives a hidden topic its name and its groups' offsets back."""
     connection, topic_id = changes.connection, kept.topic_id
-    await connection.execute(
-        insert(tables.topic).values(
-            topic_id=topic_id,
-            name=kept.name,
-            collision_name=collision_name(kept.name),
-            configs=dict(configs),
-            paused_by_restore=is_true(configs, EXPIRATION_PAUSED),
-        )
-    )
+    names = {"topic_id": topic_id, "name": kept.name, "collision_name": collision_name(kept.name)}
+    state = {"configs": dict(configs), "paused_by_restore": is_true(configs, EXPIRATION_PAUSED)}
+    await connection.execute(insert(tables.topic).values(names | state))
     await connection.execute(_TAKE_BACK, {"topic_id": topic_id})
     await deleted_topics.begin_epochs(connection, [topic_id])
     # The topic may allow an unclean election, which the trash does not hold.
