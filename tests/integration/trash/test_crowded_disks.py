@@ -5,6 +5,8 @@ from collections import namedtuple
 
 import pytest
 from aquifer_admin.moves import execution
+from aquifer_admin.recovery.deleted_topic import crowding_text
+from aquifer_admin.trash.contents import read_deleted_topics
 from aquifer_admin.trash.losses import deletion_texts
 from aquifer_broker.log.dirs import trash
 from fixtures.polling import eventually
@@ -28,7 +30,7 @@ def set_disk(cluster, monkeypatch):
 
     def set_disk(broker_id, usage):
         usages[broker_id] = usage
-        cluster.nodes[broker_id].services.logs._trash.loop.wake()
+        cluster.nodes[broker_id].services.logs._trash.space_loop.wake()
 
     monkeypatch.setattr(shutil, "disk_usage", usage)
     monkeypatch.setattr(trash, "_REPORTING_S", 0)
@@ -75,6 +77,9 @@ async def test_a_topic_that_was_given_up_is_listed_as_missing_and_blocks_no_drai
     await eventually(is_missing, interval_s=0.2)
     set_disk(1, SMALL_AND_CROWDED)
     await eventually(lambda: hidden_partition(cluster).leader == 1)
+    await eventually(is_missing, interval_s=0.2)
+    notice = (await cluster.json("aquifer status"))["trash"]["notice"]
+    assert notice.startswith("Deleted topics, such as classic, lack 10 records")
     await cluster.json("aquifer brokers drain 1 --apply")
     await eventually(is_missing, interval_s=0.2)
     done = await cluster.json("aquifer trash restore classic", exit_code=1)
@@ -94,6 +99,10 @@ async def test_a_replica_that_was_given_up_returns_once_there_is_room(cluster, s
         findings = (await cluster.json("aquifer status"))["findings"]
         [remedy] = [e["remedy"] for e in findings if e["code"] == "partition_under_replicated"]
         assert remedy.startswith(f"make room on the disks of broker {broker_id}")
+        async with cluster.session() as session:
+            [deleted] = await read_deleted_topics(session.metadata)
+            warning = crowding_text(await session.metadata.snapshot(), deleted)
+        assert warning.startswith(f"Broker {broker_id} has no room for {topic}")
         set_disk(broker_id, None)
         await eventually(lambda: len(hidden_partition(cluster).isr) == 2)
 
@@ -138,3 +147,42 @@ async def test_a_drain_onto_a_full_disk_says_so_and_ends_once_there_is_room(
     await cluster.json("aquifer brokers drain 1 --apply")
     await cluster.json("aquifer trash restore classic")
     await cluster.assert_serves("classic", range(10))
+
+
+async def test_a_drain_keeps_deleted_topics_off_a_crowded_disk_or_warns(cluster, set_disk):
+    await cluster.create("classic", "--partitions 4")
+    await cluster.write("classic")
+    await cluster.delete("classic")
+    await cluster.start(2)
+    set_disk(2, SMALL_AND_CROWDED)
+    [warning] = (await cluster.json("aquifer brokers drain 1"))["warnings"]
+    assert warning.startswith("brokers [2] have a nearly full disk")
+    await cluster.start(3)
+
+    done = await cluster.json("aquifer brokers drain 1 --apply")
+
+    assert not done["warnings"]
+    assert [each["target_replicas"] for each in done["moves"]] == [[3]] * 4
+    await cluster.json("aquifer trash restore classic")
+    await cluster.assert_serves("classic", range(10))
+
+
+async def test_only_the_untiered_records_of_a_topic_that_was_given_up_are_missing(
+    cluster, set_disk
+):
+    await cluster.create("tiered")
+    await cluster.tier("tiered")
+    await cluster.json("aquifer partitions pause tiered --reason test")
+    await cluster.write("tiered", 5)
+    await cluster.delete("tiered")
+    assert await listed(cluster) == (15, 0)
+
+    set_disk(1, SMALL_AND_CROWDED)
+
+    async def is_missing():
+        return await listed(cluster) == (10, 5)
+
+    await eventually(is_missing, interval_s=0.2)
+    set_disk(1, None)
+    await eventually(lambda: hidden_partition(cluster).leader == 1)
+    await eventually(is_missing, interval_s=0.2)

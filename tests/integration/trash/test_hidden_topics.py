@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 from aquifer_admin.recovery import deleted_topic
-from aquifer_admin.trash import arriving
-from aquifer_broker.log.presence import DELETED
 from aquifer_broker.log.trash_keeper import TrashKeeper
+from aquifer_broker.tiering.copy import broker_log_service
+from aquifer_broker.tiering.copy.broker_log_service import BrokerLogs
 from aquifer_broker.tiering.led_partitions import LedPartitions
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.errors import InvalidRequestError, PreconditionError, UnavailableError
@@ -266,16 +266,27 @@ async def test_a_restore_fails_if_the_broker_finds_its_log_gone_during_the_audit
 
 
 @pytest.mark.wide
-async def test_a_deletion_returns_once_the_leader_has_the_log_in_the_trash(cluster, monkeypatch):
-    monkeypatch.setattr(arriving, "_MOMENT_S", 20)
+async def test_a_listing_counts_a_log_that_is_on_its_way_to_the_trash(cluster, monkeypatch):
+    monkeypatch.setattr(broker_log_service, "_SETTLING_S", 20)
     await cluster.create("classic")
     await cluster.write("classic")
+    is_asked, open_log, catch_up = asyncio.Event(), TrashKeeper.open, BrokerLogs.catch_up
 
-    await cluster.json("aquifer topics delete classic --yes")
+    async def late(*args):
+        await is_asked.wait()
+        return await open_log(*args)
 
-    [hosted] = cluster.nodes[1].services.partitions.hosted()
-    assert hosted.is_leader
-    assert hosted.log.config.presence is DELETED
+    async def noted(*args):
+        is_asked.set()
+        return await catch_up(*args)
+
+    monkeypatch.setattr(TrashKeeper, "open", late)
+    monkeypatch.setattr(BrokerLogs, "catch_up", noted)
+    await cluster.delete("classic")
+
+    [topic] = (await cluster.json("aquifer trash list"))["topics"]
+
+    assert (topic["offsets"], topic["disk_bytes"] > 0) == (10, True)
 
 
 @pytest.mark.wide

@@ -5,7 +5,9 @@ import dataclasses
 
 import pytest
 from aquifer_admin.commands import trash as commands
+from aquifer_admin.recovery import deleted_topic
 from aquifer_admin.trash import contents, in_place, requests
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.runtime import _patience
 from aquifer_storage.adapters.trash import work
 from aquifer_storage.adapters.trash.requests import Attempt
@@ -345,3 +347,27 @@ async def test_a_restore_returns_them(cluster, end, move_before, module, name):
 
     assert calls
     await cluster.assert_serves("back", range(end))
+
+
+@pytest.mark.parametrize("topic", KINDS)
+@pytest.mark.parametrize("option", ["", "--replace"])
+async def test_a_restore_does_not_revive_a_topic_that_was_erased_meanwhile(
+    cluster, monkeypatch, topic, option
+):
+    await cluster.create(topic)
+    await cluster.write(topic)
+    await cluster.delete(topic)
+    if option:
+        await cluster.create(topic)
+    before, restore_topic = await cluster.topics(), deleted_topic.restore_topic
+
+    async def late(*args, **options):
+        await cluster.json(f"aquifer trash empty {topic} --yes")
+        return await restore_topic(*args, **options)
+
+    monkeypatch.setattr(deleted_topic, "restore_topic", late)
+
+    with pytest.raises(InvalidRequestError, match="has just been erased"):
+        await cluster.json(f"aquifer trash restore {topic} {option}")
+
+    assert (await cluster.topics()).keys() == before.keys()

@@ -43,3 +43,16 @@ async def describe_logs(
         broker for broker in snapshot.brokers if broker.alive and broker.broker_log_address
     )
     return [log for logs in await in_parallel(map(ask, reachable)) for log in logs]
+
+
+async def crowded_brokers(session: Session, brokers: Iterable[BrokerInfo], topic: str) -> list[int]:
+    """Returns the brokers that say that a live topic's disk is nearly full or, without a log of it, that any is."""
+
+    async def ask(broker: BrokerInfo) -> list[int]:
+        with suppress(AquiferError):
+            pages = await session.broker(broker.broker_log_address).list_log_usage(topic=topic)
+            return [broker.broker_id] if pages[0].is_disk_nearly_full else []
+        return []
+
+    reachable = (broker for broker in brokers if broker.alive and broker.broker_log_address)
+    return [number for found in await in_parallel(map(ask, reachable)) for number in found]

@@ -59,7 +59,6 @@ from aquifer_admin.terminal.render import (
 from aquifer_admin.terminal.units import topic_config_value
 from aquifer_admin.topics.changes import Alteration, alter_topic, delete_topics
 from aquifer_admin.topics.creation import create_topic
-from aquifer_admin.trash.arriving import await_hidden_logs
 from aquifer_admin.trash.contents import hint_for
 from aquifer_admin.trash.losses import change_text, deletion_texts
 from aquifer_admin.views.cluster_view import ClusterView
@@ -249,8 +248,6 @@ async def delete(
             f"Delete {', '.join(topics)} with all remote data?", sentences(texts) if texts else None
         )
     results = await delete_topics(session.metadata, topics, topic_id)
-    if deleted := {result.name for result in results if not result.reason}:
-        await await_hidden_logs(session, deleted)
     return _outcomes("Deleted", [await _with_hint(session, result) for result in results])
 
 

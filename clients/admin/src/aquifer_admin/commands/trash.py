@@ -15,14 +15,7 @@ from rich.console import RenderableType
 
 from aquifer_admin.output import documents
 from aquifer_admin.output.values import as_count, as_time, counted
-from aquifer_admin.recovery.deleted_topic import (
-    audit_once_served,
-    check_groups,
-    choose_topic,
-    find_losses,
-    restore_topic,
-    resume_notice,
-)
+from aquifer_admin.recovery import deleted_topic
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.store.keeping import kept_by_store
@@ -78,23 +71,9 @@ _RESTORED: Final = (PARTITION, _COUNT, *_RANGE, Column(key="gaps", header="GAPS"
 _MAX_FAILURES: Final = 20
 
 AnyTopic = Annotated[str | None, typer.Argument(metavar="[TOPIC]", help="Default: all topics.")]
-NewName = Annotated[
-    str | None,
-    typer.Option(
-        "--as", metavar="NAME", help="Give TOPIC's deleted records to a new topic of this name."
-    ),
-]
-Reasons = Annotated[
-    list[TrashReason] | None,
-    typer.Option(
-        "--reason",
-        metavar="REASON",
-        help="With --as, only segments deleted for this reason; repeatable.",
-    ),
-]
-Replace = Annotated[
-    bool, typer.Option("--replace", help="Delete a newer topic that has taken the name.")
-]
+_AS: Final = "Give TOPIC's deleted records to a new topic of this name."
+_REASON: Final = "With --as, only segments deleted for this reason; repeatable."
+_REPLACE: Final = "Delete a newer topic that has taken the name."
 
 
 @command(app, "list")
@@ -103,12 +82,9 @@ async def list_trash(session: Session, topic: AnyTopic = None) -> Report:
     await session.metadata.snapshot()  # refuses a read replica
     trash = await read_trash(session, topic or "")
     segments = trash.segments if topic else trash.segments_by_topic
+    rows = {"topics": list(map(asdict, trash.topics)), "segments": list(map(asdict, segments))}
     return Report(
-        document={
-            "grace_ms": trash.state.grace_ms,
-            "topics": list(map(asdict, trash.topics)),
-            "segments": list(map(asdict, segments)),
-        },
+        document={"grace_ms": trash.state.grace_ms, **rows},
         body=stacked(_tables(trash, by_partition=bool(topic)), grace_text(trash.state)),
     )
 
@@ -119,9 +95,11 @@ async def restore(
     topic: TopicArgument,
     *,
     topic_id: TopicIdOption = None,
-    new_name: NewName = None,
-    reasons: Reasons = None,
-    replace: Replace = False,
+    new_name: Annotated[str | None, typer.Option("--as", metavar="NAME", help=_AS)] = None,
+    reasons: Annotated[
+        list[TrashReason] | None, typer.Option("--reason", metavar="REASON", help=_REASON)
+    ] = None,
+    replace: Annotated[bool, typer.Option("--replace", help=_REPLACE)] = False,
     yes: YesOption = False,
 ) -> Report:
     """Bring a deleted topic back with its settings and group offsets, or with --as the records that a topic has lost.
@@ -134,20 +112,20 @@ async def restore(
     if new_name is not None:
         return await _restore_records(session, topic, topic_id, new_name, reasons or [])
     trash = await read_trash(session, topic)
-    deleted = choose_topic(trash, topic, topic_id)
+    deleted = deleted_topic.choose_topic(trash, topic, topic_id)
     if deleted.restored_from:
         # An unfinished restore of another topic's records.
         names = {row.topic_id: row.topic for row in (await read_trash(session)).segments}
         earlier = await requests.list_requests(session.metadata, with_finished=True)
         source = (names | {e.topic_id: e.topic for e in earlier}).get(deleted.restored_from, topic)
         return await _restore_records(session, source, deleted.restored_from, topic, [])
+    confirm_loss(deleted_topic.crowding_text(snapshot, deleted), yes=yes)
     newer = [live for live in snapshot.topics if live.name == topic]
     for live in newer if replace else ():
         confirm_loss((await loss_by_deletion(session, snapshot, live)).text, yes=yes)
-    has_namesake = (
-        replace if newer else any(other.deleted_ms > deleted.deleted_ms for other in trash.topics)
-    )
-    idle = await check_groups(session, snapshot, topic) if has_namesake else []
+    was_reused = any(other.deleted_ms > deleted.deleted_ms for other in trash.topics)
+    has_namesake = replace if newer else was_reused
+    idle = await deleted_topic.check_groups(session, snapshot, topic) if has_namesake else []
     report = await _restore_topic(session, snapshot, deleted, replace=replace)
     notice = (
         f"{counted(len(idle), 'group')} without members, such as {shortened(min(idle, default=''))!r}, had offsets in the replaced topic."
@@ -163,26 +141,20 @@ async def empty(
     """Erase deleted topics and segments now. That cannot be undone."""
     await session.metadata.snapshot()  # refuses a read replica
     late = await requests.await_arrivals(session.metadata, topic or "", topic_id)
-    unfinished = [
-        each
-        for each in await requests.list_requests(session.metadata, topic or "")
-        if each.HasField("erasure") and topic_id in (None, each.topic_id)
-    ]
+    known = await requests.list_requests(session.metadata, topic or "")
+    unfinished = [e for e in known if e.HasField("erasure") and topic_id in (None, e.topic_id)]
     chosen = requests.to_erase(await read_trash(session, topic or ""), topic_id)
     is_owed = any(e.recorded.kept_start_offset < e.recorded.log_start_offset for e in chosen.starts)
-    if not (chosen.topics or chosen.segments or is_owed or unfinished or late) and (
-        topic or topic_id
-    ):
+    is_listed = chosen.topics or chosen.segments
+    if (topic or topic_id) and not (is_listed or is_owed or unfinished or late):
         named = filter(None, [topic and f"the name {topic!r}", topic_id and f"the id {topic_id}"])
         raise RemoteResourceNotFoundError(
             f"nothing of this cluster in the trash has {' and '.join(named)}, so nothing was erased; see `aquifer trash list`"
         )
-    if (chosen.topics or chosen.segments) and not yes:
-        offsets = sum(row.offsets for row in chosen.segments)
-        confirm(
-            f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {counted(offsets, 'deleted record')}, for good?",
-            _tables(chosen, by_partition=False),
-        )
+    if is_listed and not yes:
+        records = counted(sum(row.offsets for row in chosen.segments), "deleted record")
+        question = f"Erase {counted(len(chosen.topics), 'deleted topic')}, and {records}, for good?"
+        confirm(question, _tables(chosen, by_partition=False))
     submitted = await requests.erase_records(session, chosen, is_by_id=bool(topic_id))
     topics = await requests.erase_topics(session.metadata, chosen.topics, topic or "")
     done = await requests.follow(session, [*unfinished, *submitted])
@@ -195,9 +167,8 @@ async def empty(
     if segments:
         texts.append(f"Erased {counted(segments, 'segment')} with {as_bytes(stored_bytes)}.")
     if topics:
-        texts.append(
-            f"Managers and brokers now erase the records of {counted(len(topics), 'deleted topic')}."
-        )
+        count = counted(len(topics), "deleted topic")
+        texts.append(f"Managers and brokers now erase the records of {count}.")
     if in_place := sum(row.offsets for row in chosen.segments if not row.segments):
         texts.append(
             f"{counted(in_place, 'deleted record')} in segments that topics still have can no longer be restored."
@@ -228,29 +199,23 @@ def _tables(trash: Trash, *, by_partition: bool) -> RenderableType:
     columns = [*_NAMED, *((PARTITION, *_RANGE) if by_partition else ()), *_SEGMENTS]
     if not all(row.is_own for row in segments):
         columns.append(_OWN)
-    topics = [
-        asdict(topic) | {"total_bytes": topic.size_bytes + topic.wal_bytes + topic.disk_bytes}
-        for topic in trash.topics
-    ]
-    return stacked(
-        table("Deleted topics", _TOPICS, topics),
-        table("Deleted records", columns, list(map(asdict, segments))),
-    )
+    topics = [asdict(e) | {"total_bytes": e.stored_bytes + e.disk_bytes} for e in trash.topics]
+    records = table("Deleted records", columns, list(map(asdict, segments)))
+    return stacked(table("Deleted topics", _TOPICS, topics), records)
 
 
 async def _restore_topic(
     session: Session, snapshot: Snapshot, deleted: DeletedTopic, *, replace: bool
 ) -> Report:
-    made = await restore_topic(session, deleted, replace=replace)
+    made = await deleted_topic.restore_topic(session, deleted, replace=replace)
     row = asdict(deleted) | {"configs": documents.topic(made)["configs"]}
     shown = {column.key: row[column.key] for column in _SHAPE} | {"configs": row["configs"]}
-    report = Report(
-        document=shown,
-        body=details("Restored", (*_SHAPE, Column(key="configs", header="SETTINGS")), shown),
-    )
-    report = with_notices(report, list(filter(None, [resume_notice(snapshot, made)])))
+    body = details("Restored", (*_SHAPE, Column(key="configs", header="SETTINGS")), shown)
+    notice = deleted_topic.resume_notice(snapshot, made)
+    report = with_notices(Report(document=shown, body=body), [notice] if notice else [])
     report = await _checked(session, report, deleted.topic, deleted.topic_id)
-    return _failed(report, made.name, [each async for each in find_losses(session, made.topic_id)])
+    losses = deleted_topic.find_losses(session, made.topic_id)
+    return _failed(report, made.name, [each async for each in losses])
 
 
 def _failed(report: Report, topic: str, causes: list[str]) -> Report:
@@ -260,7 +225,7 @@ def _failed(report: Report, topic: str, causes: list[str]) -> Report:
 
 async def _checked(session: Session, report: Report, topic: str, topic_id: str) -> Report:
     """Adds the audit of a restored topic. A partition without a leader cannot be audited, and its records count as missing."""
-    findings, waiting = await audit_once_served(session, topic, topic_id)
+    findings, waiting = await deleted_topic.audit_once_served(session, topic, topic_id)
     causes = []
     if waiting:
         causes.append(
@@ -280,10 +245,8 @@ async def _restore_records(
             session, topic, topic_id, new_name=new_name, reasons=reasons, progress=progress
         )
     done, failures = request.restore.target, list(request.failures)
-    rows = {
-        each.partition: {column.key: getattr(each, column.key, []) for column in _RESTORED}
-        for each in request.restore.partitions
-    }
+    keys, partitions = [column.key for column in _RESTORED], request.restore.partitions
+    rows = {each.partition: {key: getattr(each, key, []) for key in keys} for each in partitions}
     for gap in request.restore.gaps:
         rows[gap.partition]["gaps"].append(offsets_text(range(gap.start_offset, gap.end_offset)))
     errors = [f"not restored: {failure}" for failure in failures[:_MAX_FAILURES]]

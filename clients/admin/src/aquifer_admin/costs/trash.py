@@ -11,7 +11,7 @@ from aquifer_admin.services.connection import Session
 from aquifer_admin.trash.contents import read_trash
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class TrashCost:
     """What the topics of one name have in the trash, and what that much costs a month."""
 
@@ -29,21 +29,10 @@ async def read_trash_costs(
         trash = await read_trash(session)
     except AquiferError:
         return None
-    segments: Counter[str] = Counter()
-    sizes: Counter[str] = Counter()
-    for topic in trash.topics:
-        segments[topic.topic] += topic.segments
-        sizes[topic.topic] += topic.size_bytes + topic.wal_bytes
-    for row in (row for row in trash.segments if row.is_own):
-        segments[row.topic] += row.segments
-        sizes[row.topic] += row.stored_bytes
-    return [
-        TrashCost(
-            topic=name,
-            segments=segments[name],
-            store_bytes=size_bytes,
-            store_cost=size_bytes / GIB * prices.store_per_gib_month,
-        )
-        for name, size_bytes in sizes.most_common()
-        if size_bytes and (only is None or name in only)
-    ]
+    segments, sizes = Counter[str](), Counter[str]()
+    for part in (each for each in trash.own_parts if only is None or each.topic in only):
+        segments[part.topic] += part.segments
+        sizes[part.topic] += part.stored_bytes
+    price = prices.store_per_gib_month
+    largest = ((name, size) for name, size in sizes.most_common() if size)
+    return [TrashCost(name, segments[name], size, size / GIB * price) for name, size in largest]

@@ -2,7 +2,8 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import dataclass, fields, replace
 from typing import Final
 
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
@@ -16,6 +17,7 @@ from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated, is_true
 from aquifer_core.errors import InvalidRequestError
 
+from aquifer_admin.cluster.logs import crowded_brokers
 from aquifer_admin.cluster.lookup import hosted_topics, topic_in
 from aquifer_admin.moves.execution import named
 from aquifer_admin.moves.load import drained_brokers
@@ -24,7 +26,7 @@ from aquifer_admin.moves.min_insync import read_min_insync_replicas
 from aquifer_admin.moves.plan import Goal, Move, Plan, plan_moves
 from aquifer_admin.moves.progress import throttle_of
 from aquifer_admin.services.connection import Session
-from aquifer_admin.services.metadata import Metadata, Snapshot
+from aquifer_admin.services.metadata import IN_TRASH, Metadata, Snapshot
 
 DEFAULT_THROTTLE: Final = 50 << 20
 """Bytes per second and broker."""
@@ -118,6 +120,10 @@ async def propose(
         or any(goal.drained.intersection(info.replicas) for info in topic.partitions)
     ]
     plan = plan_moves(brokers, topics, goal)
+    crowded = await crowded_brokers(session, brokers, IN_TRASH) if _trash_gets(plan) else []
+    if _trash_gets(plan).intersection(crowded):
+        with suppress(InvalidRequestError):
+            plan = _sparing(crowded, brokers, topics, goal)
     _check_remote_storage(brokers, topics, plan)
     partitions = _with_replicas(topics)
     targets = {
@@ -140,8 +146,23 @@ async def propose(
         targets=targets,
         elections=list(dict.fromkeys([*targets, *displaced])),
         throttle=throttle,
-        warnings=list(_warnings(brokers, goal, plan, is_throttled=throttle != LONG_MAX)),
+        warnings=list(_warnings(brokers, goal, plan, crowded, is_throttled=throttle != LONG_MAX)),
     )
+
+
+def _trash_gets(plan: Plan) -> set[int]:
+    """Returns the brokers that get replicas of deleted topics."""
+    return {number for move in plan.moves if IN_TRASH in move.topic for number in move.copies}
+
+
+def _sparing(
+    crowded: list[int], brokers: list[BrokerInfo], topics: list[TopicInfo], goal: Goal
+) -> Plan:
+    """Returns a plan that copies no deleted topic to a nearly full disk, which might give it up."""
+    roomy = [broker for broker in brokers if broker.broker_id not in crowded]
+    live = plan_moves(brokers, [each for each in topics if not each.is_hidden], goal)
+    deleted = plan_moves(roomy, [each for each in topics if each.is_hidden], goal)
+    return Plan(**{e.name: getattr(live, e.name) + getattr(deleted, e.name) for e in fields(Plan)})
 
 
 def _check_remote_storage(brokers: list[BrokerInfo], topics: list[TopicInfo], plan: Plan) -> None:
@@ -210,8 +231,10 @@ def _broker_changes(
 
 
 def _warnings(
-    brokers: list[BrokerInfo], goal: Goal, plan: Plan, *, is_throttled: bool
+    brokers: list[BrokerInfo], goal: Goal, plan: Plan, crowded: list[int], *, is_throttled: bool
 ) -> Iterator[str]:
+    if full := sorted(_trash_gets(plan).intersection(crowded)):
+        yield f"brokers {full} have a nearly full disk, and may erase the deleted topics that they get; to keep those, first make room."
     staying = [broker for broker in brokers if broker.broker_id not in goal.drained]
     if down := [broker.broker_id for broker in staying if not broker.alive]:
         yield f"brokers {down} are down. They get no replicas, and their partitions move only if they must."

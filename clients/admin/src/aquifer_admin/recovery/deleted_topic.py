@@ -70,6 +70,14 @@ def choose_topic(trash: Trash, name: str, topic_id: str | None) -> DeletedTopic:
     )
 
 
+def crowding_text(snapshot: Snapshot, deleted: DeletedTopic) -> str | None:
+    """Returns a warning if a broker has had no room for a deleted topic, because a restored one is copied there regardless."""
+    topic = snapshot.hosted(KafkaUuid.parse(deleted.topic_id))
+    offline = [number for e in topic.partitions for number in e.offline_replicas] if topic else []
+    text = f"Broker {min(offline, default=0)} has no room for {deleted.topic}, or a failed disk. The restored topic can fill that disk, and take its live topics offline."
+    return text if offline else None
+
+
 async def restore_topic(
     session: Session, deleted: DeletedTopic, *, replace: bool = False
 ) -> TopicInfo:
@@ -79,8 +87,9 @@ async def restore_topic(
         AlreadyExistsError: Another topic has the name.
         InvalidRequestError: The cluster refuses the topic.
     """
+    new = NewTopic(name=deleted.topic, from_trash=True)
     for _ in range(_REPLACE_ATTEMPTS):
-        result = await session.metadata.create_topic(NewTopic(name=deleted.topic), deleted.topic_id)
+        result = await session.metadata.create_topic(new, deleted.topic_id)
         if result.topic and not result.reason:
             return result.topic
         if result.reason is not ErrorReason.TOPIC_ALREADY_EXISTS:

@@ -34,7 +34,7 @@ class DeletedTopic:
 
     Attributes:
         wal_bytes, disk_bytes: The records that are not tiered, in WAL files and on its leaders' disks.
-        missing_offsets: Those that it had and no broker has now, as after they were given up for space. They are not in `offsets`.
+        offsets: Without the `missing_offsets`.
     """
 
     topic: str
@@ -50,6 +50,11 @@ class DeletedTopic:
     wal_bytes: int = 0
     disk_bytes: int = 0
     missing_offsets: int = 0
+
+    @property
+    def stored_bytes(self) -> int:
+        """What it takes in the bucket, before compression."""
+        return self.size_bytes + self.wal_bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,11 +100,9 @@ class Trash:
         return sorted(map(_total, groups.values()), key=lambda total: -total.last_deleted_ms)
 
     @property
-    def stored_bytes(self) -> int:
-        """What this cluster's part takes in the bucket. Deleted topics count with their size before compression."""
-        return sum(topic.size_bytes + topic.wal_bytes for topic in self.topics) + sum(
-            row.stored_bytes for row in self.segments if row.is_own
-        )
+    def own_parts(self) -> list[DeletedTopic | DeletedSegments]:
+        """The topics, and the records that this cluster has deleted."""
+        return [*self.topics, *(row for row in self.segments if row.is_own)]
 
 
 def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
@@ -120,12 +123,11 @@ def grace_text(state: topics_pb2.DescribeTrashResponse) -> str:
 async def read_deleted_topics(metadata: Metadata, name: str = "") -> list[DeletedTopic]:
     """Returns the deleted topics with a name, or all, the latest first."""
     pages = await metadata.list_trashed_topics(topic=name, with_sizes=True)
-    found = (
-        _converted(DeletedTopic, each, topic=each.name, restored_from=each.restored_from or None)
-        for page in pages
-        for each in page.topics
-    )
-    return sorted(found, key=lambda topic: -topic.deleted_ms)
+    found = sorted((each for page in pages for each in page.topics), key=lambda e: -e.deleted_ms)
+    return [
+        _converted(DeletedTopic, e, topic=e.name, restored_from=e.restored_from or None)
+        for e in found
+    ]
 
 
 async def read_trash(session: Session, name: str = "") -> Trash:
@@ -144,9 +146,8 @@ async def read_trash(session: Session, name: str = "") -> Trash:
         pages = await session.storage.list_trash.within(WHOLE_TRASH_S)(topic=name)
     except AquiferError as error:
         if is_unsupported(error):
-            raise PreconditionError(
-                "a service predates the trash; upgrade the metadata and storage services"
-            ) from error
+            cause = "a service predates the trash; upgrade the metadata and storage services"
+            raise PreconditionError(cause) from error
         raise
     topics = await _with_logs(session, snapshot, topics)
     own = cluster_digest(state.cluster_id)
@@ -189,46 +190,33 @@ async def _with_logs(
     session: Session, snapshot: Snapshot, topics: Sequence[DeletedTopic]
 ) -> list[DeletedTopic]:
     """Adds what the leaders of hidden topics know. The metadata service has only the offsets of the last audit or checkpoint."""
-    found = {each.topic_id: snapshot.hosted(KafkaUuid.parse(each.topic_id)) for each in topics}
-    hidden = {topic_id: info for topic_id, info in found.items() if info}
-    partitions = (where for topic in hidden.values() for where in partitions_of(topic))
+    hidden = {each.topic_id: snapshot.hosted(KafkaUuid.parse(each.topic_id)) for each in topics}
+    partitions = (where for info in hidden.values() if info for where in partitions_of(info))
     logs = await describe_leaders(session, snapshot, partitions)
 
     def completed(topic: DeletedTopic) -> DeletedTopic:
-        if (info := hidden.get(topic.topic_id)) is None:
+        if (info := hidden[topic.topic_id]) is None:
             return topic
         own = [logs[where] for where in partitions_of(info) if where in logs]
         offsets = sum(log.log_end_offset - log.log_start_offset for log in own)
+        if len(own) < len(info.partitions):
+            offsets = max(offsets, topic.offsets - topic.missing_offsets)
         untiered_bytes = sum(log.local_only_bytes for log in own)
-        is_diskless = diskless_mode(info.configs) is not None
-        # A log that was given up is offline at first, and then begins again without a local record.
-        offline = sum(0 < len(e.replicas) == len(e.offline_replicas) for e in info.partitions)
-        is_counted = len(own) + offline == len(info.partitions)
-        has_loss = is_counted and (offline or not all(log.local_bytes for log in own))
-        return replace(
-            topic,
-            offsets=offsets if is_counted else max(offsets, topic.offsets),
-            missing_offsets=max(0, topic.offsets - offsets) if has_loss else 0,
-            wal_bytes=untiered_bytes * is_diskless,
-            disk_bytes=untiered_bytes * (not is_diskless),
-        )
+        if diskless_mode(info.configs):
+            return replace(topic, offsets=offsets, wal_bytes=untiered_bytes)
+        return replace(topic, offsets=offsets, disk_bytes=untiered_bytes)
 
     return list(map(completed, topics))
 
 
 def _in_place(starts: Starts) -> DeletedSegments:
-    recorded, offsets = starts.recorded, starts.offsets
-    untiered_bytes = 0
+    recorded, offsets, untiered_bytes = starts.recorded, starts.offsets, 0
     if (log := starts.log) and starts.untiered:
-        untiered_bytes = (
-            log.local_only_bytes
-            * len(starts.untiered)
-            // (log.log_end_offset - log.kept_start_offset)
-        )
+        held = log.log_end_offset - log.kept_start_offset
+        untiered_bytes = log.local_only_bytes * len(starts.untiered) // held
     return _converted(
         DeletedSegments,
         recorded,
-        **_place(recorded.partition),
         reason=TrashReason.BELOW_LOG_START,
         is_own=True,
         segments=0,
@@ -247,22 +235,16 @@ def _segments(
     if starts := known.get((found.partition.topic_id, found.partition.partition)):
         start = kept if start < (kept := starts.recorded.kept_start_offset) < end else start
         offsets = max(0, offsets - (end - found.start_offset) + starts.count(range(start, end)))
-    changed = {
-        "is_own": found.cluster_digest == own_digest,
-        "offsets": offsets,
-        "start_offset": start,
-    }
-    return _converted(DeletedSegments, found, **changed, **_place(found.partition))
+    is_own = found.cluster_digest == own_digest
+    return _converted(DeletedSegments, found, is_own=is_own, offsets=offsets, start_offset=start)
 
 
 def _converted(kind: type[_T], message: Any, **values: Any) -> _T:
-    """Builds a value from the given fields, and from those that a message has under the same names."""
-    names = (each.name for each in fields(kind) if hasattr(message, each.name))
-    return kind(**{name: getattr(message, name) for name in names} | values)
-
-
-def _place(where: Any) -> dict[str, Any]:
-    return {"topic": where.topic, "topic_id": where.topic_id, "partition": where.partition}
+    """Builds a value from the given fields, and from those that a message or its partition has under the same names."""
+    names = [each.name for each in fields(kind)]
+    sources = message, getattr(message, "partition", None)
+    found = {name: getattr(each, name) for each in sources for name in names if hasattr(each, name)}
+    return kind(**found | values)
 
 
 def _total(rows: Sequence[DeletedSegments]) -> DeletedSegments:

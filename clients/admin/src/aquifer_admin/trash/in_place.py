@@ -6,6 +6,7 @@ from typing import Final
 
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer_core.cluster_metadata.gaps import without
+from aquifer_core.config.topic import is_coordinated
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 from aquifer_rpc.convert import tip_from_pb
@@ -15,11 +16,10 @@ from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata, Snapshot
 from aquifer_admin.services.peer import if_supported
 
-_LOGS_PER_REQUEST: Final = 500
 _LISTING_S: Final = 600.0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Starts:
     """The two starts of a partition.
 
@@ -64,16 +64,12 @@ class Starts:
 async def read_starts(session: Session, snapshot: Snapshot, name: str = "") -> list[Starts]:
     """Returns the tiered partitions of the topics with a name or, without one, all that have deleted records in place."""
     recorded = await _read_recorded(session.metadata, name)
-    asked = [
-        where for where, row in recorded.items() if name or row.tiered_offset < row.log_start_offset
-    ]
+    asked = [key for key, e in recorded.items() if name or e.tiered_offset < e.log_start_offset]
     logs = await describe_leaders(session, snapshot, asked)
     if any(recorded[where].tiered_offset < log.kept_start_offset for where, log in logs.items()):
         # Records that were tiered between the two questions are in neither answer.
         recorded = await _read_recorded(session.metadata, name)
-    return [
-        Starts(where=where, recorded=row, log=logs.get(where)) for where, row in recorded.items()
-    ]
+    return [Starts(where, row, logs.get(where)) for where, row in recorded.items()]
 
 
 async def _read_recorded(metadata: Metadata, name: str) -> dict[TopicIdPartition, pb.KeptRecords]:
@@ -86,11 +82,12 @@ async def describe_leaders(
 ) -> dict[TopicIdPartition, LogDescription]:
     """Describes the partitions whose leaders answer, hidden ones too."""
     queries = (
-        (info.leader, LogQuery(topic_id_partition=where))
+        (
+            info.leader,
+            LogQuery(topic_id_partition=where, catch_up=not is_coordinated(topic.configs)),
+        )
         for where in partitions
         if (topic := snapshot.hosted(where.topic_id)) and (info := topic.partition(where.partition))
     )
-    logs = await describe_logs(
-        session, snapshot, queries, logs_per_request=_LOGS_PER_REQUEST, retry=False
-    )
+    logs = await describe_logs(session, snapshot, queries, logs_per_request=500, retry=False)
     return {log.topic_id_partition: log for _, log in logs if log.leader}

@@ -5,15 +5,19 @@ It counts offsets. Those include transaction markers and records that compaction
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from aquifer.metadata.v1.trash_service_pb2 import DescribeTrashResponse
 from aquifer_core.cluster_metadata.recovery import EXPIRATION_PAUSED
 from aquifer_core.cluster_metadata.topology import ConfigChange, TopicInfo
 from aquifer_core.config.declared import implied_of
-from aquifer_core.config.topic import DISKLESS_VALUES, REMOTE_STORAGE_ENABLE, is_coordinated
+from aquifer_core.config.topic import (
+    DISKLESS_VALUES,
+    REMOTE_STORAGE_ENABLE,
+    is_coordinated,
+    is_true,
+)
 from aquifer_core.errors import AquiferError, InvalidRequestError, PreconditionError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
@@ -23,9 +27,9 @@ from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.amounts import as_duration
 from aquifer_core.text.escaping import shell_arguments
 
-from aquifer_admin.cluster.logs import describe_logs
+from aquifer_admin.cluster.logs import crowded_brokers, describe_logs
 from aquifer_admin.cluster.lookup import in_parallel, partitions_of
-from aquifer_admin.cluster.retention import Limit, Retention, read_topic_defaults, retention_of
+from aquifer_admin.cluster.retention import Limit, read_topic_defaults, retention_of
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
@@ -48,8 +52,7 @@ class Span(NamedTuple):
     timestamp_ms: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LogOutline:
+class LogOutline(NamedTuple):
     """A partition's segments, local and remote, oldest first and without overlaps."""
 
     start_offset: int
@@ -102,19 +105,16 @@ class Loss:
         texts = []
         if self.records:
             share = "all" if self.records == self.total_records else f"{self.records:,} of the"
-            texts.append(
-                f"This deletes {share} {counted(self.total_records, 'record')} of {self.topic} now."
-            )
+            total = counted(self.total_records, "record")
+            texts.append(f"This deletes {share} {total} of {self.topic} now.")
             whole = f"`aquifer trash restore {shell_arguments(self.topic)}`"
             command = whole if self.is_whole_topic else restore_command(self.topic)
             kept = f"{command} can bring {{}} back for {as_duration(self.grace_ms)}"
             if self.final_records == self.records:
                 texts.append("That cannot be undone.")
             elif self.final_records:
-                count = f"{self.records - self.final_records:,} of them"
-                texts.append(
-                    f"{kept.format(count)}; the others are not tiered, and are lost for good."
-                )
+                some = kept.format(f"{self.records - self.final_records:,} of them")
+                texts.append(f"{some}; the others are not tiered, and are lost for good.")
             else:
                 texts.append(f"{kept.format('them')}.")
             texts += (
@@ -156,11 +156,8 @@ async def deletion_texts(session: Session, names: Collection[str]) -> list[str]:
     """Returns what is lost with each of these topics that exists and has records."""
     try:
         snapshot = await session.metadata.snapshot()
-        losses = [
-            await loss_by_deletion(session, snapshot, topic)
-            for topic in snapshot.topics
-            if topic.name in names
-        ]
+        topics = (topic for topic in snapshot.topics if topic.name in names)
+        losses = [await loss_by_deletion(session, snapshot, topic) for topic in topics]
     except AquiferError as error:
         return [f"The records could not be counted: {error.message}."]
     return [text for loss in losses if (text := loss.text)]
@@ -172,32 +169,22 @@ async def _loss_by_change(
     """Returns what a topic loses if it gets these configs; None, without asking a broker, if they keep at least as much."""
     defaults = await read_topic_defaults(session.metadata, snapshot)
     before, after = retention_of(topic.configs, defaults), retention_of(configs, defaults)
-    old, new = _in_force(before), _in_force(after)
+    old, new = (Limit() if each[EXPIRATION_PAUSED] else each.total for each in (before, after))
     leaves_tiering = before[REMOTE_STORAGE_ENABLE] and not after[REMOTE_STORAGE_ENABLE]
     starts_compaction = after.is_compacted and not before.is_compacted
-    if not (
-        leaves_tiering
-        or starts_compaction
-        or new.age_ms < old.age_ms
-        or new.size_bytes < old.size_bytes
-    ):
+    is_tighter = new.age_ms < old.age_ms or new.size_bytes < old.size_bytes
+    if not (leaves_tiering or starts_compaction or is_tighter):
         return None
-    logs, unknown = await _read_logs(
-        session, snapshot, topic, is_tiered=before[REMOTE_STORAGE_ENABLE]
-    )
-    grace_ms, now_ms = (
-        (await _keeping(session, topic, configs)).records_keep_ms,
-        SystemClock().now_ms(),
-    )
-    total = records = kept = 0
+    logs, unknown = await _read_logs(session, snapshot, topic)
+    grace_ms = (await _keeping(session, topic, configs)).records_keep_ms
+    now_ms, total, records, kept = SystemClock().now_ms(), 0, 0, 0
     for log in logs:
         start = max(log.start_under(new, now_ms), log.local_start_offset if leaves_tiering else 0)
         total += log.end_offset - log.start_offset
         records += start - log.start_offset
         # A topic that goes on copying tiers its records before they expire.
-        kept += max(
-            0, (start if after.is_copied else min(start, log.tiered_until)) - log.start_offset
-        )
+        tiered_until = start if after.is_copied else min(start, log.tiered_until)
+        kept += max(0, tiered_until - log.start_offset)
     return Loss(
         topic=topic.name,
         total_records=total,
@@ -211,10 +198,10 @@ async def _loss_by_change(
 
 async def loss_by_deletion(session: Session, snapshot: Snapshot, topic: TopicInfo) -> Loss:
     """Returns what is lost with a topic."""
-    settings = retention_of(topic.configs, {})
-    logs, unknown = await _read_logs(
-        session, snapshot, topic, is_tiered=settings[REMOTE_STORAGE_ENABLE]
-    )
+    logs, unknown = await _read_logs(session, snapshot, topic)
+    logged = () if is_coordinated(topic.configs) else topic.partitions
+    replicas = {number for info in logged for number in info.replicas}
+    brokers = (broker for broker in snapshot.brokers if broker.broker_id in replicas)
     total = sum(log.end_offset - log.start_offset for log in logs)
     grace_ms = (await _keeping(session, topic, topic.configs)).topic_keep_ms
     return Loss(
@@ -223,24 +210,10 @@ async def loss_by_deletion(session: Session, snapshot: Snapshot, topic: TopicInf
         records=total,
         final_records=0 if grace_ms else total,
         is_whole_topic=True,
-        crowded_brokers=await _crowded_brokers(session, snapshot, topic) if grace_ms else (),
+        crowded_brokers=await crowded_brokers(session, brokers, topic.name) if grace_ms else (),
         unknown_partitions=unknown,
         grace_ms=grace_ms,
     )
-
-
-async def _crowded_brokers(session: Session, snapshot: Snapshot, topic: TopicInfo) -> list[int]:
-    replicas, crowded = {number for info in topic.partitions for number in info.replicas}, []
-    for broker in snapshot.brokers:
-        if broker.broker_id in replicas and broker.alive and broker.broker_log_address:
-            ask = session.broker(broker.broker_log_address).list_log_usage
-            with suppress(AquiferError):
-                crowded += [broker.broker_id] * (await ask(topic=topic.name))[0].is_disk_nearly_full
-    return crowded
-
-
-def _in_force(settings: Retention) -> Limit:
-    return Limit() if settings[EXPIRATION_PAUSED] else settings.total
 
 
 async def records_keep_ms(session: Session, topic: TopicInfo) -> int:
@@ -253,9 +226,8 @@ async def _keeping(
     session: Session, topic: TopicInfo, configs: Mapping[str, str]
 ) -> DescribeTrashResponse:
     """Asks what the trash would keep of a topic with these configs. A service that cannot say promises nothing."""
-    asking = session.metadata.describe_trash(
-        topic=topic.name, topic_id=str(topic.topic_id), configs=configs
-    )
+    name, topic_id = topic.name, str(topic.topic_id)
+    asking = session.metadata.describe_trash(topic=name, topic_id=topic_id, configs=configs)
     return await if_supported(asking) or DescribeTrashResponse()
 
 
@@ -266,9 +238,8 @@ async def _earlier_deletions_text(
     starts = await read_starts(session, snapshot, topic.name)
     if not (own := [e for e in starts if e.where.topic_id == topic.topic_id and e.offsets]):
         return None
-    before, after = [
-        (await _keeping(session, topic, each)).records_keep_ms for each in (topic.configs, configs)
-    ]
+    before = (await _keeping(session, topic, topic.configs)).records_keep_ms
+    after = (await _keeping(session, topic, configs)).records_keep_ms
     old, new = retention_of(topic.configs, {}), retention_of(configs, {})
     if after < before and new.is_compacted:
         count = sum(len(each.offsets) for each in own)
@@ -282,10 +253,11 @@ async def _earlier_deletions_text(
 
 
 async def _read_logs(
-    session: Session, snapshot: Snapshot, topic: TopicInfo, *, is_tiered: bool
+    session: Session, snapshot: Snapshot, topic: TopicInfo
 ) -> tuple[list[LogOutline], int]:
     """Returns an outline of each partition, and the number of those that are incomplete."""
     partitions, incomplete = partitions_of(topic), set()
+    is_tiered = is_true(topic.configs, REMOTE_STORAGE_ENABLE)
 
     async def read_remote(where: TopicIdPartition) -> list[RemoteLogSegmentMetadata]:
         try:
@@ -293,45 +265,29 @@ async def _read_logs(
         except AquiferError:  # as when they are in the metadata topic
             incomplete.add(where)
             return []
-        return [
-            segment
-            for segment in segments
-            if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-        ]
+        return [e for e in segments if e.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED]
 
     remote = dict(zip(partitions, await in_parallel(map(read_remote, partitions)), strict=True))
     queries = []
     for info, (where, segments) in zip(topic.partitions, remote.items(), strict=True):
         untiered = max((segment.end_offset + 1 for segment in segments), default=0)
-        query = LogQuery(
-            topic_id_partition=where,
-            segments_from_offset=untiered,
-            max_segments=_MAX_LOCAL_SEGMENTS,
-        )
-        queries.append((info.leader, query))
+        query = LogQuery(topic_id_partition=where, max_segments=_MAX_LOCAL_SEGMENTS)
+        queries.append((info.leader, replace(query, segments_from_offset=untiered)))
     logs = await describe_logs(session, snapshot, queries, logs_per_request=_LOGS_PER_REQUEST)
     local = {log.topic_id_partition: log for _, log in logs}
     incomplete |= remote.keys() - local.keys()
-    incomplete |= {
-        where for where, log in local.items() if len(log.segments) >= _MAX_LOCAL_SEGMENTS
-    }
+    incomplete |= {key for key, log in local.items() if len(log.segments) >= _MAX_LOCAL_SEGMENTS}
     return [outline(remote[where], local.get(where)) for where in partitions], len(incomplete)
 
 
 def outline(remote: Sequence[RemoteLogSegmentMetadata], log: LogDescription | None) -> LogOutline:
     """Joins a partition's finished segments, in the order of their start offsets, with its leader's log."""
-    found = [
-        Span(segment.end_offset + 1, segment.segment_size_bytes, segment.max_timestamp_ms)
-        for segment in remote
-    ]
+    found = [Span(e.end_offset + 1, e.segment_size_bytes, e.max_timestamp_ms) for e in remote]
     tiered_until = max((span.end_offset for span in found), default=0)
     start = remote[0].start_offset if remote else 0
     if log is not None:
         start = log.log_start_offset
-        rolled = [
-            Span(segment.end_offset + 1, segment.size_bytes, segment.max_timestamp_ms)
-            for segment in log.segments
-        ]
+        rolled = [Span(e.end_offset + 1, e.size_bytes, e.max_timestamp_ms) for e in log.segments]
         rest_bytes = max(0, log.local_only_bytes - sum(span.size_bytes for span in rolled))
         newest_ms = log.active_segment.max_timestamp_ms if log.active_segment else 0
         found += [*rolled, Span(log.log_end_offset, rest_bytes, newest_ms)]
@@ -339,9 +295,5 @@ def outline(remote: Sequence[RemoteLogSegmentMetadata], log: LogDescription | No
     for span in found:
         if span.end_offset > (spans[-1].end_offset if spans else start):
             spans.append(span)
-    return LogOutline(
-        start_offset=start,
-        local_start_offset=log.local_log_start_offset if log else tiered_until,
-        tiered_until=tiered_until,
-        spans=spans,
-    )
+    local_start = log.local_log_start_offset if log else tiered_until
+    return LogOutline(start, local_start, tiered_until, spans)

@@ -1,9 +1,9 @@
 """Asks the services for restores and erasures of deleted records, and waits for them."""
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, TypeVar
 
 from aquifer.metadata.v1.trash_service_pb2 import Erasure, Restore, TrashRequest
 from aquifer_core.cluster_metadata._trash import TrashReason
@@ -23,15 +23,10 @@ from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.peer import if_supported
-from aquifer_admin.trash.contents import (
-    DeletedSegments,
-    DeletedTopic,
-    Trash,
-    nothing_in_trash,
-    read_deleted_topics,
-    read_trash,
-)
+from aquifer_admin.trash import contents
+from aquifer_admin.trash.contents import DeletedSegments, DeletedTopic, Trash, read_trash
 
+_T = TypeVar("_T")
 _TOPICS_A_CALL: Final = 500
 _BELOW_LOG_START: Final = (
     *(TrashReason.RETENTION_TIME, TrashReason.RETENTION_SIZE),
@@ -45,9 +40,7 @@ async def await_arrivals(metadata: Metadata, name: str, topic_id: str | None) ->
 
     async def count() -> int:
         nonlocal until_ms
-        answer = await if_supported(metadata.count_arrivals(topic=name, begun_until_ms=until_ms))
-        if answer is None:
-            raise _too_old("metadata")
+        answer = await _new(metadata.count_arrivals(topic=name, begun_until_ms=until_ms))
         until_ms = answer.begun_until_ms
         return sum(count for key, count in answer.segments.items() if topic_id in (None, key))
 
@@ -60,10 +53,8 @@ async def list_requests(
     metadata: Metadata, name: str = "", *, with_finished: bool = False
 ) -> list[TrashRequest]:
     """Returns the requests about the topics with a name, or about all."""
-    pages = await if_supported(
-        metadata.list_trash_requests(topic=name, with_finished=with_finished)
-    )
-    return [request for page in pages or () for request in page.requests]
+    listing = metadata.list_trash_requests(topic=name, with_finished=with_finished)
+    return [request for page in await if_supported(listing) or () for request in page.requests]
 
 
 async def restore_records(
@@ -84,11 +75,8 @@ async def restore_records(
         UnavailableError: The request makes no progress.
     """
     metadata, trash, late = session.metadata, await read_trash(session, name), None
-    earlier = [
-        each
-        for each in await list_requests(metadata, name, with_finished=True)
-        if each.restore.name == new_name and topic_id in (None, each.topic_id)
-    ]
+    known = await list_requests(metadata, name, with_finished=True)
+    earlier = [e for e in known if e.restore.name == new_name and topic_id in (None, e.topic_id)]
     if not (rows := _choose(trash, name, topic_id, reasons)) and not earlier:
         late = await await_arrivals(metadata, name, topic_id)
         rows = _choose(await read_trash(session, name), name, topic_id, reasons)
@@ -96,40 +84,30 @@ async def restore_records(
         if not each.is_finished or (not rows and await _is_served(metadata, each.restore)):
             return (await follow(session, [each], progress))[0]
     # An earlier restore may have taken segments, and have failed to serve them.
-    reserved = [
-        e for page in await metadata.list_trashed_topics() for e in page.topics if e.restored_from
-    ]
+    pages = await metadata.list_trashed_topics()
+    reserved = [each for page in pages for each in page.topics if each.restored_from]
+    continued = (each.restored_from for each in reserved if each.name == new_name)
     sources = [row.topic_id for row in rows]
     sources += (each.topic_id for each in earlier if not each.restore.is_served)
-    sources += (
-        e.restored_from
-        for e in reserved
-        if e.name == new_name and topic_id in (None, e.restored_from)
-    )
+    sources += (each for each in continued if topic_id in (None, each))
     meant = sources[:1] or [topic_id or "", *(str(each.where.topic_id) for each in trash.starts)]
     elsewhere = [
         f"an unfinished restore may have taken records of {name!r}; finish it with `aquifer trash restore {shell_arguments(each.name)}`"
         for each in reserved
         if each.restored_from in meant and each.name != new_name
     ]
-    if not sources and elsewhere:
-        raise PreconditionError(elsewhere[0])
-    if not sources and late:
-        raise PreconditionError(
-            f"nothing was restored, because {name!r} has only {late}, and repeat"
-        )
+    if not sources and (elsewhere or late):
+        waiting = f"nothing was restored, because {name!r} has only {late}, and repeat"
+        raise PreconditionError(elsewhere[0] if elsewhere else waiting)
     if not sources and trash.topics:
         raise RemoteResourceNotFoundError(
             f"a deleted topic returns whole and under its own name; run `aquifer trash restore {shell_arguments(name)}`"
         )
     if not sources:
-        raise nothing_in_trash(name, topic_id)
-    restore = Restore(
-        name=new_name,
-        reasons=reasons,
-        is_partial=len(rows) < len(_choose(trash, name, sources[0], ())),
-        min_partitions=max(((row.partition or 0) + 1 for row in rows), default=0),
-    )
+        raise contents.nothing_in_trash(name, topic_id)
+    is_partial = len(rows) < len(_choose(trash, name, sources[0], ()))
+    count = max(((row.partition or 0) + 1 for row in rows), default=0)
+    restore = Restore(name=new_name, reasons=reasons, is_partial=is_partial, min_partitions=count)
     asked = TrashRequest(topic=name, topic_id=sources[0], restore=restore)
     (done,) = await follow(session, await _submit(session, [asked]), progress)
     done.failures.extend(elsewhere)
@@ -138,14 +116,10 @@ async def restore_records(
 
 def to_erase(trash: Trash, topic_id: str | None) -> Trash:
     """Returns the part of a listing that may be erased. Another cluster's segments are included only by their topic id."""
-    return replace(
-        trash,
-        topics=[topic for topic in trash.topics if topic_id in (None, topic.topic_id)],
-        segments=[
-            row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)
-        ],
-        starts=[each for each in trash.starts if topic_id in (None, str(each.where.topic_id))],
-    )
+    topics = [topic for topic in trash.topics if topic_id in (None, topic.topic_id)]
+    rows = [row for row in trash.segments if (row.topic_id == topic_id if topic_id else row.is_own)]
+    starts = [each for each in trash.starts if topic_id in (None, str(each.where.topic_id))]
+    return replace(trash, topics=topics, segments=rows, starts=starts)
 
 
 async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> list[TrashRequest]:
@@ -163,9 +137,8 @@ async def erase_records(session: Session, chosen: Trash, *, is_by_id: bool) -> l
     # This includes deleted records that are in no listing yet, because Apache Kafka tiers them later.
     for each in chosen.starts:
         if each.recorded.kept_start_offset < (offset := each.log_start_offset):
-            raise_kept_start(
-                each.where.topic, str(each.where.topic_id), each.where.partition, offset
-            )
+            where = each.recorded.partition
+            raise_kept_start(where.topic, where.topic_id, where.partition, offset)
     for row in (row for row in chosen.segments if row.segments):
         number, end = row.partition or 0, (row.end_offset or 0) + 1
         # Any other row can be a copy of live offsets, which get a grace period of their own if they are deleted.
@@ -184,7 +157,7 @@ async def erase_topics(
         times = {each.topic_id: each.deleted_ms for each in topics[start : start + _TOPICS_A_CALL]}
         await metadata.release_deleted_topics(topic_ids=list(times), deleted_ms=times)
     spared = {str(topic.topic_id) for topic in (await metadata.snapshot()).topics}
-    spared |= {topic.topic_id for topic in await read_deleted_topics(metadata, name)}
+    spared |= {topic.topic_id for topic in await contents.read_deleted_topics(metadata, name)}
     return [topic for topic in topics if topic.topic_id not in spared]
 
 
@@ -218,9 +191,7 @@ async def follow(
         # A service that is at work raises the revision, but so does one that fails again and again.
         return {key: (e.stage, e.done) if e.error else e.revision for key, e in unfinished.items()}
 
-    if not requests:
-        return []
-    if await while_it_changes(left):
+    if requests and bool(await while_it_changes(left)):
         causes = (each.error for each in latest.values() if each.error and not each.is_finished)
         raise UnavailableError(
             f"the request makes no progress ({next(causes, 'no storage service is working on it')});"
@@ -230,13 +201,9 @@ async def follow(
 
 
 async def _submit(session: Session, requests: Sequence[TrashRequest]) -> list[TrashRequest]:
-    if await if_supported(session.storage.check_trash_requests()) is None:
-        raise _too_old("storage")
-    submit = session.metadata.submit_trash_request
-    answers = await in_parallel(if_supported(submit(request=each)) for each in requests)
-    if None in answers:
-        raise _too_old("metadata")
-    return [answer.request for answer in answers if answer]
+    await _new(session.storage.check_trash_requests(), "storage")
+    calls = (_new(session.metadata.submit_trash_request(request=each)) for each in requests)
+    return [answer.request for answer in await in_parallel(calls)]
 
 
 async def _is_served(metadata: Metadata, restore: Restore) -> bool:
@@ -253,11 +220,8 @@ def _choose(
     trash: Trash, name: str, topic_id: str | None, reasons: Collection[str]
 ) -> list[DeletedSegments]:
     """Returns the rows of the one topic that is meant."""
-    rows = [
-        segment
-        for segment in trash.segments
-        if topic_id in (None, segment.topic_id) and (not reasons or segment.reason in reasons)
-    ]
+    rows = [row for row in trash.segments if topic_id in (None, row.topic_id)]
+    rows = [row for row in rows if not reasons or row.reason in reasons]
     ids = sorted({row.topic_id for row in rows if row.is_own or topic_id})
     if ids[1:] or (rows and not ids):
         named = ", ".join(sorted({row.topic_id for row in rows}))
@@ -268,7 +232,9 @@ def _choose(
     return [row for row in rows if row.topic_id in ids]
 
 
-def _too_old(service: str) -> PreconditionError:
-    return PreconditionError(
-        f"the {service} service is older than this command; upgrade it, or use the command of its release"
-    )
+async def _new(call: Awaitable[_T], service: str = "metadata") -> _T:
+    """Awaits a call that release 0.6.0 lacks."""
+    if (answer := await if_supported(call)) is None:
+        cause = f"the {service} service is older than this command; upgrade it, or use the command of its release"
+        raise PreconditionError(cause)
+    return answer

@@ -95,7 +95,7 @@ class TieringComponents:
         self._cluster_id = cluster_id
         self._logs = logs
         self._partitions = partitions
-        self.log_usages = LogUsages(partitions.hosted)
+        self.log_usages = LogUsages(partitions.hosted, logs)
         self._storage_class = storage_class
         self._metadata_class = metadata_class
         self._hot = hot
@@ -174,6 +174,7 @@ class TieringComponents:
         if metadata.uses_metadata_topic:
             await starting.enter_async_context(self._subscriptions(metadata))
         self.broker_logs = BrokerLogs(roles.find, storage, config.read(DisklessSettings).segment_ms)
+        self.broker_logs.wait_settled = self._partitions.wait_settled
         servicer = BrokerLogServicer(
             self.broker_logs, self.log_usages, self._led, lambda: manager.incarnation
         )
@@ -213,7 +214,7 @@ class TieringComponents:
         return subscription_loop(metadata, self._tiered_partitions, lambda: version)
 
     def _tiered_partitions(self) -> list[TopicIdPartition]:
-        hosted = self._partitions.hosted()
+        hosted = self._partitions.tended()
         return [
             partition.topic_id_partition for partition in hosted if partition.log.tiering_enabled
         ]

@@ -1,7 +1,9 @@
 """Log operations that the broker offers to the manager, fenced by leader epoch."""
 
+import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
+from typing import Final
 
 import structlog
 from aquifer_core.cluster_metadata.wal import WalReport
@@ -27,7 +29,7 @@ from aquifer_broker.tiering.copy.segment_upload import upload_segment
 
 logger = structlog.get_logger(__name__)
 
-
+_SETTLING_S: Final = 1.0
 WalReports = Callable[[Sequence[TopicIdPartition]], Awaitable[list[WalReport]]]
 
 
@@ -53,6 +55,7 @@ class BrokerLogs:
         self._hosted = hosted
         self._diskless_segment_ms = diskless_segment_ms
         self._storage = storage
+        self.wait_settled: Callable[[float], Awaitable[object]] = lambda _: asyncio.sleep(0)
         self.changes = LogChangeFeed(hosted)
         self.declare_starts: DeclareStarts = declare_nothing
         self.wal_reports: WalReports = _no_reports
@@ -62,6 +65,8 @@ class BrokerLogs:
 
     async def catch_up(self, topic_id_partition: TopicIdPartition) -> bool:
         """Waits until a leader's log has every record that was acknowledged; False if that fails, or it is not led here."""
+        if not ((hosted := self._hosted(topic_id_partition)) and hosted.is_leader):
+            await self.wait_settled(_SETTLING_S)  # as while its topic moves to the trash
         hosted = self._hosted(topic_id_partition)
         if hosted is None or not hosted.is_leader:
             return False

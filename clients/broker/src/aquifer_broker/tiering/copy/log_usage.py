@@ -11,6 +11,7 @@ from aquifer_broker.diskless.settings import DisklessSettings
 from aquifer_broker.log.base import Log
 from aquifer_broker.log.dirs.space import space_of
 from aquifer_broker.log.disk_work import on_disk
+from aquifer_broker.log.manager import LogManager
 from aquifer_broker.log.partition_log import PartitionLog
 from aquifer_broker.protocol.recent_traffic import PERIOD_MS, RECENT
 from aquifer_broker.replication.partition import Partition
@@ -25,8 +26,9 @@ class LogUsages:
         cache: Set once the broker serves diskless topics.
     """
 
-    def __init__(self, hosted: Callable[[], Iterable[Partition]]) -> None:
+    def __init__(self, hosted: Callable[[], Iterable[Partition]], logs: LogManager) -> None:
         self._hosted = hosted
+        self._logs = logs
         self._wal_limits: pb.WalLimits | None = None
         self.cache: WalCache | None = None
 
@@ -48,6 +50,7 @@ class LogUsages:
         ]
         cached_share = self._cached_share()
         log_dirs = {log.log_dir for log in logs if isinstance(log, PartitionLog)}
+        log_dirs = log_dirs or {path for path, _, online in self._logs.log_dir_states() if online}
         is_nearly_full = await on_disk(lambda: any(space_of(e).spare_bytes < 0 for e in log_dirs))
         for start in range(0, len(logs) or 1, _PAGE_LOGS):
             page = pb.ListLogUsageResponse(wal_limits=self._wal_limits)
