@@ -191,6 +191,8 @@ async def test_delete_records_reaches_live_and_returning_followers(cluster):
 
     assert (await topic.delete_records(6)).low_watermark == 6
     assert cluster.log(2).log_start_offset == 6
+    checkpoint = cluster.log(2).directory.parent / "log-start-offset-checkpoint"
+    assert "t 0 6" in checkpoint.read_text().splitlines()
 
     await cluster.start(3)
     await cluster.until_isr(1, 2, 3)

@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Self
 
@@ -64,6 +64,8 @@ class _Followed:
     last_error: str = ""
     sent_offset: int = -1
     sent_start_offset: int = -1
+    earlier_starts: list[int] = field(default_factory=list)
+    """The log start before each rise that is still being checkpointed."""
 
 
 class ReplicaFetcher:
@@ -228,7 +230,8 @@ class ReplicaFetcher:
                 self._delay(followed, min(delay_s, self._backoff_max_s))
                 return None
             max_bytes = rate.limit(max_bytes)
-        followed.sent_offset, followed.sent_start_offset = log.log_end_offset, log.log_start_offset
+        followed.sent_offset = log.log_end_offset
+        followed.sent_start_offset = min([log.log_start_offset, *followed.earlier_starts])
         return {
             "partition": followed.key[1],
             "current_leader_epoch": follower.leader_epoch,
@@ -263,13 +266,26 @@ class ReplicaFetcher:
         elif follower.last_fetched_epoch != follower.leader_epoch:
             await follower.mark_synced()
             self._changed[followed.key] = None
+        start_offset = log.log_start_offset
         await follower.adopt_watermarks(data.high_watermark, data.log_start_offset)
+        if start_offset < log.log_start_offset == log.local_log_start_offset:
+            followed.earlier_starts.append(start_offset)
+            self._repairs.start(self._save_start(followed, start_offset))
         followed.failures, followed.last_error = 0, ""
         if data.records or log.log_start_offset != followed.sent_start_offset:
             self._changed[followed.key] = None
         if log.may_lack_records and log.log_end_offset >= data.high_watermark:
             # Only committed records are tiered, so remote storage has nothing beyond this log.
             self._repair(followed, log.confirm_records)
+
+    async def _save_start(self, followed: _Followed, before: int) -> None:
+        """Checkpoints a log start before the leader hears of it. Otherwise a crash and an election would undo DeleteRecords."""
+        try:
+            await self._context.write_checkpoints()
+        except Exception as error:
+            self._fail(followed, error)
+        followed.earlier_starts.remove(before)
+        self._send_soon(followed)
 
     async def _bootstrap(self, follower: FollowerLog, leader_start_offset: int) -> None:
         async with self._bootstraps:
@@ -323,6 +339,9 @@ class ReplicaFetcher:
 
     def _resume(self, followed: _Followed) -> None:
         followed.is_paused = False
+        self._send_soon(followed)
+
+    def _send_soon(self, followed: _Followed) -> None:
         self._changed[followed.key] = None
         self._fetch_loop.wake()
         if not self._has_additions:
