@@ -39,7 +39,8 @@ def judge_listing(log: Log, rows: Sequence[Mapping[str, Any]]) -> Iterator[Probl
         yield Problem(TRUTH, "the trash does not list a deleted topic", detail=log.name)
     if is_listed and (log.is_live or log.excused.final_s):
         yield Problem(TRUTH, "the trash lists a topic that it does not have", detail=str(rows))
-    if log.is_live and sum(row["offsets"] for row in rows) < len(excuses.restorable(log)):
+    offsets = {(each.partition, each.offset or each.token) for each in excuses.restorable(log)}
+    if log.is_live and sum(row["offsets"] for row in rows) < len(offsets):
         yield Problem(TRUTH, "the trash does not list deleted records", detail=str(rows))
 
 

@@ -378,6 +378,27 @@ async def test_an_interrupted_deletion_loses_nothing_to_the_purge(store):
     assert await joined(store.process().fetch_log_segment(metadata, 0)) == SEGMENT.log
 
 
+@pytest.mark.parametrize("later_offset", [50, 100])
+async def test_records_whose_offsets_were_used_again_wait_for_another_restore(store, later_offset):
+    async def trashed(offset, epoch):
+        built = builders.segment(partition=PARTITION, start_offset=offset, leader_epoch=epoch)
+        return (await store.trashed(built)).start_offset, epoch
+
+    def places(results):
+        segments = (each.metadata for each in results if not isinstance(each, str))
+        return {(each.start_offset, *each.segment_leader_epochs) for each in segments}
+
+    shared = await trashed(0, 3)
+    earlier = {await trashed(100, 3), await trashed(5000, 4)}
+    later = await trashed(later_offset, 7)
+
+    first = await store.restore()
+
+    assert places(first) == {shared, later}
+    assert sum("another name" in each for each in first if isinstance(each, str)) == 2
+    assert places(await store.restore(name="earlier")) == earlier
+
+
 async def test_a_segment_without_its_data_stays_in_the_trash_and_is_named(store):
     metadata = await store.trashed()
     await store.files.delete([KEYS.of(metadata).log])

@@ -1,6 +1,6 @@
-"""Closes async iterators that are abandoned early."""
+"""Helpers for async iterators."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from typing import Any, TypeVar, cast
 
@@ -15,3 +15,15 @@ async def closing(stream: AsyncIterator[T]) -> AsyncIterator[AsyncIterator[T]]:
             yield stream
     else:
         yield stream
+
+
+async def grouped(stream: AsyncIterator[T], key: Callable[[T], object]) -> AsyncIterator[list[T]]:
+    """Yields each run of items with equal keys."""
+    run: list[T] = []
+    async for item in stream:
+        if run and key(item) != key(run[0]):
+            yield run
+            run = []
+        run.append(item)
+    if run:
+        yield run

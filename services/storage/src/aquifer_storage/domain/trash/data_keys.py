@@ -5,12 +5,9 @@ from contextlib import aclosing
 from typing import Final
 
 from aquifer_core._concurrency.fan_out import in_order
-from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
 
 from aquifer_storage.domain.maintenance.key_usage import KeyReference
 from aquifer_storage.domain.maintenance.rewrapping import with_active_key
-from aquifer_storage.domain.manifest.codec import decode_manifest
-from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.object_key import ObjectKeys
 from aquifer_storage.domain.ports import ObjectStore
 from aquifer_storage.domain.transform.data_keys import SegmentTransforms
@@ -30,8 +27,9 @@ class TrashKeys:
         self._transforms = transforms
 
     async def references(self) -> AsyncGenerator[KeyReference, None]:
-        """Yields a reference for each encrypted segment."""
-        async with aclosing(in_order(self._entries.of_topic(), self._read, _AT_ONCE)) as results:
+        """Yields a reference for each encrypted segment. One without a readable manifest cannot be restored, so it needs no key."""
+        read = in_order(self._entries.of_topic(), self._entries.read, _AT_ONCE)
+        async with aclosing(read) as results:
             async for key, _, manifest in results:
                 if envelope := manifest and manifest.encryption:
                     yield KeyReference(key_id=envelope.key.key_id, kind="trash", object_key=key)
@@ -44,7 +42,7 @@ class TrashKeys:
         """
 
         async def rewrap(entry: TrashEntry) -> bool:
-            key, data, manifest = await self._read(entry)
+            key, data, manifest = await self._entries.read(entry)
             if not (manifest and manifest.encryption and manifest.encryption.key.key_id == key_id):
                 return False
             renewed, _ = await with_active_key(data, manifest, self._transforms)
@@ -52,12 +50,3 @@ class TrashKeys:
 
         async with aclosing(in_order(self._entries.of_topic(), rewrap, _AT_ONCE)) as results:
             return sum([result async for result in results])
-
-    async def _read(self, entry: TrashEntry) -> tuple[str, bytes, Manifest | None]:
-        """Reads an entry. One without a readable manifest cannot be restored, so it needs no key."""
-        key = self._entries.key_of(entry)
-        try:
-            data = await self._objects.get(key)
-            return key, data, decode_manifest(data, key)
-        except (RemoteResourceNotFoundError, CorruptSegmentError):
-            return key, b"", None

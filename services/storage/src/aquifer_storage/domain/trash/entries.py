@@ -10,13 +10,15 @@ because a deletion that arrives late removes whatever is at that key.
 import hashlib
 import re
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
-from aquifer_core.errors import RemoteResourceNotFoundError
+from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
-from aquifer_storage.domain.manifest.codec import encode_restored, restored_as
+from aquifer_storage.domain.manifest.codec import decode_manifest, encode_restored, restored_as
+from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.object_key import (
     INTERNAL_FOLDER,
     LOG_SUFFIX,
@@ -96,6 +98,13 @@ class TrashEntries:
             *(entry.reason, entry.cluster_digest, "linked" if entry.was_restored else "own"),
         )
         return self._folder + self._stem(entry.keys) + ".".join(map(str, fields))
+
+    async def read(self, entry: TrashEntry) -> tuple[str, bytes, Manifest | None]:
+        """Returns an entry's key, its object, which is empty if it is gone, and its manifest if that is readable."""
+        key, data = self.key_of(entry), b""
+        with suppress(RemoteResourceNotFoundError, CorruptSegmentError):
+            return key, (data := await self._objects.get(key)), decode_manifest(data, key)
+        return key, data, None
 
     def all_keys_of(self, entry: TrashEntry) -> list[str]:
         """Returns the keys to delete when a segment leaves the trash."""

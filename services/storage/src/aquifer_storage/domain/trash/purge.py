@@ -6,7 +6,7 @@ A purge and a restore both begin by creating a mark at the segment's manifest ke
 import asyncio
 import math
 from collections.abc import AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from typing import Final
 
 import structlog
@@ -145,21 +145,14 @@ class TrashPurge:
                 await self._objects.delete(own_keys)
             return False
         if entry.was_restored:
-            data_keys = await self._origin_keys(entry)
+            _, _, manifest = await self._entries.read(entry)
+            origin = manifest and self._keys.of(manifest.data_metadata)
+            data_keys = await self._entries.held_keys(origin, keys) if origin else []
         else:
             pins = [self._entries.pin_of(keys)] if entry.is_pinned or not is_marked else []
             data_keys = [keys.log, keys.indexes, *pins]
         await self._objects.delete([*data_keys, *own_keys, keys.manifest])
         return bool(data_keys)
-
-    async def _origin_keys(self, entry: TrashEntry) -> list[str]:
-        """The objects that a restored segment has used; none if another restore has taken them."""
-        own_key = self._entries.key_of(entry)
-        with suppress(RemoteResourceNotFoundError, CorruptSegmentError):
-            if manifest := decode_manifest(await self._objects.get(own_key), own_key):
-                origin = self._keys.of(manifest.data_metadata)
-                return await self._entries.held_keys(origin, entry.keys)
-        return []
 
     async def _is_unwanted(self, entry: TrashEntry, awaits_restores: bool) -> bool | None:
         """Whether a segment that has an object at its manifest key may be erased; None if it is too early to say."""

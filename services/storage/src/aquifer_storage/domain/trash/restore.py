@@ -12,15 +12,18 @@ from functools import partial
 from typing import Final
 
 from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.cluster_metadata._trash import TrashReason
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.store_binding import SegmentOwner
-from aquifer_core.errors import CorruptSegmentError, RemoteResourceNotFoundError
+from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import Clock
+from aquifer_core.remote_log._epoch_starts import EpochStarts
+from aquifer_core.runtime._streams import grouped
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 
 from aquifer_storage.domain.maintenance.bulk_deleter import BulkDeleter
-from aquifer_storage.domain.manifest.codec import decode_manifest, encode_restored, restored_as
+from aquifer_storage.domain.manifest.codec import encode_restored, restored_as
 from aquifer_storage.domain.manifest.model import Manifest
 from aquifer_storage.domain.manifest.store import ManifestStore
 from aquifer_storage.domain.object_key import ObjectKeys, keys_of_manifest
@@ -33,6 +36,10 @@ _PAGE: Final = 500
 _AHEAD: Final = 200
 """How many segments may be restored ahead of a slow one, or while a page's entries are removed."""
 _CLOCK_MARGIN_MS: Final = 600_000
+_ERASED: Final = "it has just been erased"
+_CORRUPT: Final = "its manifest was missing or corrupt when it was deleted"
+_REPLACED: Final = "a later leader has used them again; the earlier records stay in the trash, so restore those under another name"
+_Read = tuple[TrashEntry, Manifest | str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,49 +109,56 @@ class TrashRestore:
     async def _results(
         self, wanted: Restoration
     ) -> AsyncIterator[tuple[TrashEntry | None, StoredSegment | str]]:
-        folder = f"{wanted.target_topic}-{wanted.target_topic_id}/"
+        folder, epochs = f"{wanted.target_topic}-{wanted.target_topic_id}/", EpochStarts()
         async with aclosing(self._manifests.list(folder)) as earlier:
             async for stored in earlier:
+                epochs.add(stored.manifest.metadata)
                 yield None, stored.stored_segment()
         source = f"{self._keys.prefix}{wanted.topic}-{wanted.topic_id}/"
         sizes = {info.key: info.size_bytes async for info in self._objects.list_objects(source)}
         listed = self._entries.of_topic(wanted.topic, wanted.topic_id)
         meant = (e async for e in listed if not wanted.reasons or e.reason in wanted.reasons)
-        entries = (each async for each in meant if not wanted.is_spared(each))
-        attempts = in_order(entries, partial(self._attempt, wanted, sizes), _AHEAD)
-        async with aclosing(attempts):
+        read = in_order((e async for e in meant if not wanted.is_spared(e)), self._read, _AHEAD)
+        judged = self._of_one_history(read, epochs)
+        attempts = in_order(judged, partial(self._attempt, wanted, sizes), _AHEAD)
+        async with aclosing(read), aclosing(attempts):
             async for attempt in attempts:
                 yield attempt
 
+    async def _read(self, entry: TrashEntry) -> _Read:
+        async with self._slots:
+            _, data, manifest = await self._entries.read(entry)
+        return entry, manifest or (_CORRUPT if data else _ERASED)
+
+    async def _of_one_history(
+        self, read: AsyncIterator[_Read], epochs: EpochStarts
+    ) -> AsyncIterator[_Read]:
+        """Refuses the segments that the new topic would hide. That depends only on those that begin no later."""
+        place = self._entries.partition_of
+        async for group in grouped(read, lambda each: (place(each[0]), each[0].start_offset)):
+            for entry, found in group:
+                if isinstance(found, Manifest) and entry.reason != TrashReason.NOT_IN_LINEAGE:
+                    epochs.add(found.metadata)
+            for entry, found in group:
+                is_replaced = isinstance(found, Manifest) and epochs.replaces(found.metadata)
+                yield entry, _REPLACED if is_replaced else found
+
     async def _attempt(
-        self, wanted: Restoration, sizes: dict[str, int], entry: TrashEntry
+        self, wanted: Restoration, sizes: dict[str, int], read: _Read
     ) -> tuple[TrashEntry, StoredSegment | str]:
         async with self._slots:
-            result = await self._link(wanted, sizes, entry)
+            entry, result = read[0], await self._link(wanted, sizes, *read)
         if isinstance(result, str):
             offsets = range(entry.start_offset, entry.end_offset + 1)
             result = failure(self._entries.partition_of(entry).partition, offsets, result)
         return entry, result
 
     async def _link(
-        self, wanted: Restoration, sizes: dict[str, int], entry: TrashEntry
+        self, wanted: Restoration, sizes: dict[str, int], entry: TrashEntry, deleted: Manifest | str
     ) -> StoredSegment | str:
-        own_key = self._entries.key_of(entry)
-        try:
-            deleted = decode_manifest(await self._objects.get(own_key), own_key)
-        except RemoteResourceNotFoundError:
-            return "it has just been erased"
-        except CorruptSegmentError:
-            deleted = None
-        if deleted is None:
-            return "its manifest was missing or corrupt when it was deleted"
-        if not await self._has_data(deleted, sizes):
-            return "its data is not in the store"
-        return await self._hand_over(entry, deleted, _for_target(deleted, wanted))
-
-    async def _hand_over(
-        self, entry: TrashEntry, deleted: Manifest, manifest: Manifest
-    ) -> StoredSegment | str:
+        if isinstance(deleted, str) or not await self._has_data(deleted, sizes):
+            return deleted if isinstance(deleted, str) else "its data is not in the store"
+        manifest = _for_target(deleted, wanted)
         origin, own = self._keys.of(deleted.data_metadata), self._keys.of(manifest.metadata)
         may_be_held = entry.is_pinned or entry.was_restored
         if may_be_held and (holder := await self._entries.other_holder(origin, entry.keys, own)):
@@ -157,7 +171,7 @@ class TrashRestore:
         is_late = entry.kept_until_ms < self._clock.now_ms() + _CLOCK_MARGIN_MS
         if is_late and not await self._has_data(deleted, {}):
             await self._objects.delete([entry.keys.manifest])
-            return "it has just been erased"
+            return _ERASED
         await self._entries.pin(origin, own)
         return (await self._manifests.create(manifest)).stored_segment()
 
@@ -172,7 +186,7 @@ class TrashRestore:
         try:
             found = await self._objects.get(entry.keys.manifest)
         except RemoteResourceNotFoundError:
-            return "it has just been erased"
+            return _ERASED
         if (other := restored_as(found)) is None:
             return "it is still being deleted, or is being erased"
         if other == target:
