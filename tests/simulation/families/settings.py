@@ -35,3 +35,9 @@ def plans(_chance):
     scripts = [(state, "delete_records") for state in OF_CLUSTERS["no_grace"].states]
     rounds = [(), ("minutes_pass",) * 7, ("set_no_grace",), ("lose_database",)]
     yield Plan(layout="disks", scripts=scripts, events=rounds)
+    scripts = [(e, "delete_records", None, "enable_tiering") for e in ("single_replica", "classic")]
+    scripts += [("classic", None, "delete_records", "enable_tiering")]
+    scripts += [("tiered", "disable_tiering", None, "enable_tiering", "delete_records")]
+    yield Plan(
+        layout="disks", scripts=scripts, events=[(), ("minutes_pass", "lose_database"), (), ()]
+    )

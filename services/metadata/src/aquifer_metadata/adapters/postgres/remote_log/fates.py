@@ -158,7 +158,9 @@ class Fates:
 
         def final(key: Key, row: Row[Any]) -> KeptStart:
             log, kept = logs[key], kept_start_of(row.start_offset, row.steps)
-            if log.rebuilt_for_ms is not None and log.rebuilt_for_ms < self.grace_ms(row):
+            # A rebuild forgets where the segments of an earlier time of tiering have ended.
+            is_rebuilt = log.rebuilt_for_ms is not None and log.rebuilt_for_ms < self.grace_ms(row)
+            if is_rebuilt and (row.configs is None or row.steps is not None or log.tiered_offset):
                 return kept
             kept = self._after_rise(kept, row, None, log.tiered_offset, log.gone_ms)
             # Without a time, it counts only as far as the leader confirms it.
