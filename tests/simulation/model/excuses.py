@@ -331,7 +331,7 @@ def disaster(
     yield harmed
     for log, had in zip(logs, before, strict=True):
         for record, left in survey(log).items():
-            needed = had[record] if is_rebuilt else _in_use(had[record])
+            needed = had[record] if is_rebuilt else _in_use(_own(record, had[record]))
             is_left = bool(left) if is_rebuilt else not needed.isdisjoint(left)
             if needed and not is_left and not (is_power_cut and record.excused.is_flushed):
                 record.excused.lost_copies, record.excused.lost_s = needed, time.monotonic()
@@ -349,6 +349,12 @@ def disk_replaced(logs: Iterable[Log]) -> None:
     """The replicas on a new disk begin in its page cache."""
     for record in (each for log in logs for each in log.records):
         record.excused.is_flushed = False
+
+
+def _own(record: Record, copies: frozenset[Copy]) -> frozenset[Copy]:
+    """A live record is served from its segment, even if the trash has an input of the rewrite that made it."""
+    live = frozenset(e for e in copies if e.medium is Medium.SEGMENT and not e.is_trashed)
+    return live if live and not record.excused.deletion else copies
 
 
 def _in_use(copies: frozenset[Copy]) -> frozenset[Copy]:

@@ -120,9 +120,12 @@ async def stall(site):
 
 @event
 async def lose_wal_file(site):
+    """A slow upload is repeated under another key, and only one of the two is committed. Both are lost."""
     objects = site.cluster.bucket.objects
     if keys := [key for key in objects if key.startswith("wal/") and tokens_in(objects[key][0])]:
-        site.lose_object(world.chance.choice(keys))
+        stem = "/" + world.chance.choice(keys).rpartition("/")[2].rpartition("-")[0] + "-"
+        for key in [key for key in keys if stem in key]:
+            site.lose_object(key)
 
 
 async def _let_pass(site, seconds):
