@@ -1,5 +1,6 @@
 """The audit of bounds agrees with a model that knows which records were lost."""
 
+import pytest
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.health._bounds import Basis, KnownBounds, SeenBounds, compared
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -158,3 +159,26 @@ def test_a_rise_across_a_rebuild_is_a_warning_until_expiration_resumes_unless_it
     assert not found(compared(known, seen(50, 100)))
     failing = compared(NEW, paused)._replace(basis=Basis.RESTORED)
     assert found(compared(failing, paused)) == [("log_start_rose", "error")]
+
+
+@pytest.mark.parametrize("is_accepted", [False, True])
+@pytest.mark.parametrize("written", [0, 3])
+def test_an_old_disk_that_replaces_newer_records_is_a_loss(is_accepted, written):
+    known = compared(compared(NEW, seen(0, 6)), seen(0, written, [(6, 0)]))
+    known = known.accepted() if is_accepted else known
+    returned = seen(0, 6, [(0, 0), (8, 6)])
+
+    known = compared(known, returned)
+
+    lost = [(each.start_offset, each.end_offset) for each in known.losses]
+    assert lost == ([(0, written)] if written else [])
+    assert compared(known, returned) == known
+
+
+def test_records_that_return_in_steps_are_no_loss():
+    known = compared(compared(NEW, seen(0, 33)), seen(0, 0, [(6, 0)]))
+
+    for epoch, end in ((7, 20), (8, 33)):
+        known = compared(known, seen(0, end, [(0, 0), (epoch, end)]))
+
+    assert not known.losses

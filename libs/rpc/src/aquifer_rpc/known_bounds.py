@@ -6,7 +6,7 @@ from typing import Final
 from aquifer.metadata.v1 import audit_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
 from aquifer_core.errors import AquiferError, InvalidRequestError
-from aquifer_core.health._bounds import Basis, KnownBounds, Loss, Move
+from aquifer_core.health._bounds import Basis, Divergence, KnownBounds, Loss, Move
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.runtime.gathered import RequestBatcher
 
@@ -28,6 +28,7 @@ def bounds_to_pb(topic_id: str, partition: int, version: int, known: KnownBounds
         leader_epoch=known.leader_epoch,
         basis=known.basis,
         losses=[pb.BoundLoss(**loss._asdict()) for loss in known.losses],
+        divergence=pb.Divergence(**known.divergence._asdict()) if known.divergence else None,
     )
 
 
@@ -47,9 +48,11 @@ def bounds_from_pb(message: pb.KnownBounds) -> KnownBounds:
         basis = Basis(message.basis)
     except ValueError as error:
         raise InvalidRequestError(f"the bounds of a log are invalid: {error}") from error
-    return KnownBounds(
+    known = KnownBounds(
         message.start_offset, message.end_offset, message.leader_epoch, basis, losses
     )
+    divergence = Divergence(message.divergence.leader_epoch, message.divergence.end_offset)
+    return known._replace(divergence=divergence) if message.HasField("divergence") else known
 
 
 class SharedDeclarations:

@@ -51,6 +51,13 @@ class Loss(NamedTuple):
     log_start_offset: int = 0
 
 
+class Divergence(NamedTuple):
+    """Where the records of a leader epoch and all earlier ones have ended since the log's last fall."""
+
+    leader_epoch: int
+    end_offset: int
+
+
 class KnownBounds(NamedTuple):
     """What the audit last knew of a log.
 
@@ -62,6 +69,7 @@ class KnownBounds(NamedTuple):
     leader_epoch: int = -1
     basis: Basis = Basis.UNKNOWN
     losses: tuple[Loss, ...] = ()
+    divergence: Divergence | None = None
 
     def accepted(self) -> "KnownBounds":
         """Returns the bounds after an operator has accepted the losses."""
@@ -97,6 +105,10 @@ class SeenBounds:
         later = (start for epoch, start in self.latest_epochs if epoch > leader_epoch)
         return min(self.end_offset, next(later, self.end_offset))
 
+    def reaches_back_to(self, leader_epoch: int) -> bool:
+        """Whether `latest_epochs` has that epoch or an earlier one. Otherwise `end_of` can be too high."""
+        return any(epoch <= leader_epoch for epoch, _ in self.latest_epochs)
+
 
 def compared(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
     """Updates the known bounds from a leader's report, which must be newer than `known`. An unchanged log leaves them equal."""
@@ -111,24 +123,33 @@ def _with_end(known: KnownBounds, seen: SeenBounds) -> KnownBounds:
     back = [loss for loss in known.losses if loss.move in _FALLS and _is_back(loss, seen)]
     losses = [loss for loss in known.losses if loss not in back]
     start = max([known.start_offset, *(loss.log_start_offset for loss in back)])
-    kept = seen.end_of(known.leader_epoch)
+    kept, epoch, divergence = seen.end_of(known.leader_epoch), known.leader_epoch, known.divergence
+    if divergence:
+        end_offset = seen.end_of(divergence.leader_epoch)
+        is_exact = seen.reaches_back_to(divergence.leader_epoch)
+        if is_exact and divergence.end_offset < min(end_offset, known.end_offset):
+            # A disk from before that fall has returned, in place of the records since. No lineage shows when those are back.
+            kept, epoch = divergence.end_offset, -1
+        divergence = divergence._replace(end_offset=end_offset)
     # A declared start was committed too, even if no audit has seen the log since.
     reached = max(known.end_offset, start) if seen.end_offset < start else known.end_offset
     if without([range(kept, reached)], (gap.offsets for gap in seen.gaps)):
         move = Move.END_FELL_BY_ELECTION if seen.allows_unclean_election else Move.END_FELL
         if len(falls := [loss for loss in losses if loss.move in _FALLS]) >= _KEPT_FALLS:
             losses.remove(falls[-1])
-        losses.append(Loss(move, kept, reached, known.leader_epoch, start))
+        losses.append(Loss(move, kept, reached, epoch, start))
+        if known.leader_epoch < seen.leader_epoch:
+            divergence = Divergence(known.leader_epoch, seen.end_of(known.leader_epoch))
         if kept < start:
             start = min(start, seen.start_offset)
     if kept < reached or seen.high_watermark > known.end_offset:
         known = known._replace(end_offset=seen.high_watermark, leader_epoch=seen.leader_epoch)
-    return known._replace(start_offset=start, losses=tuple(losses))
+    return known._replace(start_offset=start, losses=tuple(losses), divergence=divergence)
 
 
 def _is_back(fall: Loss, seen: SeenBounds) -> bool:
     """Whether the log has the last lost offset again, from the leader that wrote it then."""
-    has_leader = any(epoch <= fall.leader_epoch for epoch, _ in seen.latest_epochs)
+    has_leader = seen.reaches_back_to(fall.leader_epoch)
     return has_leader and seen.start_offset < fall.end_offset <= seen.end_of(fall.leader_epoch)
 
 

@@ -26,7 +26,7 @@ from aquifer.common.v1 import health_pb2 as aquifer_dot_common_dot_v1_dot_health
 from aquifer.common.v1 import partition_pb2 as aquifer_dot_common_dot_v1_dot_partition__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/audit_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a!aquifer/common/v1/partition.proto\"<\n\x18ListStoredOffsetsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\t\"S\n\x19ListStoredOffsetsResponse\x12\x36\n\npartitions\x18\x01 \x03(\x0b\x32\".aquifer.metadata.v1.StoredOffsets\"\xfe\x01\n\rStoredOffsets\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x1d\n\x10log_start_offset\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x14\n\x0csegment_runs\x18\x03 \x03(\x03\x12\x1c\n\x0freleased_offset\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x1a\n\x12journal_end_offset\x18\x05 \x01(\x03\x12\x14\n\x0cjournal_runs\x18\x06 \x03(\x03\x42\x13\n\x11_log_start_offsetB\x12\n\x10_released_offset\"e\n\x11\x41\x63\x63\x65ptGapsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12$\n\x04gaps\x18\x02 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12\x18\n\x10moved_partitions\x18\x03 \x03(\x05\"\x14\n\x12\x41\x63\x63\x65ptGapsResponse\"\xc2\x01\n\x0bKnownBounds\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x0f\n\x07version\x18\x03 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\x12\x14\n\x0cleader_epoch\x18\x06 \x01(\x05\x12\r\n\x05\x62\x61sis\x18\x07 \x01(\t\x12.\n\x06losses\x18\x08 \x03(\x0b\x32\x1e.aquifer.metadata.v1.BoundLoss\"s\n\tBoundLoss\x12\x0c\n\x04move\x18\x01 \x01(\t\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x12\n\nend_offset\x18\x03 \x01(\x03\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\":\n\x16ListKnownBoundsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\t\"K\n\x17ListKnownBoundsResponse\x12\x30\n\x06\x62ounds\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"L\n\x18RecordKnownBoundsRequest\x12\x30\n\x06\x62ounds\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"R\n\x19RecordKnownBoundsResponse\x12\x35\n\x0bwith_losses\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"?\n\x08LogStart\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x0e\n\x06offset\x18\x03 \x01(\x03\"H\n\x17\x44\x65\x63lareLogStartsRequest\x12-\n\x06starts\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LogStart\"\x1a\n\x18\x44\x65\x63lareLogStartsResponse\"\xa6\x01\n\x19ListEarlyDeletionsRequest\x12U\n\x0cretention_ms\x18\x01 \x03(\x0b\x32?.aquifer.metadata.v1.ListEarlyDeletionsRequest.RetentionMsEntry\x1a\x32\n\x10RetentionMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"T\n\x1aListEarlyDeletionsResponse\x12\x36\n\npartitions\x18\x01 \x03(\x0b\x32\".aquifer.metadata.v1.EarlyDeletion\"^\n\rEarlyDeletion\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x12\n\nend_offset\x18\x04 \x01(\x03\"r\n\x11ReviseGapsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12$\n\x04lost\x18\x02 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12%\n\x05\x66ound\x18\x03 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\"\x14\n\x12ReviseGapsResponse\"*\n\x18ListChangedTopicsRequest\x12\x0e\n\x06\x63ursor\x18\x01 \x01(\t\"l\n\x19ListChangedTopicsResponse\x12\x0e\n\x06\x63ursor\x18\x01 \x01(\t\x12\x13\n\x0bis_complete\x18\x02 \x01(\x08\x12\x11\n\ttopic_ids\x18\x03 \x03(\t\x12\x17\n\x0f\x63luster_version\x18\x04 \x01(\x03\x32\x82\x07\n\x0c\x41uditService\x12t\n\x11ListStoredOffsets\x12-.aquifer.metadata.v1.ListStoredOffsetsRequest\x1a..aquifer.metadata.v1.ListStoredOffsetsResponse0\x01\x12]\n\nAcceptGaps\x12&.aquifer.metadata.v1.AcceptGapsRequest\x1a\'.aquifer.metadata.v1.AcceptGapsResponse\x12n\n\x0fListKnownBounds\x12+.aquifer.metadata.v1.ListKnownBoundsRequest\x1a,.aquifer.metadata.v1.ListKnownBoundsResponse0\x01\x12r\n\x11RecordKnownBounds\x12-.aquifer.metadata.v1.RecordKnownBoundsRequest\x1a..aquifer.metadata.v1.RecordKnownBoundsResponse\x12o\n\x10\x44\x65\x63lareLogStarts\x12,.aquifer.metadata.v1.DeclareLogStartsRequest\x1a-.aquifer.metadata.v1.DeclareLogStartsResponse\x12u\n\x12ListEarlyDeletions\x12..aquifer.metadata.v1.ListEarlyDeletionsRequest\x1a/.aquifer.metadata.v1.ListEarlyDeletionsResponse\x12]\n\nReviseGaps\x12&.aquifer.metadata.v1.ReviseGapsRequest\x1a\'.aquifer.metadata.v1.ReviseGapsResponse\x12r\n\x11ListChangedTopics\x12-.aquifer.metadata.v1.ListChangedTopicsRequest\x1a..aquifer.metadata.v1.ListChangedTopicsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'aquifer/metadata/v1/audit_service.proto\x12\x13\x61quifer.metadata.v1\x1a\x1e\x61quifer/common/v1/health.proto\x1a!aquifer/common/v1/partition.proto\"<\n\x18ListStoredOffsetsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\t\"S\n\x19ListStoredOffsetsResponse\x12\x36\n\npartitions\x18\x01 \x03(\x0b\x32\".aquifer.metadata.v1.StoredOffsets\"\xfe\x01\n\rStoredOffsets\x12?\n\x12topic_id_partition\x18\x01 \x01(\x0b\x32#.aquifer.common.v1.TopicIdPartition\x12\x1d\n\x10log_start_offset\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12\x14\n\x0csegment_runs\x18\x03 \x03(\x03\x12\x1c\n\x0freleased_offset\x18\x04 \x01(\x03H\x01\x88\x01\x01\x12\x1a\n\x12journal_end_offset\x18\x05 \x01(\x03\x12\x14\n\x0cjournal_runs\x18\x06 \x03(\x03\x42\x13\n\x11_log_start_offsetB\x12\n\x10_released_offset\"e\n\x11\x41\x63\x63\x65ptGapsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12$\n\x04gaps\x18\x02 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12\x18\n\x10moved_partitions\x18\x03 \x03(\x05\"\x14\n\x12\x41\x63\x63\x65ptGapsResponse\"\xf7\x01\n\x0bKnownBounds\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x0f\n\x07version\x18\x03 \x01(\x03\x12\x14\n\x0cstart_offset\x18\x04 \x01(\x03\x12\x12\n\nend_offset\x18\x05 \x01(\x03\x12\x14\n\x0cleader_epoch\x18\x06 \x01(\x05\x12\r\n\x05\x62\x61sis\x18\x07 \x01(\t\x12.\n\x06losses\x18\x08 \x03(\x0b\x32\x1e.aquifer.metadata.v1.BoundLoss\x12\x33\n\ndivergence\x18\t \x01(\x0b\x32\x1f.aquifer.metadata.v1.Divergence\"6\n\nDivergence\x12\x14\n\x0cleader_epoch\x18\x01 \x01(\x05\x12\x12\n\nend_offset\x18\x02 \x01(\x03\"s\n\tBoundLoss\x12\x0c\n\x04move\x18\x01 \x01(\t\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x03\x12\x12\n\nend_offset\x18\x03 \x01(\x03\x12\x14\n\x0cleader_epoch\x18\x04 \x01(\x05\x12\x18\n\x10log_start_offset\x18\x05 \x01(\x03\":\n\x16ListKnownBoundsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\ttopic_ids\x18\x02 \x03(\t\"K\n\x17ListKnownBoundsResponse\x12\x30\n\x06\x62ounds\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"L\n\x18RecordKnownBoundsRequest\x12\x30\n\x06\x62ounds\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"R\n\x19RecordKnownBoundsResponse\x12\x35\n\x0bwith_losses\x18\x01 \x03(\x0b\x32 .aquifer.metadata.v1.KnownBounds\"?\n\x08LogStart\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x0e\n\x06offset\x18\x03 \x01(\x03\"H\n\x17\x44\x65\x63lareLogStartsRequest\x12-\n\x06starts\x18\x01 \x03(\x0b\x32\x1d.aquifer.metadata.v1.LogStart\"\x1a\n\x18\x44\x65\x63lareLogStartsResponse\"\xa6\x01\n\x19ListEarlyDeletionsRequest\x12U\n\x0cretention_ms\x18\x01 \x03(\x0b\x32?.aquifer.metadata.v1.ListEarlyDeletionsRequest.RetentionMsEntry\x1a\x32\n\x10RetentionMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"T\n\x1aListEarlyDeletionsResponse\x12\x36\n\npartitions\x18\x01 \x03(\x0b\x32\".aquifer.metadata.v1.EarlyDeletion\"^\n\rEarlyDeletion\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\x05\x12\x14\n\x0cstart_offset\x18\x03 \x01(\x03\x12\x12\n\nend_offset\x18\x04 \x01(\x03\"r\n\x11ReviseGapsRequest\x12\x10\n\x08topic_id\x18\x01 \x01(\t\x12$\n\x04lost\x18\x02 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\x12%\n\x05\x66ound\x18\x03 \x03(\x0b\x32\x16.aquifer.common.v1.Gap\"\x14\n\x12ReviseGapsResponse\"*\n\x18ListChangedTopicsRequest\x12\x0e\n\x06\x63ursor\x18\x01 \x01(\t\"l\n\x19ListChangedTopicsResponse\x12\x0e\n\x06\x63ursor\x18\x01 \x01(\t\x12\x13\n\x0bis_complete\x18\x02 \x01(\x08\x12\x11\n\ttopic_ids\x18\x03 \x03(\t\x12\x17\n\x0f\x63luster_version\x18\x04 \x01(\x03\x32\x82\x07\n\x0c\x41uditService\x12t\n\x11ListStoredOffsets\x12-.aquifer.metadata.v1.ListStoredOffsetsRequest\x1a..aquifer.metadata.v1.ListStoredOffsetsResponse0\x01\x12]\n\nAcceptGaps\x12&.aquifer.metadata.v1.AcceptGapsRequest\x1a\'.aquifer.metadata.v1.AcceptGapsResponse\x12n\n\x0fListKnownBounds\x12+.aquifer.metadata.v1.ListKnownBoundsRequest\x1a,.aquifer.metadata.v1.ListKnownBoundsResponse0\x01\x12r\n\x11RecordKnownBounds\x12-.aquifer.metadata.v1.RecordKnownBoundsRequest\x1a..aquifer.metadata.v1.RecordKnownBoundsResponse\x12o\n\x10\x44\x65\x63lareLogStarts\x12,.aquifer.metadata.v1.DeclareLogStartsRequest\x1a-.aquifer.metadata.v1.DeclareLogStartsResponse\x12u\n\x12ListEarlyDeletions\x12..aquifer.metadata.v1.ListEarlyDeletionsRequest\x1a/.aquifer.metadata.v1.ListEarlyDeletionsResponse\x12]\n\nReviseGaps\x12&.aquifer.metadata.v1.ReviseGapsRequest\x1a\'.aquifer.metadata.v1.ReviseGapsResponse\x12r\n\x11ListChangedTopics\x12-.aquifer.metadata.v1.ListChangedTopicsRequest\x1a..aquifer.metadata.v1.ListChangedTopicsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -46,39 +46,41 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ACCEPTGAPSRESPONSE']._serialized_start=638
   _globals['_ACCEPTGAPSRESPONSE']._serialized_end=658
   _globals['_KNOWNBOUNDS']._serialized_start=661
-  _globals['_KNOWNBOUNDS']._serialized_end=855
-  _globals['_BOUNDLOSS']._serialized_start=857
-  _globals['_BOUNDLOSS']._serialized_end=972
-  _globals['_LISTKNOWNBOUNDSREQUEST']._serialized_start=974
-  _globals['_LISTKNOWNBOUNDSREQUEST']._serialized_end=1032
-  _globals['_LISTKNOWNBOUNDSRESPONSE']._serialized_start=1034
-  _globals['_LISTKNOWNBOUNDSRESPONSE']._serialized_end=1109
-  _globals['_RECORDKNOWNBOUNDSREQUEST']._serialized_start=1111
-  _globals['_RECORDKNOWNBOUNDSREQUEST']._serialized_end=1187
-  _globals['_RECORDKNOWNBOUNDSRESPONSE']._serialized_start=1189
-  _globals['_RECORDKNOWNBOUNDSRESPONSE']._serialized_end=1271
-  _globals['_LOGSTART']._serialized_start=1273
-  _globals['_LOGSTART']._serialized_end=1336
-  _globals['_DECLARELOGSTARTSREQUEST']._serialized_start=1338
-  _globals['_DECLARELOGSTARTSREQUEST']._serialized_end=1410
-  _globals['_DECLARELOGSTARTSRESPONSE']._serialized_start=1412
-  _globals['_DECLARELOGSTARTSRESPONSE']._serialized_end=1438
-  _globals['_LISTEARLYDELETIONSREQUEST']._serialized_start=1441
-  _globals['_LISTEARLYDELETIONSREQUEST']._serialized_end=1607
-  _globals['_LISTEARLYDELETIONSREQUEST_RETENTIONMSENTRY']._serialized_start=1557
-  _globals['_LISTEARLYDELETIONSREQUEST_RETENTIONMSENTRY']._serialized_end=1607
-  _globals['_LISTEARLYDELETIONSRESPONSE']._serialized_start=1609
-  _globals['_LISTEARLYDELETIONSRESPONSE']._serialized_end=1693
-  _globals['_EARLYDELETION']._serialized_start=1695
-  _globals['_EARLYDELETION']._serialized_end=1789
-  _globals['_REVISEGAPSREQUEST']._serialized_start=1791
-  _globals['_REVISEGAPSREQUEST']._serialized_end=1905
-  _globals['_REVISEGAPSRESPONSE']._serialized_start=1907
-  _globals['_REVISEGAPSRESPONSE']._serialized_end=1927
-  _globals['_LISTCHANGEDTOPICSREQUEST']._serialized_start=1929
-  _globals['_LISTCHANGEDTOPICSREQUEST']._serialized_end=1971
-  _globals['_LISTCHANGEDTOPICSRESPONSE']._serialized_start=1973
-  _globals['_LISTCHANGEDTOPICSRESPONSE']._serialized_end=2081
-  _globals['_AUDITSERVICE']._serialized_start=2084
-  _globals['_AUDITSERVICE']._serialized_end=2982
+  _globals['_KNOWNBOUNDS']._serialized_end=908
+  _globals['_DIVERGENCE']._serialized_start=910
+  _globals['_DIVERGENCE']._serialized_end=964
+  _globals['_BOUNDLOSS']._serialized_start=966
+  _globals['_BOUNDLOSS']._serialized_end=1081
+  _globals['_LISTKNOWNBOUNDSREQUEST']._serialized_start=1083
+  _globals['_LISTKNOWNBOUNDSREQUEST']._serialized_end=1141
+  _globals['_LISTKNOWNBOUNDSRESPONSE']._serialized_start=1143
+  _globals['_LISTKNOWNBOUNDSRESPONSE']._serialized_end=1218
+  _globals['_RECORDKNOWNBOUNDSREQUEST']._serialized_start=1220
+  _globals['_RECORDKNOWNBOUNDSREQUEST']._serialized_end=1296
+  _globals['_RECORDKNOWNBOUNDSRESPONSE']._serialized_start=1298
+  _globals['_RECORDKNOWNBOUNDSRESPONSE']._serialized_end=1380
+  _globals['_LOGSTART']._serialized_start=1382
+  _globals['_LOGSTART']._serialized_end=1445
+  _globals['_DECLARELOGSTARTSREQUEST']._serialized_start=1447
+  _globals['_DECLARELOGSTARTSREQUEST']._serialized_end=1519
+  _globals['_DECLARELOGSTARTSRESPONSE']._serialized_start=1521
+  _globals['_DECLARELOGSTARTSRESPONSE']._serialized_end=1547
+  _globals['_LISTEARLYDELETIONSREQUEST']._serialized_start=1550
+  _globals['_LISTEARLYDELETIONSREQUEST']._serialized_end=1716
+  _globals['_LISTEARLYDELETIONSREQUEST_RETENTIONMSENTRY']._serialized_start=1666
+  _globals['_LISTEARLYDELETIONSREQUEST_RETENTIONMSENTRY']._serialized_end=1716
+  _globals['_LISTEARLYDELETIONSRESPONSE']._serialized_start=1718
+  _globals['_LISTEARLYDELETIONSRESPONSE']._serialized_end=1802
+  _globals['_EARLYDELETION']._serialized_start=1804
+  _globals['_EARLYDELETION']._serialized_end=1898
+  _globals['_REVISEGAPSREQUEST']._serialized_start=1900
+  _globals['_REVISEGAPSREQUEST']._serialized_end=2014
+  _globals['_REVISEGAPSRESPONSE']._serialized_start=2016
+  _globals['_REVISEGAPSRESPONSE']._serialized_end=2036
+  _globals['_LISTCHANGEDTOPICSREQUEST']._serialized_start=2038
+  _globals['_LISTCHANGEDTOPICSREQUEST']._serialized_end=2080
+  _globals['_LISTCHANGEDTOPICSRESPONSE']._serialized_start=2082
+  _globals['_LISTCHANGEDTOPICSRESPONSE']._serialized_end=2190
+  _globals['_AUDITSERVICE']._serialized_start=2193
+  _globals['_AUDITSERVICE']._serialized_end=3091
 # @@protoc_insertion_point(module_scope)

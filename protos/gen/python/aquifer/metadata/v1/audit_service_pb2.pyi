@@ -192,6 +192,7 @@ class KnownBounds(_message.Message):
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     BASIS_FIELD_NUMBER: _builtins.int
     LOSSES_FIELD_NUMBER: _builtins.int
+    DIVERGENCE_FIELD_NUMBER: _builtins.int
     topic_id: _builtins.str
     """Topic id in Kafka's 22-character form."""
     partition: _builtins.int
@@ -213,6 +214,10 @@ class KnownBounds(_message.Message):
     def losses(self) -> _containers.RepeatedCompositeFieldContainer[Global___BoundLoss]:
         """The losses that have been neither recovered nor accepted."""
 
+    @_builtins.property
+    def divergence(self) -> Global___Divergence:
+        """Set once the log's end has fallen."""
+
     def __init__(
         self,
         *,
@@ -224,14 +229,41 @@ class KnownBounds(_message.Message):
         leader_epoch: _builtins.int = ...,
         basis: _builtins.str = ...,
         losses: _abc.Iterable[Global___BoundLoss] | None = ...,
+        divergence: Global___Divergence | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["divergence", b"divergence"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["basis", b"basis", "end_offset", b"end_offset", "leader_epoch", b"leader_epoch", "losses", b"losses", "partition", b"partition", "start_offset", b"start_offset", "topic_id", b"topic_id", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["basis", b"basis", "divergence", b"divergence", "end_offset", b"end_offset", "leader_epoch", b"leader_epoch", "losses", b"losses", "partition", b"partition", "start_offset", b"start_offset", "topic_id", b"topic_id", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___KnownBounds: _TypeAlias = KnownBounds  # noqa: Y015
+
+@_typing.final
+class Divergence(_message.Message):
+    """Where the records from before a fall end. If they reach further later, they have replaced those that were written since."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    leader_epoch: _builtins.int
+    """The known leader epoch before the fall."""
+    end_offset: _builtins.int
+    """The offset after the last record of that epoch or an earlier one."""
+    def __init__(
+        self,
+        *,
+        leader_epoch: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "leader_epoch", b"leader_epoch"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Divergence: _TypeAlias = Divergence  # noqa: Y015
 
 @_typing.final
 class BoundLoss(_message.Message):

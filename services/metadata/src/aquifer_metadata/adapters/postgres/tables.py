@@ -554,6 +554,8 @@ partition_bounds = Table(
     # Each loss is an array of the fields of `Loss`.
     Column("losses", JSONB, nullable=False, server_default="[]"),
     Column("version", BigInteger, nullable=False, server_default="1"),
+    # An array of the fields of `Divergence`.
+    Column("divergence", JSONB),
 )
 
 database_position = Table(

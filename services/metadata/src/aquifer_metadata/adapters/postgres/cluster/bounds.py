@@ -8,7 +8,14 @@ import uuid
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
-from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, Basis, KnownBounds, Loss, Move
+from aquifer_core.health._bounds import (
+    DECLARED_STARTS_FEATURE,
+    Basis,
+    Divergence,
+    KnownBounds,
+    Loss,
+    Move,
+)
 from sqlalchemy import Row, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
@@ -34,8 +41,8 @@ INSERT INTO partition_bounds AS b SELECT n.* FROM {_GIVEN} JOIN topic_partition 
 WHERE n.version = 1 OR EXISTS (SELECT FROM partition_bounds x WHERE (x.topic_id, x.partition) = (n.topic_id, n.partition))
 ORDER BY topic_id, partition
 ON CONFLICT (topic_id, partition) DO UPDATE
-SET (start_offset, end_offset, leader_epoch, basis, losses, version)
-  = (excluded.start_offset, excluded.end_offset, excluded.leader_epoch, excluded.basis, excluded.losses, excluded.version)
+SET (start_offset, end_offset, leader_epoch, basis, losses, divergence, version)
+  = (excluded.start_offset, excluded.end_offset, excluded.leader_epoch, excluded.basis, excluded.losses, excluded.divergence, excluded.version)
 WHERE b.version = excluded.version - 1
 """)
 _WITH_LOSSES: Final = text(
@@ -162,8 +169,9 @@ def _given(rows: Sequence[Mapping[str, object]]) -> dict[str, str]:
 
 def _stored(row: Row[Any]) -> StoredBounds:
     losses = tuple(Loss(Move(move), *numbers) for move, *numbers in row.losses)
+    divergence = Divergence(*row.divergence) if row.divergence else None
     known = KnownBounds(
-        row.start_offset, row.end_offset, row.leader_epoch, Basis(row.basis), losses
+        row.start_offset, row.end_offset, row.leader_epoch, Basis(row.basis), losses, divergence
     )
     return StoredBounds(from_uuid(row.topic_id), row.partition, row.version, known)
 

@@ -83,6 +83,7 @@ class _Bounds(BaseModel):
     leader_epoch: int
     basis: str
     losses: list[tuple[str, int, int, int, int]]
+    divergence: tuple[int, int] | None = Field(default=None, exclude_if=lambda pair: not pair)
 
 
 class _Topic(BaseModel):
@@ -277,7 +278,7 @@ FROM topic t WHERE {condition} ORDER BY t.name
 # Only what a rebuild may rely on. It lacks log starts that are declared after the export, and may give other offsets
 # to the records that follow a coordinated partition's checkpoint.
 _BOUNDS: Final = f"""
-SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS end_offset, b.leader_epoch, b.losses,
+SELECT topic_id, partition, b.start_offset, least(b.end_offset, l.end_offset) AS end_offset, b.leader_epoch, b.losses, b.divergence,
   replace(b.basis, '{Basis.DECLARED}', '{Basis.RESTORED}') AS basis
 FROM partition_bounds b LEFT JOIN coordinated_log l USING (topic_id, partition)
 WHERE (b.start_offset > 0 OR b.end_offset > 0 OR b.losses <> '[]') AND {{condition}} ORDER BY topic_id, partition

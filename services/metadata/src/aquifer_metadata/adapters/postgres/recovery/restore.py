@@ -282,7 +282,7 @@ async def _copy_tables(
 
 async def _restore_bounds(connection: AsyncConnection, manifest: ClusterManifest) -> None:
     for table, rows in (
-        (tables.partition_bounds, [bound.model_dump() for bound in manifest.bounds]),
+        (tables.partition_bounds, [dict(bound) for bound in manifest.bounds]),
         (tables.kept_start, [start.model_dump() for start in manifest.kept_starts]),
     ):
         await connection.execute(delete(table))
