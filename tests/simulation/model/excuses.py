@@ -462,7 +462,8 @@ def topic_seen(log: Log, policy: Policy, survey: Survey, *, is_whole: bool) -> N
         log.appeared_s = calm.now_s
         excused.may_expire = not log.topic
         excused.policies = []
-        if is_whole:
+        # A broker whose view lags can still list a topic that another has deleted. `judge_topic` bounds that time.
+        if is_whole and not excused.deleted_s:
             excused.may_be_deleted, excused.keep_s = False, policy.grace_s
     excused.policies.append(policy)
     apply_policies(log, survey)
