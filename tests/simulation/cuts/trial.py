@@ -71,16 +71,22 @@ class _Trials:
         world.cut((self._hosts[source], self._hosts[target]) for source, target in cut.dropped)
         vanished = cut.suspects if name.startswith("host.") else ()
         self._cluster.kill(*vanished)
-        naming = self._watch_status(
-            lambda findings: rule.judge_findings(cut, findings, labels), rule.PATH_S, rule.FINDING_S
-        )
-        await self._observe(cut, f"during {name}", naming, _MIN_CUT_S)
+        await self._observe(cut, f"during {name}", self._await_naming(cut, labels), _MIN_CUT_S)
 
         world.note(f"repair of {name}")
         world.heal(_MAX_LATE_S)
         await self._cluster.start(*vanished, patience_s=0)
         clearing = self._watch_status(_judge_repair, _STATUS_S, checks.RECOVERY_S)
         await self._observe(cut, f"after {name}", clearing, 0)
+
+    async def _await_naming(self, cut, labels):
+        """Brokers do not probe each other, and stateless ones rarely talk. A cut between two counts once either has used that path."""
+        problems = await self._watch_status(
+            lambda findings: rule.judge_findings(cut, findings, labels), rule.PATH_S, rule.FINDING_S
+        )
+        is_between_brokers = [role_of(each) for each in cut.suspects] == ["broker", "broker"]
+        is_unused = is_between_brokers and not any(each.holds_data() for each in world.held)
+        return [] if is_unused else problems
 
     async def _observe(self, cut, phase, watching, min_s):
         """Lets the users work until `status` is judged, and each of them has resumed or is well past its bound."""

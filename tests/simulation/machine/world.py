@@ -164,6 +164,10 @@ class Pipe:
         self._last_s = max(self._last_s, world.now_s + world.latency_s())
         self._target.call_at(self._last_s, callback, *args)
 
+    def holds_data(self):
+        """Whether a cut holds back more than the end of an idle connection."""
+        return any(args != (None,) for _, args in self._held)
+
     def _is_blocked(self):
         """Whether it is cut, or has lacked acknowledgements for so long that TCP only repeats its oldest segment."""
         if self._hosts in world.cuts or self._hosts[::-1] not in world.cuts:
