@@ -3,14 +3,10 @@
 The index is built concurrently, since scanning epoch ranges takes seconds per million.
 """
 
-from collections.abc import Sequence
-
 from aquifer_metadata.adapters.postgres.migrations.online_indexes import build_index, drop_index
 
 revision: str = "0004"
 down_revision: str | None = "0003"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 
 _INDEX = "remote_log_segment_epoch_with_transactions"

@@ -1,15 +1,11 @@
 """State for elections and reassignments. Constant defaults avoid a table rewrite."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 
 revision: str = "0006"
 down_revision: str | None = "0005"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 _REPLICA_LISTS = ("original_replicas", "offline_replicas", "last_known_isr")
 

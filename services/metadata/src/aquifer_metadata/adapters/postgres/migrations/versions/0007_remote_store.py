@@ -1,7 +1,5 @@
 """The store that metadata describes, and an index of the segments being deleted."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 
@@ -9,8 +7,6 @@ from aquifer_metadata.adapters.postgres.migrations.online_indexes import build_i
 
 revision: str = "0007"
 down_revision: str | None = "0006"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 _INDEX = "remote_log_segment_deleting"
 

@@ -1,14 +1,10 @@
 """The WAL epoch and floor, and the catalog of WAL files."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 
 revision: str = "0010"
 down_revision: str | None = "0009"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 _CLUSTER_COLUMNS = {"wal_epoch": "0", "wal_floor": "-1", "wal_epoch_ms": "30000"}
 

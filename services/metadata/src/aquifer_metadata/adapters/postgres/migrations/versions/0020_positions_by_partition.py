@@ -3,14 +3,10 @@
 The new indexes also serve lookups by topic. They hold no column that a commit changes, so commits do not write to them.
 """
 
-from collections.abc import Sequence
-
 from aquifer_metadata.adapters.postgres.migrations.online_indexes import build_index, drop_index
 
 revision: str = "0020"
 down_revision: str | None = "0019"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 _TOPIC_COLUMNS = {"group_offset": "topic", "share_state": "topic_id"}
 

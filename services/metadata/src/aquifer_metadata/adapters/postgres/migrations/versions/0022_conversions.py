@@ -1,7 +1,5 @@
 """The leaders' progress in converting topics, and an index of those topics."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 
@@ -9,8 +7,6 @@ from aquifer_metadata.adapters.postgres.migrations.online_indexes import build_i
 
 revision: str = "0022"
 down_revision: str | None = "0021"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 
 def upgrade() -> None:

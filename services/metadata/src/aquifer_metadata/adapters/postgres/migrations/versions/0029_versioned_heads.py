@@ -4,14 +4,10 @@ Release 0.4.0 and earlier go on working: a trigger keeps each shard to one row, 
 the table that inherits from it.
 """
 
-from collections.abc import Sequence
-
 from alembic import op
 
 revision: str = "0029"
 down_revision: str | None = "0028"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 # Acts as ON CONFLICT DO NOTHING on the column that its argument names. Keys share 256 locks, so a bulk insert cannot exhaust them.
 _INSERT_ONCE = """

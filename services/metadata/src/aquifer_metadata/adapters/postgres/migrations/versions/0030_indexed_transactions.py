@@ -1,15 +1,11 @@
 """Indexes transactional ids for timeouts and expiry, and puts their version into the primary key, as 0029 did for the journal's head."""
 
-from collections.abc import Sequence
-
 from alembic import op
 
 from aquifer_metadata.adapters.postgres.migrations.online_indexes import build_index, drop_index
 
 revision: str = "0030"
 down_revision: str | None = "0029"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 _TABLE = "transaction_log"
 _UNFINISHED = "phase IN ('Ongoing', 'PrepareCommit', 'PrepareAbort')"

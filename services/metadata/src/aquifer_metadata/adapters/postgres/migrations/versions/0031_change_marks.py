@@ -3,15 +3,11 @@
 Triggers write the marks, so they also cover the writes of older services. No existing row is read or written.
 """
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 
 revision: str = "0031"
 down_revision: str | None = "0030"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 _ALL = ("INSERT", "UPDATE", "DELETE")
 # For each subject: the values of `group_id` and `topic` in its marks, and its tables.

@@ -1,7 +1,5 @@
 """Lets deleted topics be forgotten and found by their time, finds paused topics, and bounds a partition's highest offsets."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 
@@ -9,8 +7,6 @@ from aquifer_metadata.adapters.postgres.migrations.online_indexes import build_i
 
 revision: str = "0032"
 down_revision: str | None = "0031"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 # It counts from the new row, so a leader keeps its own offsets even if higher epochs were given up.
 _KEEP_RECENT_EPOCHS = """

@@ -1,14 +1,10 @@
 """Lets a checkpoint store only the producers that have changed."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 
 revision: str = "0033"
 down_revision: str | None = "0032"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 
 def upgrade() -> None:

@@ -1,7 +1,5 @@
 """Names the partitions of each change of the cluster, and indexes the topics that periodic checks look for."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 from sqlalchemy.dialects.postgresql import JSONB
@@ -10,8 +8,6 @@ from aquifer_metadata.adapters.postgres.migrations.online_indexes import build_i
 
 revision: str = "0034"
 down_revision: str | None = "0033"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 
 def upgrade() -> None:

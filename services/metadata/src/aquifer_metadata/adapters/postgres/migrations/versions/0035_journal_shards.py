@@ -4,16 +4,12 @@ The defaults are what release 0.4.0 and earlier mean by the rows that they write
 restore topics without shards, and a pooler hides them. A trigger therefore records them, or refuses them once there is a second shard.
 """
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 from sqlalchemy.dialects.postgresql import ARRAY
 
 revision: str = "0035"
 down_revision: str | None = "0034"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 # Older services report the error's class as an outage, so their callers retry. See 0031 for the search path.
 _CHECK_KNOWS_SHARDS = """

@@ -1,7 +1,6 @@
 """Records the highest leader epoch of deleted topics, and which topics were created under a given id."""
 
 import struct
-from collections.abc import Sequence
 from typing import Final
 
 import sqlalchemy as sa
@@ -9,8 +8,6 @@ from alembic import op
 
 revision: str = "0037"
 down_revision: str | None = "0036"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 # The leader epoch in an entry of `transaction_log.last_ended`.
 _LEADER_EPOCH: Final = struct.Struct(">20xi9x")

@@ -1,15 +1,11 @@
 """Adds the second start of tiered logs, and records which topics are paused only because they were restored."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 from sqlalchemy.dialects.postgresql import JSONB
 
 revision: str = "0038"
 down_revision: str | None = "0037"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 
 def upgrade() -> None:

@@ -1,14 +1,10 @@
 """Names the topic of a kept start, because after a rebuild no other row may be left of a topic that Apache Kafka has deleted."""
 
-from collections.abc import Sequence
-
 import sqlalchemy as sa
 from alembic import op
 
 revision: str = "0042"
 down_revision: str | None = "0041"
-branch_labels: str | Sequence[str] | None = None
-depends_on: str | Sequence[str] | None = None
 
 
 def upgrade() -> None:
