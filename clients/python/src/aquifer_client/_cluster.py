@@ -32,9 +32,6 @@ from aquifer_client._cluster_values import (
 )
 
 if TYPE_CHECKING:
-    from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
-        ClusterMetadataServiceAsyncStub,
-    )
     from aquifer_rpc.settings import GrpcClientSettings
 
 
@@ -48,7 +45,7 @@ class ClusterMetadataClient:
     def __init__(self, channel: Channel) -> None:
         """Takes ownership of the channel."""
         self._channel = channel
-        self._stub: ClusterMetadataServiceAsyncStub = ClusterMetadataServiceStub(channel)
+        self._stub = ClusterMetadataServiceStub(channel)
 
     @classmethod
     def connect(

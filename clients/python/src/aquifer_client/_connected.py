@@ -1,12 +1,22 @@
 """Connection lifecycle shared by the gRPC plugins."""
 
 from collections.abc import Mapping
+from typing import TypeVar
 
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.witness import PLUGIN_WITNESS
 
 from aquifer_client._config import RemoteRoleConfig
+
+_T = TypeVar("_T")
+
+
+def configured(value: _T | None) -> _T:
+    """Returns what a plugin's `configure` has made, or raises `InvalidConfigurationError` before that."""
+    if value is None:
+        raise InvalidConfigurationError("not configured yet; call configure first")
+    return value
 
 
 class Connection:
@@ -39,9 +49,7 @@ class Connection:
         Raises:
             InvalidConfigurationError: it is not configured yet.
         """
-        if self._config is None:
-            raise InvalidConfigurationError("not configured yet; call configure first")
-        return self._config
+        return configured(self._config)
 
     async def close(self) -> None:
         """Closes the channel; idempotent."""

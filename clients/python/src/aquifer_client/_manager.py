@@ -27,9 +27,6 @@ from aquifer_client._manager_values import (
 )
 
 if TYPE_CHECKING:
-    from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
-        RemoteLogManagerServiceAsyncStub,
-    )
     from aquifer_rpc.settings import GrpcClientSettings
 
 _RUN_DEADLINE_S = 600.0
@@ -45,7 +42,7 @@ class RemoteLogManagerClient:
     def __init__(self, channel: Channel) -> None:
         """Takes ownership of the channel."""
         self._channel = channel
-        self._stub: RemoteLogManagerServiceAsyncStub = RemoteLogManagerServiceStub(channel)
+        self._stub = RemoteLogManagerServiceStub(channel)
 
     @classmethod
     def connect(

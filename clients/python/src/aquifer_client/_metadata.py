@@ -20,7 +20,6 @@ from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import (
     AquiferError,
     ErrorReason,
-    InvalidConfigurationError,
     RemoteStorageUnavailableError,
     UnavailableError,
 )
@@ -44,7 +43,7 @@ from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.convert.replacement import replacement_to_pb
 from aquifer_rpc.errors import is_unimplemented
 
-from aquifer_client._connected import Connection
+from aquifer_client._connected import Connection, configured
 from aquifer_client._leadership import leadership_requests, stop_requests
 from aquifer_client._partition_summaries import summaries_from_pb, summaries_request
 from aquifer_client._segment_changes import SegmentChanges
@@ -400,18 +399,12 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
 
     @property
     def _stub(self) -> RemoteLogMetadataServiceAsyncStub:
-        if self._made_stub is None:
-            raise InvalidConfigurationError("not configured yet; call configure first")
-        return self._made_stub
+        return configured(self._made_stub)
 
     @property
     def _changes(self) -> SegmentChanges:
-        if self._made_changes is None:
-            raise InvalidConfigurationError("not configured yet; call configure first")
-        return self._made_changes
+        return configured(self._made_changes)
 
     @property
     def _replacements(self) -> SegmentReplacementServiceAsyncStub:
-        if self._made_replacements is None:
-            raise InvalidConfigurationError("not configured yet; call configure first")
-        return self._made_replacements
+        return configured(self._made_replacements)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_core.errors import AquiferError, InvalidConfigurationError
+from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
@@ -26,7 +26,7 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.large_messages import WirePiece, decode_piece
 from google.protobuf.message import Message
 
-from aquifer_client._connected import Connection
+from aquifer_client._connected import Connection, configured
 from aquifer_client._segment_parts import checked_pieces, copy_messages, encode_copy_message
 
 if TYPE_CHECKING:
@@ -80,11 +80,10 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
         """See `RemoteStorageManager`. Bytes are read from the source no faster than the service takes them."""
-        if self._copies is None:
-            raise _not_configured()
+        copies = configured(self._copies)
         async with aclosing(copy_messages(metadata, data)) as messages:
             answer = await call_upload(
-                self._copies,
+                copies,
                 messages,
                 deadline_s=self._connection.config.stream_deadline_s,
                 affinity=_affinity(metadata),
@@ -247,8 +246,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         deadline_s: float | None,
     ) -> AsyncGenerator[bytes | memoryview, None]:
         """The checked bytes of a stream of large messages."""
-        if self._made_stub is None:
-            raise _not_configured()
+        configured(self._made_stub)
         pieces: AsyncGenerator[WirePiece, None] = call_stream(
             self._piece_streams[type(request)],
             request,
@@ -259,13 +257,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
 
     @property
     def _stub(self) -> RemoteStorageServiceAsyncStub:
-        if self._made_stub is None:
-            raise _not_configured()
-        return self._made_stub
-
-
-def _not_configured() -> InvalidConfigurationError:
-    return InvalidConfigurationError("not configured yet; call configure first")
+        return configured(self._made_stub)
 
 
 def _affinity(metadata: RemoteLogSegmentMetadata) -> bytes:

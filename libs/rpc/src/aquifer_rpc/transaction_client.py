@@ -1,10 +1,8 @@
 """gRPC client of the transaction log."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceStub
@@ -17,9 +15,6 @@ from aquifer_rpc.convert.cluster import coordination_to_pb, group_offset_to_pb
 from aquifer_rpc.convert.transaction import producer_to_pb, transaction_from_pb, transaction_to_pb
 from aquifer_rpc.group_pages import PAGE_SIZE, read_pages
 
-if TYPE_CHECKING:
-    from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceAsyncStub
-
 _DEADLINE_S: Final = 5.0
 _SCAN_DEADLINE_S: Final = 30.0
 _PENDING_PAGE_SIZE: Final = 100_000
@@ -29,7 +24,7 @@ class GrpcTransactionLog:
     """Implements `TransactionLog` with TransactionService."""
 
     def __init__(self, channel: Channel) -> None:
-        self._stub: TransactionServiceAsyncStub = TransactionServiceStub(channel)
+        self._stub = TransactionServiceStub(channel)
 
     async def acquire(
         self, transactional_id: str, coordination: Coordination

@@ -1,6 +1,6 @@
 """gRPC client of AccessControlService."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceStub
@@ -21,9 +21,6 @@ from aquifer_rpc.convert.access import (
 
 from aquifer_broker.cluster.errors import if_unimplemented
 
-if TYPE_CHECKING:
-    from aquifer.metadata.v1.access_control_service_pb2_grpc import AccessControlServiceAsyncStub
-
 _DEADLINE_S: Final = 20.0
 
 
@@ -31,7 +28,7 @@ class GrpcAccessStore:
     """Implements `AccessStore`."""
 
     def __init__(self, channel: Channel) -> None:
-        self._stub: AccessControlServiceAsyncStub = AccessControlServiceStub(channel)
+        self._stub = AccessControlServiceStub(channel)
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
         request = pb.SyncAccessControlRequest(seen_version=seen_version, cached=cached)

@@ -1,8 +1,6 @@
 """gRPC client of GroupLagService."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from aquifer.metadata.v1 import group_lag_service_pb2 as pb
 from aquifer.metadata.v1.group_lag_service_pb2_grpc import GroupLagServiceStub
@@ -13,9 +11,6 @@ from aquifer_rpc.client.calls import call_unary
 
 from aquifer_broker.cluster.errors import if_unimplemented
 
-if TYPE_CHECKING:
-    from aquifer.metadata.v1.group_lag_service_pb2_grpc import GroupLagServiceAsyncStub
-
 _DEADLINE_S: Final = 10.0
 _KINDS: Final = {LagKind.CONSUMER: pb.LAG_KIND_CONSUMER, LagKind.SHARE: pb.LAG_KIND_SHARE}
 
@@ -24,7 +19,7 @@ class GrpcGroupLag:
     """Asks the metadata service for lag. One before 0.3.0 reports none."""
 
     def __init__(self, channel: Channel) -> None:
-        self._stub: GroupLagServiceAsyncStub = GroupLagServiceStub(channel)
+        self._stub = GroupLagServiceStub(channel)
 
     async def summarize(
         self, kind: LagKind, broker_id: int, ends: EndOffsets, limit: int

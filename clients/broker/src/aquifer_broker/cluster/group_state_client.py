@@ -1,9 +1,7 @@
 """gRPC client of GroupStateService."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from aquifer.metadata.v1 import group_state_service_pb2 as pb
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceStub
@@ -18,9 +16,6 @@ from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_pages
 
 from aquifer_broker.cluster.errors import GroupStatesUnsupportedError, if_unimplemented
 
-if TYPE_CHECKING:
-    from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceAsyncStub
-
 _DEADLINE_S: Final = 5.0
 
 
@@ -28,7 +23,7 @@ class GrpcGroupStateStore:
     """Implements GroupStateStore. A metadata service of 0.1.0 counts as having no groups, so classic groups keep working."""
 
     def __init__(self, channel: Channel) -> None:
-        self._stub: GroupStateServiceAsyncStub = GroupStateServiceStub(channel)
+        self._stub = GroupStateServiceStub(channel)
 
     async def group_ids(self) -> list[str]:
         with if_unimplemented():

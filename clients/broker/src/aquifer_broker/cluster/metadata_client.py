@@ -1,10 +1,8 @@
 """gRPC client of the cluster metadata."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
@@ -52,11 +50,6 @@ from aquifer_broker.cluster.group_lag_client import GrpcGroupLag
 from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
 from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock
 
-if TYPE_CHECKING:
-    from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import (
-        ClusterMetadataServiceAsyncStub,
-    )
-
 _LEASE_DEADLINE_S: Final = 3.0
 _LEADERSHIP_DEADLINE_S: Final = 10.0
 _SCAN_DEADLINE_S: Final = 30.0
@@ -73,7 +66,7 @@ class GrpcClusterMetadata:
 
     def __init__(self, channel: Channel, *, deadline_s: float = 30.0) -> None:
         self._channel = channel
-        self._stub: ClusterMetadataServiceAsyncStub = ClusterMetadataServiceStub(channel)
+        self._stub = ClusterMetadataServiceStub(channel)
         self._deadline_s = deadline_s
         self._lag = GrpcGroupLag(channel)
         self.access = GrpcAccessStore(channel)

@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Iterator, MutableMapping, Sequence
 from contextlib import aclosing, contextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
@@ -36,10 +36,6 @@ from aquifer_rpc.errors import is_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings
 from cachetools import TTLCache
 
-if TYPE_CHECKING:
-    # Generated stubs declare the asynchronous class for type checkers alone.
-    from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceAsyncStub
-
 _SHORT_LINEAGE: Final = 8
 _LINEAGE_KEPT_S: Final = 24 * 3600.0
 _PROBE_INTERVAL_S: Final = 2.0
@@ -62,7 +58,7 @@ class GrpcBrokerLogs:
         self._lineages = _new_lineages() if lineages is None else lineages
         self._incarnation_check = incarnation_check
         self.channel = channel
-        self._stub: BrokerLogServiceAsyncStub = BrokerLogServiceStub(channel)
+        self._stub = BrokerLogServiceStub(channel)
         self._call_timeout_s = call_timeout_s
         self._copy_timeout_s = copy_timeout_s
         self._copy_stall_timeout_s = copy_stall_timeout_s

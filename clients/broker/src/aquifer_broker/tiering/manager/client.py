@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import grpc
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
@@ -26,11 +26,6 @@ from aquifer_rpc.large_messages import large_bytes_or
 
 from aquifer_broker.log.values import TimestampAndOffset
 from aquifer_broker.tiering.reads.remote_fetch import RemoteFetch
-
-if TYPE_CHECKING:
-    from aquifer.manager.v1.remote_log_manager_service_pb2_grpc import (
-        RemoteLogManagerServiceAsyncStub,
-    )
 
 _CALL_DEADLINE_S: Final = 5.0
 _DISCARD_DEADLINE_S: Final = 60.0
@@ -67,8 +62,8 @@ class ManagerClient:
     ) -> None:
         """`reads` is a second channel to the same replicas, so that a read that times out does not move the broker."""
         reads = reads or channel
-        self._stub: RemoteLogManagerServiceAsyncStub = RemoteLogManagerServiceStub(channel)
-        self._reads: RemoteLogManagerServiceAsyncStub = RemoteLogManagerServiceStub(reads)
+        self._stub = RemoteLogManagerServiceStub(channel)
+        self._reads = RemoteLogManagerServiceStub(reads)
         self._fetch = reads.unary_stream(
             f"/{_SERVICE}/Fetch",
             request_serializer=pb.FetchRequest.SerializeToString,
