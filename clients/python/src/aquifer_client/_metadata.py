@@ -17,12 +17,7 @@ from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.capabilities.segment_replacement import Replacement
 from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
-from aquifer_core.errors import (
-    AquiferError,
-    ErrorReason,
-    RemoteStorageUnavailableError,
-    UnavailableError,
-)
+from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError, UnavailableError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.ports import (
     PartitionChange,
@@ -41,7 +36,7 @@ from aquifer_rpc.client.bulk_deletion import deletions_request
 from aquifer_rpc.client.calls import FOREVER, call_stream, call_unary
 from aquifer_rpc.client.halving import in_halves_if_too_large
 from aquifer_rpc.convert.replacement import replacement_to_pb
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_client._connected import Connection, configured
 from aquifer_client._leadership import leadership_requests, stop_requests
@@ -263,12 +258,9 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
         request = replacement_pb.GetReplacementObstacleRequest(
             topic_id_partition=convert.tip_to_pb(topic_id_partition), compacts=compacts
         )
-        try:
+        with if_unimplemented():
             return (await call_unary(self._replacements.GetReplacementObstacle, request)).obstacle
-        except AquiferError as error:
-            if not is_unimplemented(error):
-                raise
-            return "the metadata service is of an earlier release; finish the upgrade"
+        return "the metadata service is of an earlier release; finish the upgrade"
 
     async def begin_replacement(self, replacement: Replacement) -> int:
         """Implements the capability `SegmentReplacement`."""

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
-from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
@@ -22,7 +21,7 @@ from aquifer_core.segment import (
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.convert import storage as storage_convert
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.large_messages import WirePiece, decode_piece
 from google.protobuf.message import Message
 
@@ -150,11 +149,8 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
             topic_id_partition=convert.tip_to_pb(topic_id_partition), superseded=superseded
         )
         deadline_s = self._connection.config.stream_deadline_s
-        try:
+        with if_unimplemented():
             await call_unary(self._stub.DeleteRemains, request, deadline_s=deadline_s)
-        except AquiferError as error:
-            if not is_unimplemented(error):
-                raise
 
     async def warm_segment(
         self,

@@ -8,7 +8,8 @@ Only the client retries, because retries at several layers would multiply.
 
 import asyncio
 import re
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import grpc
@@ -200,6 +201,18 @@ def is_unimplemented(error: AquiferError) -> bool:
     """Whether the peer does not know the method: it is older than this process."""
     cause = error.__cause__
     return isinstance(cause, grpc.aio.AioRpcError) and cause.code() is StatusCode.UNIMPLEMENTED
+
+
+@contextmanager
+def if_unimplemented(instead: AquiferError | None = None) -> Iterator[None]:
+    """Suppresses the error of a service that is too old to know a call, or raises another instead."""
+    try:
+        yield
+    except AquiferError as error:
+        if not is_unimplemented(error):
+            raise
+        if instead is not None:
+            raise instead from error
 
 
 def is_synthetic(code: StatusCode, message: str) -> bool:

@@ -5,14 +5,14 @@ from typing import Final
 
 from aquifer.metadata.v1 import audit_service_pb2 as pb
 from aquifer.metadata.v1.audit_service_pb2_grpc import AuditServiceStub
-from aquifer_core.errors import AquiferError, InvalidRequestError
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.health._bounds import Basis, Divergence, KnownBounds, Loss, Move
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.runtime.gathered import RequestBatcher
 
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 
 BOUNDS_PER_MESSAGE: Final = 1_000
 
@@ -85,8 +85,5 @@ async def declare_log_starts(
             for where, offset in starts
         ]
     )
-    try:
+    with if_unimplemented():
         await call_unary(AuditServiceStub(channel).DeclareLogStarts, request)
-    except AquiferError as error:
-        if not is_unimplemented(error):
-            raise

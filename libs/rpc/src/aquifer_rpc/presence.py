@@ -17,7 +17,7 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.client.peers import Peers
 from aquifer_rpc.convert.health import replica_from_pb, replica_to_pb
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented, is_unimplemented
 from aquifer_rpc.process.addresses import own_addresses
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.lifecycle import GrpcServer
@@ -95,10 +95,7 @@ def _through(metadata: Channel) -> Report:
 
     async def send(process_id: int, replica: Replica) -> None:
         request = ReportProcessRequest(process_id=process_id, replica=replica_to_pb(replica))
-        try:
+        with if_unimplemented():  # Release 0.6.0 or earlier keeps no roster.
             await call_unary(method, request, deadline_s=_DEADLINE_S)
-        except AquiferError as error:
-            if not is_unimplemented(error):  # Release 0.6.0 or earlier keeps no roster.
-                raise
 
     return send

@@ -27,7 +27,7 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.dependency_health import KEY_RING, OBJECT_STORE, STORE_WRITES
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.presence import serving
 from aquifer_rpc.process.supervised import SupervisedLoop
@@ -517,11 +517,8 @@ def kept_start_copying(copies: KeptStartCopies) -> SupervisedLoop:
 
     async def copy() -> None:
         begun_s = clock.monotonic_s()
-        try:
+        with if_unimplemented():
             await copies.save()
-        except AquiferError as error:
-            if not is_unimplemented(error):
-                raise
         await clock.sleep(min(600.0, 20 * (clock.monotonic_s() - begun_s)))
 
     return SupervisedLoop(

@@ -18,8 +18,7 @@ from aquifer_rpc.convert.access import (
     quota_key_from_pb,
     quota_to_pb,
 )
-
-from aquifer_broker.cluster.errors import if_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 
 _DEADLINE_S: Final = 20.0
 

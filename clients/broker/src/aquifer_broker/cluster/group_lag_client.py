@@ -8,8 +8,7 @@ from aquifer_core.cluster_metadata.lag import EndOffsets, GroupLag, LagKind, Lag
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
-
-from aquifer_broker.cluster.errors import if_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 
 _DEADLINE_S: Final = 10.0
 _KINDS: Final = {LagKind.CONSUMER: pb.LAG_KIND_CONSUMER, LagKind.SHARE: pb.LAG_KIND_SHARE}

@@ -12,9 +12,10 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.cluster import coordination_to_pb
 from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_pages
 
-from aquifer_broker.cluster.errors import GroupStatesUnsupportedError, if_unimplemented
+from aquifer_broker.cluster.errors import GroupStatesUnsupportedError
 
 _DEADLINE_S: Final = 5.0
 

@@ -41,11 +41,11 @@ from aquifer_rpc.convert.cluster import (
     replica_report_to_pb,
     topic_result_from_pb,
 )
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.group_pages import PAGE_SIZE, pages, read_group_ids, read_offsets, read_pages
 from aquifer_rpc.transaction_client import GrpcTransactionLog
 
 from aquifer_broker.cluster.access_client import GrpcAccessStore
-from aquifer_broker.cluster.errors import if_unimplemented
 from aquifer_broker.cluster.group_lag_client import GrpcGroupLag
 from aquifer_broker.cluster.group_state_client import GrpcGroupStateStore
 from aquifer_broker.cluster.ports import ConfigResource, ProducerIdBlock

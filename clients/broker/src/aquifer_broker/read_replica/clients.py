@@ -36,7 +36,7 @@ from aquifer_rpc.convert.read_replica import (
     source_topic_from_pb,
     source_topic_to_pb,
 )
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.kafka_reports import replicas_of
 
 from aquifer_broker.replication.source_log import MeasuredEnd
@@ -71,13 +71,9 @@ class SourceClient:
         stream = call_stream(
             self._stub.ListSourceTopics, request, deadline_s=_DEADLINE_S, retry=False
         )
-        try:
+        with if_unimplemented(_too_old("remote.log.metadata.endpoints")):
             async with aclosing(stream):
                 pages = [page async for page in stream]
-        except AquiferError as error:
-            if is_unimplemented(error):
-                raise _too_old("remote.log.metadata.endpoints") from error
-            raise
         topics = tuple(source_topic_from_pb(topic) for page in pages for topic in page.topics)
         return SourceTopics(pages[0].cluster_id, pages[0].apache_kafka, topics)
 
@@ -101,16 +97,15 @@ class SourceClient:
     async def changes(self, cursor: int) -> SourceChanges:
         """See `ListSourceChanges`. With a service of release 0.4.0, any partition may have changed."""
         request = pb.ListSourceChangesRequest(cursor=cursor)
-        try:
+        with if_unimplemented():
             response = await call_unary(
                 self._stub.ListSourceChanges, request, deadline_s=_DEADLINE_S, retry=False
             )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return SourceChanges(0, None)
-            raise
-        changed = zip(map(KafkaUuid.parse, response.topic_ids), response.partitions, strict=True)
-        return SourceChanges(response.cursor, None if response.everything else tuple(changed))
+            changed = zip(
+                map(KafkaUuid.parse, response.topic_ids), response.partitions, strict=True
+            )
+            return SourceChanges(response.cursor, None if response.everything else tuple(changed))
+        return SourceChanges(0, None)
 
     async def measured_ends(
         self, partitions: Sequence[TopicIdPartition], reported_within_s: float
@@ -234,16 +229,12 @@ class ReadReplicaClient:
 
     async def source(self) -> str:
         """The cluster that the database follows; empty if none."""
-        try:
+        with if_unimplemented(_too_old("aquifer.metadata.endpoints")):
             response = await call_unary(
                 self._stub.DescribeReadReplica,
                 pb.DescribeReadReplicaRequest(),
                 deadline_s=_DEADLINE_S,
             )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                raise _too_old("aquifer.metadata.endpoints") from error
-            raise
         return response.source_cluster_id
 
     async def bind(self, source_cluster_id: str) -> None:

@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING
 
 from aquifer.metadata.v1.remote_log_metadata_service_pb2 import RecordSegmentDeletionsRequest
 from aquifer_core.capabilities._bulk_deletion import DeletionStep
-from aquifer_core.errors import AquiferError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 
 from aquifer_rpc import convert
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 
 if TYPE_CHECKING:
     from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import (
@@ -50,9 +49,6 @@ async def send_deletions(
     stub: RemoteLogMetadataServiceAsyncStub, request: RecordSegmentDeletionsRequest
 ) -> bool:
     """Calls `RecordSegmentDeletions`. A service of release 0.4.0 or earlier records nothing."""
-    try:
+    with if_unimplemented():
         return (await call_unary(stub.RecordSegmentDeletions, request)).is_recorded
-    except AquiferError as error:
-        if is_unimplemented(error):
-            return False
-        raise
+    return False

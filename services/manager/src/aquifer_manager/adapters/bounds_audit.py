@@ -26,7 +26,7 @@ from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert.health import gap_from_pb
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.known_bounds import BOUNDS_PER_MESSAGE, bounds_from_pb, bounds_to_pb
 
 _LISTING_DEADLINE_S: Final = 60.0
@@ -56,16 +56,13 @@ class BoundsAudit:
         """
         request = pb.ListKnownBoundsRequest(topic=topic, topic_ids=topic_ids)
         pages = call_stream(self._stub.ListKnownBounds, request, deadline_s=_LISTING_DEADLINE_S)
-        try:
+        with if_unimplemented():
             return {
                 (bounds.topic_id, bounds.partition): (bounds.version, bounds_from_pb(bounds))
                 async for page in pages
                 for bounds in page.bounds
             }
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return None
-            raise
+        return None
 
     async def check(
         self,

@@ -10,13 +10,7 @@ from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer.broker.v1.broker_log_service_pb2_grpc import BrokerLogServiceStub
 from aquifer_core.bounds.services import MANAGED_PARTITIONS
 from aquifer_core.cluster_metadata.wal import WalReport
-from aquifer_core.errors import (
-    AquiferError,
-    DeadlineExceededError,
-    ErrorReason,
-    InternalError,
-    UnavailableError,
-)
+from aquifer_core.errors import DeadlineExceededError, ErrorReason, InternalError, UnavailableError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.remote_log.local_log import LogChanges, LogDescription, LogQuery
 from aquifer_core.segment import CopyResult, RemoteLogSegmentMetadata
@@ -32,7 +26,7 @@ from aquifer_rpc.convert.known_epochs import (
     description_with_known_epochs,
     query_with_known_epochs,
 )
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.settings import GrpcClientSettings
 from cachetools import TTLCache
 
@@ -87,16 +81,13 @@ class GrpcBrokerLogs:
 
     async def log_changes(self, cursor: str) -> LogChanges | None:
         request = pb.ListLogChangesRequest(cursor=cursor)
-        try:
+        with if_unimplemented():
             with self._unresponsive.watched():
                 page = await call_unary(
                     self._stub.ListLogChanges, request, deadline_s=self._call_timeout_s
                 )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return None
-            raise
-        return log_changes_from_pb(page)
+            return log_changes_from_pb(page)
+        return None
 
     async def copy_segment(
         self,

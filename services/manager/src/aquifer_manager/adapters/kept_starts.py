@@ -3,12 +3,11 @@
 from aquifer.metadata.v1 import trash_service_pb2 as pb
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core.errors import AquiferError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_manager.domain.partitions.registry import Registry
 from aquifer_manager.domain.ports import BrokerConnections
@@ -21,12 +20,9 @@ async def find_kept_start(
     request = pb.GetKeptStartRequest(
         partition=tip_to_pb(partition), log_start_offset=log_start_offset
     )
-    try:
+    with if_unimplemented():
         return (await call_unary(TrashServiceStub(channel).GetKeptStart, request)).kept_start_offset
-    except AquiferError as error:
-        if is_unimplemented(error):
-            return 0
-        raise
+    return 0
 
 
 class AwaitedRolls:

@@ -20,7 +20,7 @@ from aquifer_client.journal.store import GrpcJournalStore
 from aquifer_client.topic_metadata.config import TopicManagerConfig
 from aquifer_client.topic_metadata.subscriptions import subscription_loop
 from aquifer_client.wal import GrpcWalStore
-from aquifer_core.errors import AquiferError, ErrorReason, InvalidConfigurationError
+from aquifer_core.errors import ErrorReason, InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_core.plugins import create_plugin
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
@@ -29,7 +29,7 @@ from aquifer_rpc.channel import Channel, connect
 from aquifer_rpc.client.identity import ClusterIdentity
 from aquifer_rpc.client.witness import DatabaseWitness
 from aquifer_rpc.clock_check import ClockCheck
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.identity_guard import IdentityGuard, refresh_identity
 from aquifer_rpc.known_bounds import SharedDeclarations
 from aquifer_rpc.presence import serving
@@ -430,11 +430,8 @@ class Manager:
 
 async def _if_supported(body: Callable[[], Awaitable[None]]) -> None:
     """Runs `body`, unless a service that is not upgraded yet lacks its RPCs."""
-    try:
+    with if_unimplemented():
         await body()
-    except AquiferError as error:
-        if not is_unimplemented(error):
-            raise
 
 
 def _require_endpoints(settings: ManagerSettings, roles: list[str]) -> None:

@@ -31,7 +31,7 @@ from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.bulk_deletion import record_deletions
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented, is_unimplemented
 
 from aquifer_storage.domain.maintenance.last_batch import LastBatch
 from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError
@@ -86,22 +86,19 @@ class GrpcMetadataView:
 
     async def owner(self, topic_id: KafkaUuid | None = None) -> OwnerState | None:
         request = pb.DescribeOwnerRequest(topic_id="" if topic_id is None else str(topic_id))
-        try:
+        with if_unimplemented():
             response = await call_unary(
                 self._store.DescribeOwner, request, deadline_s=_OWNER_DEADLINE_S
             )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return None
-            raise
-        return OwnerState(
-            cluster_id=response.cluster_id,
-            version=response.version,
-            running=response.running,
-            has_topic=response.has_topic,
-            storage_claims=response.storage_claims,
-            is_new=response.is_new,
-        )
+            return OwnerState(
+                cluster_id=response.cluster_id,
+                version=response.version,
+                running=response.running,
+                has_topic=response.has_topic,
+                storage_claims=response.storage_claims,
+                is_new=response.is_new,
+            )
+        return None
 
     async def admit(self, cluster_id: str, *, store_is_used: bool) -> None:
         request = pb.AdmitNewClusterRequest(cluster_id=cluster_id, store_is_used=store_is_used)
@@ -132,13 +129,10 @@ class GrpcMetadataView:
 
     async def has_trash_by_default(self) -> bool:
         """Returns False if the metadata service predates the trash."""
-        try:
+        with if_unimplemented():
             response = await call_unary(self._trash.DescribeTrash, trash_pb.DescribeTrashRequest())
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return False
-            raise
-        return bool(response.is_on_by_default)
+            return bool(response.is_on_by_default)
+        return False
 
     async def disposal(self, segment_id: RemoteLogSegmentId) -> Disposal:
         """Keeps nothing if the metadata service predates the trash. Concurrent calls share requests."""
@@ -150,24 +144,21 @@ class GrpcMetadataView:
         request = trash_pb.GetDisposalsRequest(
             segment_ids=map(convert.segment_id_to_pb, segment_ids)
         )
-        try:
+        with if_unimplemented():
             response = await call_unary(
                 self._trash.GetDisposals, request, deadline_s=_OWNER_DEADLINE_S
             )
-        except AquiferError as error:
-            if is_unimplemented(error):
-                return dict.fromkeys(segment_ids, Disposal())
-            raise
-        return {
-            segment_id: Disposal(
-                keep_ms=disposal.keep_ms,
-                reason=disposal.reason,
-                cluster_id=disposal.cluster_id,
-                grace_ms=disposal.grace_ms,
-                is_topic_erased=disposal.is_topic_erased,
-            )
-            for segment_id, disposal in zip(segment_ids, response.disposals, strict=True)
-        }
+            return {
+                segment_id: Disposal(
+                    keep_ms=disposal.keep_ms,
+                    reason=disposal.reason,
+                    cluster_id=disposal.cluster_id,
+                    grace_ms=disposal.grace_ms,
+                    is_topic_erased=disposal.is_topic_erased,
+                )
+                for segment_id, disposal in zip(segment_ids, response.disposals, strict=True)
+            }
+        return dict.fromkeys(segment_ids, Disposal())
 
     async def sample_segments(self) -> list[RemoteLogSegmentMetadata]:
         response = await call_unary(self._store.SampleSegments, pb.SampleSegmentsRequest())
@@ -179,14 +170,11 @@ class GrpcMetadataView:
         pages = call_stream(
             self._store.ListStalledDeletions, request, deadline_s=_LISTING_DEADLINE_S
         )
-        try:
+        with if_unimplemented():
             async with aclosing(pages):
                 async for page in pages:
                     for segment in page.segments:
                         yield convert.segment_metadata_from_pb(segment)
-        except AquiferError as error:
-            if not is_unimplemented(error):
-                raise
 
     async def update(self, update: RemoteLogSegmentMetadataUpdate) -> None:
         request = log_pb.UpdateRemoteLogSegmentMetadataRequest(

@@ -17,7 +17,7 @@ from aquifer_core._concurrency.fan_out import together
 from aquifer_core.runtime._patience import while_it_changes
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_storage.domain.trash.entries import TrashEntries, TrashEntry
@@ -184,13 +184,10 @@ async def open_requests(
     """Returns the unfinished requests, or the first ones. A metadata service of release 0.6.0 has none."""
     asked, found = pb.ListTrashRequestsRequest(topic=topic), list[pb.TrashRequest]()
     stub = TrashServiceStub(channel)
-    try:
+    with if_unimplemented():
         async with aclosing(call_stream(stub.ListTrashRequests, asked)) as pages:
             async for page in pages:
                 found += page.requests
                 if sum(each.is_due for each in found) >= most_due:
                     break
-    except errors.AquiferError as error:
-        if not is_unimplemented(error):
-            raise
     return found
