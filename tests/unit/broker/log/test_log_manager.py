@@ -100,7 +100,6 @@ async def test_retention_runs_periodically(tmp_path: Path) -> None:
         await log.append(client_batch(5), leader_epoch=0)
         await eventually(lambda: log.log_start_offset == 5)
         await eventually(lambda: not list(log.directory.glob("*.deleted")))
-        assert manager.seconds_since_success()["log_retention"] < 10
 
 
 async def test_logs_are_spread_over_the_dirs(tmp_path: Path) -> None:

@@ -229,14 +229,8 @@ class Metadata(Peer):
             segments.UpdateRemoteLogSegmentMetadata,
             segments_pb.UpdateRemoteLogSegmentMetadataRequest,
         )
-        self.update_earliest_log_offset = Unary(
-            self, segments.UpdateEarliestLogOffset, segments_pb.UpdateEarliestLogOffsetRequest
-        )
         self.get_highest_offset_for_epoch = Unary(
             self, segments.GetHighestOffsetForEpoch, segments_pb.GetHighestOffsetForEpochRequest
-        )
-        self.list_partition_deletions = Stream(
-            self, segments.ListPartitionDeletions, segments_pb.ListPartitionDeletionsRequest
         )
         self.list_remote_log_segments = Stream(
             self, segments.ListRemoteLogSegments, segments_pb.ListRemoteLogSegmentsRequest

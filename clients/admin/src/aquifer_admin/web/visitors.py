@@ -5,7 +5,6 @@ import hmac
 import secrets
 import time
 from collections import OrderedDict
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -27,13 +26,10 @@ _REFUSALS: Final = (ErrorReason.UNAUTHENTICATED, ErrorReason.PERMISSION_DENIED)
 class Visitors:
     """Checks tokens, and keeps sign-ins in memory, so that no cookie holds a token."""
 
-    def __init__(
-        self, metadata: Metadata, token_file: Path, now_s: Callable[[], float] = time.monotonic
-    ) -> None:
+    def __init__(self, metadata: Metadata, token_file: Path) -> None:
         """Raises `InvalidConfigurationError` unless the file holds a token."""
         self._metadata = metadata
         self._own = shared_token_file(token_file, _RECHECK_S)
-        self._now_s = now_s
         self._accepted_s: OrderedDict[bytes, float] = OrderedDict()
         self._sign_ins: OrderedDict[bytes, tuple[str, float]] = OrderedDict()
         self._is_enforcing = False
@@ -52,7 +48,7 @@ class Visitors:
             return True
         key = _digest(token)
         known_s = self._accepted_s.get(key)
-        if known_s is not None and self._now_s() - known_s < _RECHECK_S:
+        if known_s is not None and time.monotonic() - known_s < _RECHECK_S:
             return True
         try:
             is_accepted = await self._may_view(token) and await self._checks_tokens()
@@ -65,7 +61,7 @@ class Visitors:
                 ) from error
             is_accepted = True
         if is_accepted:
-            _remember(self._accepted_s, key, self._now_s())
+            _remember(self._accepted_s, key, time.monotonic())
         else:
             self._accepted_s.pop(key, None)
         return is_accepted
@@ -73,14 +69,14 @@ class Visitors:
     def sign_in(self, token: str) -> str:
         """The value of a cookie that stands for an accepted token."""
         cookie = secrets.token_urlsafe(32)
-        ends_s = self._now_s() + CONSOLE_SIGN_IN_TIME.most * 3600
+        ends_s = time.monotonic() + CONSOLE_SIGN_IN_TIME.most * 3600
         _remember(self._sign_ins, _digest(cookie), (token, ends_s))
         return cookie
 
     def token_of(self, cookie: str) -> str | None:
         """Returns the token that a cookie stands for; None unless its sign-in is current."""
         token, ends_s = self._sign_ins.get(_digest(cookie), (None, 0.0))
-        return token if self._now_s() < ends_s else None
+        return token if time.monotonic() < ends_s else None
 
     def sign_out(self, cookie: str) -> None:
         """Ends a sign-in. Idempotent."""

@@ -51,8 +51,8 @@ class GroupMemory:
     The last quarter is kept for small groups, so that a few large ones cannot lock all others out.
     """
 
-    def __init__(self, bound: Bound = COORDINATOR_MEMORY) -> None:
-        self.bound = bound
+    def __init__(self) -> None:
+        self.bound = COORDINATOR_MEMORY
         self.used_bytes = 0
         self._sizes: dict[Hashable, int] = {}
 

@@ -4,7 +4,6 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-import structlog
 from aquifer_core.bounds.requests import AUTO_CREATED_TOPICS
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS, KRAFT_LOG
 from aquifer_core.cluster_metadata.topology import NO_LEADER, BrokerInfo, PartitionInfo, TopicInfo
@@ -23,8 +22,6 @@ from aquifer_broker.protocol.versions import (
     SUPPORTED,
 )
 from aquifer_broker.protocol.writer import Encoded
-
-logger = structlog.get_logger(__name__)
 
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _BROKERS_ENDPOINT: Final = 1

@@ -125,10 +125,6 @@ class LogMaintenance:
         for listener in self._listeners:
             listener(topic_id_partition)
 
-    def seconds_since_success(self) -> dict[str, float]:
-        """Age of the last success of each loop."""
-        return {loop.name: loop.seconds_since_success() for loop in self._loops}
-
     async def flush_rolled(self) -> None:
         """Flushes the segments rolled since the last run, and notifies the listeners."""
         rolled, self._rolled = self._rolled, set()

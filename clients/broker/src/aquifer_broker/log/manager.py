@@ -422,10 +422,6 @@ class LogManager:
         if self._trash:
             self._trash.listeners.append(listener)
 
-    def seconds_since_success(self) -> dict[str, float]:
-        """Age of the last success of each maintenance loop."""
-        return self._maintenance.seconds_since_success()
-
     async def write_checkpoints(self) -> None:
         """Writes the checkpoint files of every log dir now."""
         await self._maintenance.write_checkpoints()

@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
-import structlog
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.batches.record_batch import RecordBatch
 from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
@@ -53,8 +52,6 @@ from aquifer_broker.log.values import (
     LogRead,
     TimestampAndOffset,
 )
-
-logger = structlog.get_logger(__name__)
 
 
 class PartitionLog(Log):

@@ -25,9 +25,7 @@ def list_items(value: str) -> list[str]:
     return [item.strip() for item in value.split(",") if item.strip()]
 
 
-def apply_changes(
-    current: Mapping[str, str], changes: Sequence[ConfigChange], *, lists: frozenset[str] = _LISTS
-) -> dict[str, str]:
+def apply_changes(current: Mapping[str, str], changes: Sequence[ConfigChange]) -> dict[str, str]:
     """Applies config changes. Appending a present item or removing an absent one is a no-op.
 
     Raises:
@@ -44,7 +42,7 @@ def apply_changes(
             raise _refused(change.key, "has no value; provide one or delete the setting")
         if change.operation is ConfigOperation.SET:
             configs[change.key] = change.value
-        elif change.key in lists:
+        elif change.key in _LISTS:
             configs[change.key] = _edited_list(configs.get(change.key, ""), change)
             check_value_size(configs[change.key], current.get(change.key, ""))
         else:

@@ -36,7 +36,6 @@ class RequestTotals:
 
     Attributes:
         requests: number of requests by operation, retries included.
-        sent_bytes, received_bytes: bytes of objects.
         last_answer_s: when the store last served a request, by `time.monotonic`.
         writes: those in flight.
     """
@@ -44,8 +43,6 @@ class RequestTotals:
     def __init__(self, store: str) -> None:
         self.store = store
         self.requests: Counter[str] = Counter()
-        self.sent_bytes = 0
-        self.received_bytes = 0
         self.last_answer_s = -math.inf
         self.writes = OpenWrites(time.monotonic)
 
@@ -80,7 +77,6 @@ class RequestRecord:
         if not size_bytes:
             return
         self._bytes += size_bytes
-        self._totals.sent_bytes += size_bytes
         _BYTES.add(size_bytes, self._attributes(semconv.DIRECTION, "sent"))
 
     def received(self, size_bytes: int) -> None:
@@ -88,7 +84,6 @@ class RequestRecord:
         if not size_bytes:
             return
         self._bytes += size_bytes
-        self._totals.received_bytes += size_bytes
         _BYTES.add(size_bytes, self._attributes(semconv.DIRECTION, "received"))
 
     def __enter__(self) -> Self:

@@ -14,7 +14,6 @@ class WorkerThreads:
     """A thread pool for blocking calls; each call needs its own timeout."""
 
     def __init__(self, count: int, name: str) -> None:
-        self.count = count
         self._pool = ThreadPoolExecutor(count, thread_name_prefix=name)
 
     async def run(self, call: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:

@@ -78,7 +78,6 @@ class RemoteStorage(RemoteStorageManager):
         self._objects = objects
         self._held_chunks = held_chunks
         self.options = options
-        self.writer_version = writer_version
         self._manifests = ManifestStore(objects, keys, options.manifest_cache_bytes)
         self.identity = identity
         self._threads = CpuThreads(options.cpu_threads)

@@ -51,7 +51,6 @@ class RecordRun:
             self._starts.append(size_bytes)
             size_bytes += len(piece)
         self.size_bytes = size_bytes
-        self.fetch_offset = fetch_offset
         self._boundaries = [_Boundary(fetch_offset, 0)]
         end_offset, noted = fetch_offset, 0
         for end_offset, end in self._walk(0):

@@ -59,7 +59,6 @@ class StoreIdentity:
         self.owner = owner
         self._read_only = read_only
         self._objects = objects
-        self._keys = keys
         self._metadata = metadata
         self._location = location
         self._marker = keys.prefix + _MARKER

@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 
-import structlog
 from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import (
     CorruptSegmentError,
@@ -22,8 +21,6 @@ from aquifer_storage.domain.read.read_ahead import ReadAhead, ReadPlan
 from aquifer_storage.domain.read.readable_segment import ReadableSegment
 from aquifer_storage.domain.read.stored_chunks import StoredChunks
 from aquifer_storage.domain.store_speed import StoreSpeed
-
-logger = structlog.get_logger(__name__)
 
 _RETRY_MS = 1_000
 _SEGMENTS_AHEAD = 4

@@ -29,6 +29,9 @@ logger = structlog.get_logger(__name__)
 CLUSTER = "cluster"
 """Key of changes of the cluster metadata."""
 
+_GATHER_S = 0.005  # how long changes are batched into one notification
+_PAUSE_S = 0.05  # minimum interval between notifications
+
 _CHANNEL = "aquifer_metadata_change"
 OLDER_LISTEN = f'LISTEN "{_CHANNEL}"'
 """The query by which `pg_stat_activity` reveals a service of release 0.3.0 or earlier, which does not know rewritten segments."""
@@ -52,20 +55,10 @@ class ChangeSignal:
         is_listening: The other replicas' hints arrive. They do not behind a transaction pooler, or during an outage.
     """
 
-    def __init__(
-        self, database: Database, *, gather_s: float = 0.005, pause_s: float = 0.05
-    ) -> None:
-        """Does no I/O.
-
-        Args:
-            database: whose notifications are used.
-            gather_s: how long changes are batched into one notification.
-            pause_s: minimum interval between notifications.
-        """
+    def __init__(self, database: Database) -> None:
+        """Does no I/O."""
         self.is_listening = False
         self._database = database
-        self._gather_s = gather_s
-        self._pause_s = pause_s
         self._sent_s = float("-inf")
         self._waiting: dict[str, set[asyncio.Event]] = defaultdict(set)
         self._followers: list[Callable[[str], None]] = []
@@ -105,10 +98,6 @@ class ChangeSignal:
             self._poll = loop
             await self._stack.enter_async_context(loop)
 
-    def wake(self, key: str) -> None:
-        """Wakes this process's waiters for a key."""
-        self._wake([key])
-
     def _wake(self, keys: Iterable[str]) -> None:
         for key in keys:
             if key == _ANY:
@@ -128,7 +117,7 @@ class ChangeSignal:
     async def _send(self) -> None:
         if not self._unsent:
             return
-        await asyncio.sleep(max(self._gather_s, self._sent_s + self._pause_s - time.monotonic()))
+        await asyncio.sleep(max(_GATHER_S, self._sent_s + _PAUSE_S - time.monotonic()))
         keys, self._unsent = self._unsent, set()
         payload = " ".join(sorted(keys))
         if len(payload.encode()) > _MAX_PAYLOAD_BYTES:
