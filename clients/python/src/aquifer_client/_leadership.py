@@ -7,8 +7,6 @@ from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
 
-__all__ = ["leadership_requests", "stop_requests"]
-
 # About 1.5 MB with the longest names; the message limit is 4 MiB.
 _PER_MESSAGE: Final = 5_000
 

@@ -18,8 +18,9 @@ from aquifer_broker.app.dynamic_config import DynamicConfig
 from aquifer_broker.app.own_name import own_name_check
 from aquifer_broker.config.broker_config import BrokerConfig
 from aquifer_broker.peers.identity import INTER_BROKER_ENDPOINT
+from aquifer_broker.protocol.channel import Dispatch
 from aquifer_broker.protocol.listener.admission import Admission
-from aquifer_broker.protocol.listener.server import Dispatch, KafkaServer
+from aquifer_broker.protocol.listener.server import KafkaServer
 from aquifer_broker.protocol.request_budget import RequestBudget
 from aquifer_broker.security.components import Security
 

@@ -13,7 +13,6 @@ from aquifer_core.cluster_metadata.topology import (
     BrokerInfo,
     ClusterUpdate,
     ConfigChange,
-    ConfigOperation,
     Coordination,
     GroupOffset,
     IsrChange,
@@ -26,21 +25,6 @@ from aquifer_core.cluster_metadata.topology import (
 )
 from aquifer_core.cluster_metadata.transactions import TransactionLog
 from aquifer_core.ids import KafkaUuid
-
-__all__ = [
-    "ClusterMetadata",
-    "ConfigChange",
-    "ConfigOperation",
-    "ConfigResource",
-    "Coordination",
-    "GroupOffset",
-    "Lease",
-    "NewPartitions",
-    "NewTopic",
-    "OffsetStore",
-    "ProducerIdBlock",
-    "TopicResult",
-]
 
 
 class ConfigResource(Enum):

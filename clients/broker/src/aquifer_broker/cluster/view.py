@@ -15,8 +15,6 @@ from aquifer_core.cluster_metadata.topology import (
 from aquifer_core.cluster_metadata.zones import serving
 from aquifer_core.ids import KafkaUuid
 
-__all__ = ["ClusterChange", "ClusterView"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterChange:

@@ -17,8 +17,6 @@ from aquifer_broker.protocol.listener.admission import Admission, ConnectionLimi
 from aquifer_broker.protocol.request_budget import RequestBudget
 from aquifer_broker.protocol.write_turns import WriteScheduler
 
-__all__ = ["Dispatch", "KafkaServer"]
-
 logger = structlog.get_logger(__name__)
 
 _LOGIN_REQUESTS_PER_ITERATION: Final = 64
