@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from typing import Final, TypedDict
 
 
@@ -44,6 +45,12 @@ class Metric:
     def arguments(self) -> MetricArguments:
         """The keyword arguments of a meter's `create_*` methods."""
         return {"name": self.name, "unit": self.unit, "description": self.doc}
+
+
+counter: Final = partial(Metric, kind=InstrumentKind.COUNTER)
+up_down_counter: Final = partial(Metric, kind=InstrumentKind.UP_DOWN_COUNTER)
+histogram: Final = partial(Metric, kind=InstrumentKind.HISTOGRAM)
+gauge: Final = partial(Metric, kind=InstrumentKind.GAUGE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,65 +144,56 @@ CLIENT_SPAN: Final = Span(
     attributes=(*_RPC, ENDPOINT),
 )
 
-SERVER_DURATION: Final = Metric(
+SERVER_DURATION: Final = histogram(
     name="aquifer.rpc.server.duration",
     unit="s",
-    kind=InstrumentKind.HISTOGRAM,
     doc="Server RPC duration, including streaming.",
     attributes=(RPC_METHOD, RPC_CODE_NAME),
 )
-SERVER_IN_FLIGHT: Final = Metric(
+SERVER_IN_FLIGHT: Final = up_down_counter(
     name="aquifer.rpc.server.in_flight",
     unit="{rpc}",
-    kind=InstrumentKind.UP_DOWN_COUNTER,
     doc="Server RPCs in flight.",
     attributes=(RPC_METHOD,),
 )
-CLIENT_DURATION: Final = Metric(
+CLIENT_DURATION: Final = histogram(
     name="aquifer.rpc.client.duration",
     unit="s",
-    kind=InstrumentKind.HISTOGRAM,
     doc="Client RPC duration, including retries and streaming.",
     attributes=(RPC_METHOD, RPC_CODE_NAME),
 )
-CLIENT_RETRIES: Final = Metric(
+CLIENT_RETRIES: Final = counter(
     name="aquifer.rpc.client.retries",
     unit="{retry}",
-    kind=InstrumentKind.COUNTER,
     doc="Retried attempts.",
     attributes=(RPC_METHOD, ERROR_REASON),
 )
-LOOP_SECONDS_SINCE_SUCCESS: Final = Metric(
+LOOP_SECONDS_SINCE_SUCCESS: Final = gauge(
     name="aquifer.loop.seconds_since_success",
     unit="s",
-    kind=InstrumentKind.GAUGE,
     doc="Time since a supervised loop last succeeded, or since it started.",
     attributes=(LOOP,),
 )
-LOOP_FAILURES: Final = Metric(
+LOOP_FAILURES: Final = counter(
     name="aquifer.loop.failures",
     unit="{failure}",
-    kind=InstrumentKind.COUNTER,
     doc="Runs of a supervised loop that failed.",
     attributes=(LOOP,),
 )
-TLS_READS: Final = Metric(
+TLS_READS: Final = counter(
     name="aquifer.tls.reads",
     unit="{read}",
-    kind=InstrumentKind.COUNTER,
     doc="Reloads of changed TLS files: `ok`, or `refused` if they were invalid.",
     attributes=(OUTCOME,),
 )
-PROCESS_UP: Final = Metric(
+PROCESS_UP: Final = gauge(
     name="aquifer.process.up",
     unit="1",
-    kind=InstrumentKind.GAUGE,
     doc="Always 1: the sign of life of every process, and of the Kafka plugin.",
 )
-PROBE_UP: Final = Metric(
+PROBE_UP: Final = gauge(
     name="aquifer.probe.up",
     unit="1",
-    kind=InstrumentKind.GAUGE,
     doc="1 while a readiness probe succeeds, or the object store answers writes; else 0.",
     attributes=(PROBE,),
 )
@@ -209,39 +207,34 @@ CREDENTIALS_SPAN: Final = Span(
     doc="One renewal of temporary object store credentials.",
     attributes=(),
 )
-OBJECT_STORE_REQUESTS: Final = Metric(
+OBJECT_STORE_REQUESTS: Final = counter(
     name="aquifer.object_store.requests",
     unit="{request}",
-    kind=InstrumentKind.COUNTER,
     doc="Requests to the object store, retries included.",
     attributes=(OBJECT_STORE, OPERATION, OUTCOME),
 )
-OBJECT_STORE_DURATION: Final = Metric(
+OBJECT_STORE_DURATION: Final = histogram(
     name="aquifer.object_store.duration",
     unit="s",
-    kind=InstrumentKind.HISTOGRAM,
     doc="Duration of an object store request.",
     attributes=(OBJECT_STORE, OPERATION),
 )
-OBJECT_STORE_BYTES: Final = Metric(
+OBJECT_STORE_BYTES: Final = counter(
     name="aquifer.object_store.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Bytes of objects sent to and received from the object store.",
     attributes=(OBJECT_STORE, DIRECTION),
 )
-OBJECT_STORE_LIMIT: Final = Metric(
+OBJECT_STORE_LIMIT: Final = gauge(
     name="aquifer.object_store.limit",
     unit="{request}",
-    kind=InstrumentKind.GAUGE,
     doc="Concurrency limit for object store requests; drops when the store throttles, and"
     " below 1 when all requests fail.",
     attributes=(OBJECT_STORE, OPERATION),
 )
-OBJECT_STORE_LEFTOVERS: Final = Metric(
+OBJECT_STORE_LEFTOVERS: Final = counter(
     name="aquifer.object_store.leftovers",
     unit="{object}",
-    kind=InstrumentKind.COUNTER,
     doc="Leftover objects of failed copies that were deleted.",
     attributes=(OBJECT_STORE,),
 )
@@ -307,180 +300,154 @@ SCRUB_SPAN: Final = Span(
     doc="A comparison of metadata, listing and content of a partition.",
     attributes=(TOPIC, TOPIC_ID, PARTITION, ERROR_REASON),
 )
-COPY_BYTES: Final = Metric(
+COPY_BYTES: Final = counter(
     name="aquifer.remote.copy.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Bytes of `.log` files copied.",
     attributes=(TOPIC,),
 )
-COPY_REQUESTS: Final = Metric(
+COPY_REQUESTS: Final = counter(
     name="aquifer.remote.copy.requests",
     unit="{copy}",
-    kind=InstrumentKind.COUNTER,
     doc="Copies begun.",
     attributes=(TOPIC,),
 )
-COPY_ERRORS: Final = Metric(
+COPY_ERRORS: Final = counter(
     name="aquifer.remote.copy.errors",
     unit="{run}",
-    kind=InstrumentKind.COUNTER,
     doc="Copy runs that failed.",
     attributes=(TOPIC,),
 )
-FETCH_BYTES: Final = Metric(
+FETCH_BYTES: Final = counter(
     name="aquifer.remote.fetch.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Record bytes read from remote storage.",
     attributes=(TOPIC,),
 )
-FETCH_REQUESTS: Final = Metric(
+FETCH_REQUESTS: Final = counter(
     name="aquifer.remote.fetch.requests",
     unit="{fetch}",
-    kind=InstrumentKind.COUNTER,
     doc="Remote read requests, including rejected ones.",
     attributes=(TOPIC,),
 )
-FETCH_ERRORS: Final = Metric(
+FETCH_ERRORS: Final = counter(
     name="aquifer.remote.fetch.errors",
     unit="{fetch}",
-    kind=InstrumentKind.COUNTER,
     doc="Failed remote reads, excluding out-of-range offsets and rejections.",
     attributes=(TOPIC,),
 )
-REWRITE_BYTES: Final = Metric(
+REWRITE_BYTES: Final = counter(
     name="aquifer.remote.rewrite.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Bytes of the segments that merging and compaction wrote.",
     attributes=(TOPIC,),
 )
-REWRITE_ERRORS: Final = Metric(
+REWRITE_ERRORS: Final = counter(
     name="aquifer.remote.rewrite.errors",
     unit="{error}",
-    kind=InstrumentKind.COUNTER,
     doc="Failed runs of merging and compaction.",
     attributes=(TOPIC,),
 )
-DELETE_BYTES: Final = Metric(
+DELETE_BYTES: Final = counter(
     name="aquifer.remote.delete.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Bytes of `.log` files deleted.",
     attributes=(TOPIC,),
 )
-DELETE_REQUESTS: Final = Metric(
+DELETE_REQUESTS: Final = counter(
     name="aquifer.remote.delete.requests",
     unit="{delete}",
-    kind=InstrumentKind.COUNTER,
     doc="Segment deletions attempted.",
     attributes=(TOPIC,),
 )
-DELETE_ERRORS: Final = Metric(
+DELETE_ERRORS: Final = counter(
     name="aquifer.remote.delete.errors",
     unit="{delete}",
-    kind=InstrumentKind.COUNTER,
     doc="Segment deletions that failed.",
     attributes=(TOPIC,),
 )
-COPY_LAG_BYTES: Final = Metric(
+COPY_LAG_BYTES: Final = gauge(
     name="aquifer.remote.copy.lag.bytes",
     unit="By",
-    kind=InstrumentKind.GAUGE,
     doc="Bytes of rolled segments that are not remote.",
     attributes=(TOPIC,),
 )
-COPY_LAG_SEGMENTS: Final = Metric(
+COPY_LAG_SEGMENTS: Final = gauge(
     name="aquifer.remote.copy.lag.segments",
     unit="{segment}",
-    kind=InstrumentKind.GAUGE,
     doc="Rolled segments that are not remote.",
     attributes=(TOPIC,),
 )
-COPY_LAG_AGE: Final = Metric(
+COPY_LAG_AGE: Final = gauge(
     name="aquifer.remote.copy.lag.age",
     unit="ms",
-    kind=InstrumentKind.GAUGE,
     doc="Age of the oldest rolled segment that is not remote.",
     attributes=(TOPIC,),
 )
-TASK_SINCE_SUCCESS: Final = Metric(
+TASK_SINCE_SUCCESS: Final = gauge(
     name="aquifer.task.since_success",
     unit="ms",
-    kind=InstrumentKind.GAUGE,
     doc="Longest time without a success among the tasks of this type that are not idle.",
     attributes=(TASK,),
 )
-TASKS_FAILING: Final = Metric(
+TASKS_FAILING: Final = gauge(
     name="aquifer.task.failing",
     unit="{task}",
-    kind=InstrumentKind.GAUGE,
     doc="Tasks whose last run failed.",
     attributes=(TASK,),
 )
-READER_ACTIVE: Final = Metric(
+READER_ACTIVE: Final = gauge(
     name="aquifer.remote.reader.active",
     unit="{fetch}",
-    kind=InstrumentKind.GAUGE,
     doc="Remote reads in flight.",
 )
-READER_PENDING: Final = Metric(
+READER_PENDING: Final = gauge(
     name="aquifer.remote.reader.pending",
     unit="{fetch}",
-    kind=InstrumentKind.GAUGE,
     doc="Remote reads waiting for a reader.",
 )
-INDEX_BEHIND: Final = Metric(
+INDEX_BEHIND: Final = gauge(
     name="aquifer.remote.index.behind",
     unit="{partition}",
-    kind=InstrumentKind.GAUGE,
     doc="Partitions whose local remote index lags behind remote storage.",
 )
-INDEX_ANSWERS: Final = Metric(
+INDEX_ANSWERS: Final = counter(
     name="aquifer.remote.index.answers",
     unit="{answer}",
-    kind=InstrumentKind.COUNTER,
     doc="Lookups served from a local remote index because metadata did not respond.",
     attributes=(TOPIC,),
 )
-BROKER_READ_LIMIT: Final = Metric(
+BROKER_READ_LIMIT: Final = gauge(
     name="aquifer.broker.remote_reads.limit",
     unit="{read}",
-    kind=InstrumentKind.GAUGE,
     doc="The broker's concurrency limit for remote reads; drops when event loop lag affects producers.",
 )
-BROKER_LOOP_DELAY: Final = Metric(
+BROKER_LOOP_DELAY: Final = gauge(
     name="aquifer.broker.loop.delay",
     unit="s",
-    kind=InstrumentKind.GAUGE,
     doc="90th percentile of the broker's event loop lag while remote reads compete with local traffic.",
 )
-KAFKA_REQUEST_DURATION: Final = Metric(
+KAFKA_REQUEST_DURATION: Final = histogram(
     name="aquifer.kafka.request.duration",
     unit="s",
-    kind=InstrumentKind.HISTOGRAM,
     doc="Time from a complete request to its response, including waits for records or group members.",
     attributes=(KAFKA_API,),
 )
-KAFKA_PRODUCE_BYTES: Final = Metric(
+KAFKA_PRODUCE_BYTES: Final = counter(
     name="aquifer.kafka.produce.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Bytes of record batches appended for producers.",
     attributes=(TOPIC,),
 )
-KAFKA_FETCH_BYTES: Final = Metric(
+KAFKA_FETCH_BYTES: Final = counter(
     name="aquifer.kafka.fetch.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Bytes of record batches sent to clients, local and remote ones.",
     attributes=(TOPIC,),
 )
-KAFKA_THROTTLE_TIME: Final = Metric(
+KAFKA_THROTTLE_TIME: Final = counter(
     name="aquifer.kafka.throttle.time",
     unit="s",
-    kind=InstrumentKind.COUNTER,
     doc="Time for which connections were muted because their clients exceeded a quota.",
     attributes=(KAFKA_API,),
 )
@@ -544,42 +511,36 @@ DISKLESS_REPLICATE_SPAN: Final = Span(
     name="diskless/replicate",
     doc="A leader appends the placeholders of a commit request and awaits their replication.",
 )
-DISKLESS_DURATION: Final = Metric(
+DISKLESS_DURATION: Final = histogram(
     name="aquifer.diskless.produce.duration",
     unit="s",
-    kind=InstrumentKind.HISTOGRAM,
     doc="Time of a WAL file by stage: gathering, the PUT, and from then until its last batch is acknowledged.",
     attributes=(DISKLESS_STAGE,),
 )
-DISKLESS_PUTS: Final = Metric(
+DISKLESS_PUTS: Final = counter(
     name="aquifer.diskless.puts",
     unit="{file}",
-    kind=InstrumentKind.COUNTER,
     doc="WAL file uploads by this broker.",
     attributes=(OUTCOME,),
 )
-DISKLESS_PUT_BYTES: Final = Metric(
+DISKLESS_PUT_BYTES: Final = counter(
     name="aquifer.diskless.put.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Record bytes stored in WAL files.",
 )
-DISKLESS_COMMIT_REQUESTS: Final = Metric(
+DISKLESS_COMMIT_REQUESTS: Final = counter(
     name="aquifer.diskless.commit.requests",
     unit="{request}",
-    kind=InstrumentKind.COUNTER,
     doc="Commit requests to the batch coordinator and to leaders, this broker included.",
 )
-DISKLESS_COMMIT_BYTES: Final = Metric(
+DISKLESS_COMMIT_BYTES: Final = counter(
     name="aquifer.diskless.commit.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Payload of commit requests and results sent to other brokers.",
 )
-DISKLESS_FAILED_BATCHES: Final = Metric(
+DISKLESS_FAILED_BATCHES: Final = counter(
     name="aquifer.diskless.failed_batches",
     unit="{batch}",
-    kind=InstrumentKind.COUNTER,
     doc="Valid diskless batches that were not acknowledged.",
     attributes=(KAFKA_ERROR,),
 )
@@ -592,30 +553,26 @@ CLIENT_SETTING: Final = Attribute(
 BROKER_SETTING: Final = Attribute(
     key="aquifer.broker.setting", doc="The broker's limit that binds, or `none`."
 )
-DISKLESS_BEHIND_TIME: Final = Metric(
+DISKLESS_BEHIND_TIME: Final = counter(
     name="aquifer.diskless.behind.time",
     unit="s",
-    kind=InstrumentKind.COUNTER,
     doc="Time for which connections had all their requests in flight and stayed behind, in spells of 2 s or more.",
     attributes=(KAFKA_CLIENT_ID, CLIENT_SETTING, BROKER_SETTING),
 )
-DISKLESS_READ_ERRORS: Final = Metric(
+DISKLESS_READ_ERRORS: Final = counter(
     name="aquifer.diskless.read.errors",
     unit="{read}",
-    kind=InstrumentKind.COUNTER,
     doc="Failures to materialise records that are not tiered yet.",
     attributes=(OUTCOME,),
 )
-DISKLESS_BUFFER_BYTES: Final = Metric(
+DISKLESS_BUFFER_BYTES: Final = gauge(
     name="aquifer.diskless.buffer.bytes",
     unit="By",
-    kind=InstrumentKind.GAUGE,
     doc="Used part of the WAL buffers. Leader-based and coordinated topics each have one of `diskless.wal.buffer.bytes`.",
 )
-DISKLESS_CACHE_BYTES: Final = Metric(
+DISKLESS_CACHE_BYTES: Final = gauge(
     name="aquifer.diskless.cache.bytes",
     unit="By",
-    kind=InstrumentKind.GAUGE,
     doc="Used part of `diskless.cache.bytes`.",
 )
 COORDINATOR_ROUND_SPAN: Final = Span(
@@ -635,187 +592,159 @@ COORDINATOR_DECISION: Final = Attribute(
 )
 COORDINATOR_ROLE: Final = Attribute(key="aquifer.coordinator.role", doc="`owner` or `standby`.")
 COORDINATOR_SHARD: Final = Attribute(key="aquifer.coordinator.shard", doc="A shard's number.")
-COORDINATOR_BATCHES: Final = Metric(
+COORDINATOR_BATCHES: Final = counter(
     name="aquifer.coordinator.batches",
     unit="{batch}",
-    kind=InstrumentKind.COUNTER,
     doc="Batches in the commit requests that a coordinator answered, resends included.",
     attributes=(COORDINATOR_DECISION, COORDINATOR_SHARD),
 )
-COORDINATOR_SHARDS: Final = Metric(
+COORDINATOR_SHARDS: Final = gauge(
     name="aquifer.coordinator.shards",
     unit="{shard}",
-    kind=InstrumentKind.GAUGE,
     doc="Shards that a coordinator serves or follows.",
     attributes=(COORDINATOR_ROLE,),
 )
-SHARD_LOAD: Final = Metric(
+SHARD_LOAD: Final = gauge(
     name="aquifer.coordinator.shard.load",
     unit="{core}",
-    kind=InstrumentKind.GAUGE,
     doc="Share of a core that a shard has used in the last minute. Only its owner reports it.",
     attributes=(COORDINATOR_SHARD,),
 )
-COORDINATOR_LOGS: Final = Metric(
+COORDINATOR_LOGS: Final = gauge(
     name="aquifer.coordinator.partitions",
     unit="{partition}",
-    kind=InstrumentKind.GAUGE,
     doc="Partitions in a coordinator's memory.",
 )
-COORDINATOR_BACKLOG: Final = Metric(
+COORDINATOR_BACKLOG: Final = gauge(
     name="aquifer.coordinator.backlog",
     unit="By",
-    kind=InstrumentKind.GAUGE,
     doc="Journal since the last checkpoint, in the shard that has most. Batches are refused above 64 MiB.",
 )
-COORDINATOR_MIRROR_AGE: Final = Metric(
+COORDINATOR_MIRROR_AGE: Final = gauge(
     name="aquifer.coordinator.unmirrored_age",
     unit="s",
-    kind=InstrumentKind.GAUGE,
     doc="Age of the oldest round of the journal that the bucket does not have yet.",
 )
-COORDINATOR_RESULTS: Final = Metric(
+COORDINATOR_RESULTS: Final = gauge(
     name="aquifer.coordinator.remembered_results",
     unit="By",
-    kind=InstrumentKind.GAUGE,
     doc="Memory of the results that a coordinator keeps for resends, in the shard that has most. Batches are refused above 256 MiB.",
 )
 FINDING_CODE: Final = Attribute(key="aquifer.finding.code", doc="See [findings](findings.md).")
 FINDING_SEVERITY: Final = Attribute(key="aquifer.finding.severity", doc="`error` or `warning`.")
-HEALTH_FINDINGS: Final = Metric(
+HEALTH_FINDINGS: Final = gauge(
     name="aquifer.health.findings",
     unit="{finding}",
-    kind=InstrumentKind.GAUGE,
     doc="Findings in the whole cluster. Every manager reports those of its audit, every metadata replica those of replicas, Apache Kafka's brokers and links, and every console all those of `aquifer status`.",
     attributes=(FINDING_CODE, FINDING_SEVERITY),
 )
 LINK: Final = Attribute(key="aquifer.link", doc="Name of a link.")
-LINK_LAG: Final = Metric(
+LINK_LAG: Final = gauge(
     name="aquifer.link.lag",
     unit="{record}",
-    kind=InstrumentKind.GAUGE,
     doc="Offsets that a link's source has and the copies lack. Every metadata replica reports the total.",
     attributes=(LINK,),
 )
-LINK_BEHIND: Final = Metric(
+LINK_BEHIND: Final = gauge(
     name="aquifer.link.behind",
     unit="s",
-    kind=InstrumentKind.GAUGE,
     doc="Age of the newest state of the source that all topics of a link have whole. It also grows while the source or the managers are down.",
     attributes=(LINK,),
 )
 KAFKA_CLUSTER: Final = Attribute(key="aquifer.kafka.cluster", doc="Id of an Apache Kafka cluster.")
-KAFKA_COPY_LAG_BYTES: Final = Metric(
+KAFKA_COPY_LAG_BYTES: Final = gauge(
     name="aquifer.kafka.copy.lag.bytes",
     unit="By",
-    kind=InstrumentKind.GAUGE,
     doc="Bytes of Apache Kafka's rolled segments that are not remote. Every metadata replica reports the total.",
     attributes=(KAFKA_CLUSTER, TOPIC),
 )
-KAFKA_COPY_LAG_AGE: Final = Metric(
+KAFKA_COPY_LAG_AGE: Final = gauge(
     name="aquifer.kafka.copy.lag.age",
     unit="ms",
-    kind=InstrumentKind.GAUGE,
     doc="Age of the oldest of those segments.",
     attributes=(KAFKA_CLUSTER, TOPIC),
 )
-KAFKA_TASKS_FAILING: Final = Metric(
+KAFKA_TASKS_FAILING: Final = gauge(
     name="aquifer.kafka.tasks.failing",
     unit="{task}",
-    kind=InstrumentKind.GAUGE,
     doc="Apache Kafka's copy and expiration tasks whose last attempt failed. Every metadata replica reports the total.",
     attributes=(KAFKA_CLUSTER, TASK),
 )
-UNSERVED_SHARDS: Final = Metric(
+UNSERVED_SHARDS: Final = gauge(
     name="aquifer.cluster.shards.unserved",
     unit="{shard}",
-    kind=InstrumentKind.GAUGE,
     doc="Shards with partitions whose coordinator is missing or reports a problem. Every metadata replica reports the cluster's total.",
 )
-REPLICATION_BYTES: Final = Metric(
+REPLICATION_BYTES: Final = counter(
     name="aquifer.replication.bytes",
     unit="By",
-    kind=InstrumentKind.COUNTER,
     doc="Record bytes that this broker fetched from leaders.",
 )
-REPLICATION_ISR_EXPANDS: Final = Metric(
+REPLICATION_ISR_EXPANDS: Final = counter(
     name="aquifer.replication.isr.expands",
     unit="{replica}",
-    kind=InstrumentKind.COUNTER,
     doc="Replicas that joined the ISR of a partition that this broker leads.",
 )
-REPLICATION_ISR_SHRINKS: Final = Metric(
+REPLICATION_ISR_SHRINKS: Final = counter(
     name="aquifer.replication.isr.shrinks",
     unit="{replica}",
-    kind=InstrumentKind.COUNTER,
     doc="Replicas that left the ISR of a partition that this broker leads.",
 )
-REPLICATION_MAX_LAG: Final = Metric(
+REPLICATION_MAX_LAG: Final = gauge(
     name="aquifer.replication.max_lag",
     unit="{record}",
-    kind=InstrumentKind.GAUGE,
     doc="Most records by which a follower trails a partition that this broker leads.",
 )
-REPLICATION_UNDER_MIN_ISR: Final = Metric(
+REPLICATION_UNDER_MIN_ISR: Final = gauge(
     name="aquifer.replication.under_min_isr_partitions",
     unit="{partition}",
-    kind=InstrumentKind.GAUGE,
     doc="Partitions that this broker leads with fewer in-sync replicas than `min.insync.replicas`.",
 )
-REPLICATION_FAILED_PARTITIONS: Final = Metric(
+REPLICATION_FAILED_PARTITIONS: Final = gauge(
     name="aquifer.replication.failed_partitions",
     unit="{partition}",
-    kind=InstrumentKind.GAUGE,
     doc="Partitions that this broker follows and repeatedly fails to replicate.",
 )
-OFFLINE_PARTITIONS: Final = Metric(
+OFFLINE_PARTITIONS: Final = gauge(
     name="aquifer.cluster.partitions.offline",
     unit="{partition}",
-    kind=InstrumentKind.GAUGE,
     doc="Partitions without a leader. Every metadata replica reports the cluster's total.",
 )
-UNDER_REPLICATED_PARTITIONS: Final = Metric(
+UNDER_REPLICATED_PARTITIONS: Final = gauge(
     name="aquifer.cluster.partitions.under_replicated",
     unit="{partition}",
-    kind=InstrumentKind.GAUGE,
     doc="Partitions with fewer in-sync replicas than their replication factor. Every metadata replica reports the cluster's total.",
 )
-TRANSACTIONS_COMMITTED: Final = Metric(
+TRANSACTIONS_COMMITTED: Final = counter(
     name="aquifer.transactions.committed",
     unit="{transaction}",
-    kind=InstrumentKind.COUNTER,
     doc="Transactions that this broker committed as their coordinator.",
 )
-TRANSACTIONS_ABORTED: Final = Metric(
+TRANSACTIONS_ABORTED: Final = counter(
     name="aquifer.transactions.aborted",
     unit="{transaction}",
-    kind=InstrumentKind.COUNTER,
     doc="Transactions that this broker aborted as their coordinator, including timeouts.",
 )
-TRANSACTIONS_HANGING: Final = Metric(
+TRANSACTIONS_HANGING: Final = gauge(
     name="aquifer.transactions.hanging",
     unit="{transaction}",
-    kind=InstrumentKind.GAUGE,
     doc="Open transactions in led partitions that no coordinator will end.",
 )
-CONSUMER_GROUP_LAG: Final = Metric(
+CONSUMER_GROUP_LAG: Final = gauge(
     name="aquifer.consumer_group.lag",
     unit="{record}",
-    kind=InstrumentKind.GAUGE,
     doc="High watermark minus committed offset, summed over the partitions that the broker leads.",
     attributes=(GROUP, TOPIC),
 )
-SHARE_GROUP_LAG: Final = Metric(
+SHARE_GROUP_LAG: Final = gauge(
     name="aquifer.share_group.lag",
     unit="{record}",
-    kind=InstrumentKind.GAUGE,
     doc="Records whose delivery is not complete, summed over the partitions that the broker leads.",
     attributes=(GROUP, TOPIC),
 )
-KAFKA_CONNECTIONS: Final = Metric(
+KAFKA_CONNECTIONS: Final = gauge(
     name="aquifer.kafka.connections",
     unit="{connection}",
-    kind=InstrumentKind.GAUGE,
     doc="Open connections of Kafka clients.",
 )
 KAFKA_LISTENER: Final = Attribute(key="aquifer.kafka.listener", doc="Name of a Kafka listener.")
@@ -823,10 +752,9 @@ CONNECTION_LIMIT: Final = Attribute(
     key="aquifer.kafka.connection_limit",
     doc="`max.connections`, `listener.max.connections`, `max.connections.per.ip`, `open files` or `logins in progress`.",
 )
-KAFKA_CONNECTIONS_REFUSED: Final = Metric(
+KAFKA_CONNECTIONS_REFUSED: Final = counter(
     name="aquifer.kafka.connections.refused",
     unit="{connection}",
-    kind=InstrumentKind.COUNTER,
     doc="Connections refused at a limit, or closed to make room for another.",
     attributes=(KAFKA_LISTENER, CONNECTION_LIMIT),
 )
@@ -841,43 +769,37 @@ JWKS_READ_SPAN: Final = Span(
     doc="A broker reads the identity provider's signing keys.",
     attributes=(JWKS_URL,),
 )
-JWKS_READS: Final = Metric(
+JWKS_READS: Final = counter(
     name="aquifer.oauth.key_reads",
     unit="{read}",
-    kind=InstrumentKind.COUNTER,
     doc="Reads of the identity provider's signing keys: `ok` or `failed`.",
     attributes=(OUTCOME,),
 )
-WAL_FILES: Final = Metric(
+WAL_FILES: Final = gauge(
     name="aquifer.wal.files",
     unit="{file}",
-    kind=InstrumentKind.GAUGE,
     doc="WAL files that are recorded or, for coordinated topics, were listed. Every manager reports the cluster's total.",
 )
 WAL_BYTES: Final = Metric(
     name="aquifer.wal.bytes", unit="By", kind=InstrumentKind.GAUGE, doc="Size of the WAL files."
 )
-WAL_OLDEST_AGE: Final = Metric(
+WAL_OLDEST_AGE: Final = gauge(
     name="aquifer.wal.oldest_age",
     unit="s",
-    kind=InstrumentKind.GAUGE,
     doc="Age of the oldest WAL file.",
 )
-WAL_DELETED_FILES: Final = Metric(
+WAL_DELETED_FILES: Final = counter(
     name="aquifer.wal.deleted_files",
     unit="{file}",
-    kind=InstrumentKind.COUNTER,
     doc="WAL files that this manager deleted.",
 )
-WAL_UNDELETABLE_FILES: Final = Metric(
+WAL_UNDELETABLE_FILES: Final = gauge(
     name="aquifer.wal.undeletable_files",
     unit="{file}",
-    kind=InstrumentKind.GAUGE,
     doc="WAL files and mirror objects whose last deletion by this manager failed.",
 )
-WAL_UNREADABLE_FILES: Final = Metric(
+WAL_UNREADABLE_FILES: Final = gauge(
     name="aquifer.wal.unreadable_files",
     unit="{file}",
-    kind=InstrumentKind.GAUGE,
     doc="Unregistered WAL files whose footer the last scan could not parse.",
 )
