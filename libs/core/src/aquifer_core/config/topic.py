@@ -8,6 +8,12 @@ broker property.
 from collections.abc import Mapping
 from typing import Any, Final
 
+from aquifer_core.config._numbers import (
+    non_negative_int,
+    non_negative_long,
+    positive_int,
+    positive_long,
+)
 from aquifer_core.config.conversion import conversion_of
 from aquifer_core.config.definitions import (
     INT_MAX,
@@ -122,13 +128,11 @@ _TABLE: Final = (
         validator=between(-131_072, 22),
         synonyms=("compression.zstd.level",),
     ),
-    define(
+    non_negative_long(
         "delete.retention.ms",
-        _L,
         86_400_000,
         "How long tombstones and transaction markers stay readable after compaction reaches them.",
         synonyms=("log.cleaner.delete.retention.ms",),
-        validator=at_least(0),
     ),
     define(
         DISKLESS_ENABLE,
@@ -149,45 +153,35 @@ _TABLE: Final = (
         False,
         "No effect: share groups have no dead-letter queues.",
     ),
-    define(
+    non_negative_long(
         "file.delete.delay.ms",
-        _L,
         60_000,
         "Delay between removing a segment from the log and deleting its files.",
-        validator=at_least(0),
         synonyms=("log.segment.delete.delay.ms",),
     ),
-    define(
+    positive_long(
         "flush.messages",
-        _L,
         LONG_MAX,
         "Number of records after which the log is flushed to disk.",
-        validator=at_least(1),
         synonyms=("log.flush.interval.messages",),
     ),
-    define(
+    non_negative_long(
         "flush.ms",
-        _L,
         LONG_MAX,
         "Maximum time between flushes of the log to disk.",
-        validator=at_least(0),
         synonyms=("log.flush.interval.ms", "log.flush.scheduler.interval.ms"),
     ),
     define("follower.replication.throttled.replicas", _LIST, (), _THROTTLED),
-    define(
+    non_negative_int(
         "index.interval.bytes",
-        _I,
         4096,
         "Bytes of log between two index entries.",
-        validator=at_least(0),
         synonyms=("log.index.interval.bytes",),
     ),
-    define(
+    positive_int(
         "internal.segment.bytes",
-        _I,
         None,
         "Overrides `segment.bytes`; used by Kafka's test tools.",
-        validator=at_least(1),
     ),
     define("leader.replication.throttled.replicas", _LIST, (), _THROTTLED),
     define(
@@ -206,13 +200,11 @@ _TABLE: Final = (
         validator=at_least(-2),
         synonyms=("log.local.retention.ms",),
     ),
-    define(
+    positive_long(
         "max.compaction.lag.ms",
-        _L,
         LONG_MAX,
         "Age at which an uncompacted record forces a segment roll and compaction.",
         synonyms=("log.cleaner.max.compaction.lag.ms",),
-        validator=at_least(1),
     ),
     define(
         "max.decompressed.message.bytes",
@@ -222,33 +214,27 @@ _TABLE: Final = (
         validator=between(1, _LARGEST_RECORD_BYTES),
         synonyms=("max.decompressed.message.bytes",),
     ),
-    define(
+    non_negative_int(
         "max.message.bytes",
-        _I,
         1_048_588,
         "Maximum size of a record batch, after compression.",
-        validator=at_least(0),
         synonyms=("message.max.bytes",),
     ),
     define("message.downconversion.enable", _B, None, _REMOVED),
     define("message.format.version", _S, None, _REMOVED),
-    define(
+    non_negative_long(
         "message.timestamp.after.max.ms",
-        _L,
         3_600_000,
         "How far a record's timestamp may be ahead of the broker's clock.",
-        validator=at_least(0),
         synonyms=("log.message.timestamp.after.max.ms",),
     ),
-    define(
+    non_negative_long(
         "message.timestamp.before.max.ms",
-        _L,
         LONG_MAX,
         "How far a record's timestamp may be behind the broker's clock.",
-        validator=at_least(0),
         synonyms=("log.message.timestamp.before.max.ms",),
     ),
-    define("message.timestamp.difference.max.ms", _L, None, _REMOVED, validator=at_least(0)),
+    non_negative_long("message.timestamp.difference.max.ms", None, _REMOVED),
     define(
         "message.timestamp.type",
         _S,
@@ -265,20 +251,16 @@ _TABLE: Final = (
         synonyms=("log.cleaner.min.cleanable.ratio",),
         validator=between(0, 1),
     ),
-    define(
+    non_negative_long(
         "min.compaction.lag.ms",
-        _L,
         0,
         "Minimum age of a record before it is compacted.",
         synonyms=("log.cleaner.min.compaction.lag.ms",),
-        validator=at_least(0),
     ),
-    define(
+    positive_int(
         "min.insync.replicas",
-        _I,
         1,
         "In-sync replicas required to accept a write with acks=all; capped at the replication factor.",
-        validator=at_least(1),
         synonyms=("min.insync.replicas",),
     ),
     define("preallocate", _B, False, "No effect: segment files grow as they are written."),
@@ -291,20 +273,16 @@ _TABLE: Final = (
         False,
         "Allows tiering to be disabled, which deletes the topic's remote data.",
     ),
-    define(
+    positive_long(
         "remote.log.retention.bytes",
-        _L,
         None,
         "Size limit applied to remote segments instead of `retention.bytes`.",
-        validator=at_least(1),
         synonyms=("remote.log.retention.bytes",),
     ),
-    define(
+    positive_long(
         "remote.log.retention.minutes",
-        _L,
         None,
         "Age limit applied to remote segments instead of `retention.ms`.",
-        validator=at_least(1),
         synonyms=("remote.log.retention.minutes",),
     ),
     define(REMOTE_STORAGE_ENABLE, _B, False, "Copies closed segments to remote storage."),
@@ -341,20 +319,16 @@ _TABLE: Final = (
         validator=at_least(4),
         synonyms=("log.index.size.max.bytes",),
     ),
-    define(
+    non_negative_long(
         "segment.jitter.ms",
-        _L,
         0,
         "Maximum random time subtracted from `segment.ms`.",
-        validator=at_least(0),
         synonyms=("log.roll.jitter.ms", "log.roll.jitter.hours"),
     ),
-    define(
+    positive_long(
         "segment.ms",
-        _L,
         604_800_000,
         "Age at which a segment is rolled.",
-        validator=at_least(1),
         synonyms=("log.roll.ms", "log.roll.hours"),
     ),
     define(

@@ -780,9 +780,7 @@ WAL_FILES: Final = gauge(
     unit="{file}",
     doc="WAL files that are recorded or, for coordinated topics, were listed. Every manager reports the cluster's total.",
 )
-WAL_BYTES: Final = Metric(
-    name="aquifer.wal.bytes", unit="By", kind=InstrumentKind.GAUGE, doc="Size of the WAL files."
-)
+WAL_BYTES: Final = gauge(name="aquifer.wal.bytes", unit="By", doc="Size of the WAL files.")
 WAL_OLDEST_AGE: Final = gauge(
     name="aquifer.wal.oldest_age",
     unit="s",

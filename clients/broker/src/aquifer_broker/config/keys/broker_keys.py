@@ -2,6 +2,12 @@
 
 from typing import Final
 
+from aquifer_core.config._numbers import (
+    non_negative_int,
+    non_negative_long,
+    positive_int,
+    positive_long,
+)
 from aquifer_core.config.definitions import (
     INT_MAX,
     ConfigType,
@@ -27,13 +33,11 @@ from aquifer_broker.config.keys.suite_keys import SUITE_DEFINITIONS
 from aquifer_broker.config.keys.transaction_keys import TRANSACTION_DEFINITIONS
 
 _NODE: Final = (
-    define(
+    non_negative_int(
         "node.id",
-        ConfigType.INT,
         None,
         "Unique id of this broker. Required, except for stateless brokers, which get ids from 1000000000 up.",
         aliases=("broker.id",),
-        validator=at_least(0),
     ),
     define(
         "broker.stateless",
@@ -67,12 +71,10 @@ _NODE: Final = (
         (),
         "Addresses that clients connect to; defaults to `listeners`. An empty host means this machine's host name.",
     ),
-    define(
+    non_negative_long(
         "aquifer.advertised.dns.cache.ms",
-        ConfigType.LONG,
         30_000,
         "How long a broker whose name has a new address waits before it joins running brokers.",
-        validator=at_least(0),
     ),
     define(
         "listener.security.protocol.map",
@@ -86,27 +88,21 @@ _NODE: Final = (
         (),
         "Listeners of Kafka's KRaft controller. The broker neither opens nor advertises them.",
     ),
-    define(
+    positive_int(
         "socket.request.max.bytes",
-        ConfigType.INT,
         104_857_600,
         "Maximum request size; a larger request closes the connection.",
-        validator=at_least(1),
     ),
-    define(
+    positive_long(
         "queued.max.request.bytes",
-        ConfigType.LONG,
         268_435_456,
         "Memory for requests in flight. When it is full, the broker reads one request at a time.",
-        validator=at_least(1),
     ),
     *CONNECTION_DEFINITIONS,
-    define(
+    positive_long(
         "connections.max.idle.ms",
-        ConfigType.LONG,
         600_000,
         "Idle connections are closed after this time.",
-        validator=at_least(1),
     ),
     define(
         "fetch.max.bytes",
@@ -115,12 +111,10 @@ _NODE: Final = (
         "Maximum bytes of records in a fetch response.",
         validator=at_least(1024),
     ),
-    define(
+    positive_int(
         "request.timeout.ms",
-        ConfigType.INT,
         30_000,
         "Timeout of the broker's requests to other services.",
-        validator=at_least(1),
     ),
 )
 
@@ -131,34 +125,26 @@ _TOPICS: Final = (
         True,
         "Whether this broker takes back the partitions whose preferred leader it is.",
     ),
-    define(
+    positive_long(
         "leader.imbalance.check.interval.seconds",
-        ConfigType.LONG,
         300,
         "How often to take back preferred leadership.",
-        validator=at_least(1),
     ),
-    define(
+    positive_int(
         "max.request.partition.size.limit",
-        ConfigType.INT,
         2000,
         "Maximum number of partitions in one DescribeTopicPartitions response.",
-        validator=at_least(1),
     ),
-    define(
+    positive_long(
         "replica.alter.log.dirs.io.max.bytes.per.second",
-        ConfigType.LONG,
         2**63 - 1,
         "Rate limit shared by all moves between log directories.",
-        validator=at_least(1),
         dynamic=True,
     ),
-    define(
+    positive_int(
         "num.partitions",
-        ConfigType.INT,
         1,
         "Default number of partitions of a new topic. The cluster uses the highest value of its brokers.",
-        validator=at_least(1),
     ),
     define(
         "default.replication.factor",
@@ -177,54 +163,40 @@ _TOPICS: Final = (
 )
 
 _GROUPS: Final = (
-    define(
+    non_negative_int(
         "group.min.session.timeout.ms",
-        ConfigType.INT,
         6_000,
         "Minimum session timeout that a consumer may request.",
-        validator=at_least(0),
     ),
-    define(
+    non_negative_int(
         "group.max.session.timeout.ms",
-        ConfigType.INT,
         1_800_000,
         "Maximum session timeout that a consumer may request.",
-        validator=at_least(0),
     ),
-    define(
+    non_negative_int(
         "group.initial.rebalance.delay.ms",
-        ConfigType.INT,
         3_000,
         "How long a new group waits for more members before its first rebalance.",
-        validator=at_least(0),
     ),
-    define(
+    positive_int(
         "group.max.size",
-        ConfigType.INT,
         INT_MAX,
         "Maximum number of members in a group.",
-        validator=at_least(1),
     ),
-    define(
+    non_negative_int(
         "offset.metadata.max.bytes",
-        ConfigType.INT,
         4_096,
         "Maximum size of the metadata committed with an offset.",
-        validator=at_least(0),
     ),
-    define(
+    positive_int(
         "offsets.retention.minutes",
-        ConfigType.INT,
         10_080,
         "How long a committed offset is kept. It stays longer while its group subscribes to the topic, or has been empty for less than this.",
-        validator=at_least(1),
     ),
-    define(
+    positive_long(
         "offsets.retention.check.interval.ms",
-        ConfigType.LONG,
         600_000,
         "Interval between checks for expired offsets and unused groups. A group's new coordinator waits this long before it deletes anything.",
-        validator=at_least(1),
     ),
 )
 

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
+from aquifer_core.config._numbers import non_negative_int, positive_int
 from aquifer_core.config.definitions import (
     INT_MAX,
     ConfigType,
@@ -44,20 +45,16 @@ def _check_overrides(text: str) -> str | None:
 
 
 CONNECTION_DEFINITIONS: Final = (
-    define(
+    positive_int(
         _CONNECTIONS,
-        ConfigType.INT,
         INT_MAX,
         "Maximum number of connections, capped at half the open file limit. The prefix `listener.name.<listener>.` limits one listener.",
-        validator=at_least(1),
         dynamic=True,
     ),
-    define(
+    non_negative_int(
         _PER_IP,
-        ConfigType.INT,
         INT_MAX,
         "Maximum connections from one IP address; 0 admits only the addresses that have an override.",
-        validator=at_least(0),
         dynamic=True,
     ),
     define(
@@ -68,12 +65,10 @@ CONNECTION_DEFINITIONS: Final = (
         validator=_check_overrides,
         dynamic=True,
     ),
-    define(
+    non_negative_int(
         _RATE,
-        ConfigType.INT,
         INT_MAX,
         "Maximum new connections per second; further ones wait. The prefix `listener.name.<listener>.` limits one listener.",
-        validator=at_least(0),
         dynamic=True,
     ),
 )

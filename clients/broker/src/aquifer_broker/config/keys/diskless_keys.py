@@ -4,7 +4,8 @@ from collections.abc import Container
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
-from aquifer_core.config.definitions import ConfigType, at_least, between, define
+from aquifer_core.config._numbers import positive_long
+from aquifer_core.config.definitions import ConfigType, between, define
 
 PUTS_PER_SECOND: Final = "diskless.wal.puts.per.second"
 MAX_PUTS_PER_SECOND: Final = "diskless.wal.max.puts.per.second"
@@ -47,26 +48,20 @@ DISKLESS_DEFINITIONS: Final = (
         " This lowers its latency, and shows as throttle time.",
         dynamic=True,
     ),
-    define(
+    positive_long(
         "diskless.wal.buffer.bytes",
-        ConfigType.LONG,
         64 << 20,
         "Memory for batches until they are uploaded; producers wait when it is full. Leader-based and coordinated topics each get this much.",
-        validator=at_least(1),
     ),
-    define(
+    positive_long(
         "diskless.cache.bytes",
-        ConfigType.LONG,
         4 << 30,
         "Disk space for cached WAL files, in `diskless.cache` under the first online log dir. The newest 64 MiB are in memory.",
-        validator=at_least(1),
     ),
-    define(
+    positive_long(
         "diskless.segment.ms",
-        ConfigType.LONG,
         600_000,
         "Age at which a diskless segment is due to roll, even when idle.",
-        validator=at_least(1),
     ),
     define(
         "diskless.segment.max.delay.ms",

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from aquifer_core.config._numbers import positive_int
 from aquifer_core.config.definitions import (
     INT_MAX,
     ConfigType,
@@ -90,12 +91,10 @@ GROUP_BROKER_DEFINITIONS: Final = (
         "Assignors that consumers may choose. The first is the default.",
         validator=lambda names: not_empty(names) or each_of("uniform", "range")(names),
     ),
-    define(
+    positive_int(
         "group.consumer.max.size",
-        ConfigType.INT,
         INT_MAX,
         "Maximum number of members in a consumer group.",
-        validator=at_least(1),
     ),
     define(
         "group.share.max.size",
@@ -104,12 +103,10 @@ GROUP_BROKER_DEFINITIONS: Final = (
         "Maximum number of members in a share group.",
         validator=between(1, 1000),
     ),
-    define(
+    positive_int(
         "group.share.max.share.sessions",
-        ConfigType.INT,
         2_000,
         "Maximum number of share sessions on this broker.",
-        validator=at_least(1),
     ),
 )
 

@@ -3,6 +3,12 @@
 from dataclasses import replace
 from typing import Final
 
+from aquifer_core.config._numbers import (
+    non_negative_int,
+    non_negative_long,
+    positive_int,
+    positive_long,
+)
 from aquifer_core.config.definitions import (
     LONG_MAX,
     ConfigType,
@@ -42,12 +48,10 @@ LOG_DEFINITIONS: Final = (
         if definition.synonyms
     ),
     define("log.cleaner.enable", ConfigType.BOOLEAN, True, "Whether this broker compacts logs."),
-    define(
+    non_negative_long(
         "log.cleaner.backoff.ms",
-        ConfigType.LONG,
         15_000,
         "Interval between checks for logs to compact, at least 10 ms.",
-        validator=at_least(0),
     ),
     define(
         "log.cleaner.dedupe.buffer.size",
@@ -63,13 +67,11 @@ LOG_DEFINITIONS: Final = (
         "Rate limit for the reads and writes of compaction together.",
         validator=at_least(1),
     ),
-    define("log.roll.hours", ConfigType.INT, 168, "`log.roll.ms` in hours.", validator=at_least(1)),
-    define(
+    positive_int("log.roll.hours", 168, "`log.roll.ms` in hours."),
+    non_negative_int(
         "log.roll.jitter.hours",
-        ConfigType.INT,
         0,
         "`log.roll.jitter.ms` in hours.",
-        validator=at_least(0),
     ),
     define(
         "log.retention.minutes",
@@ -85,39 +87,29 @@ LOG_DEFINITIONS: Final = (
         "`log.retention.ms` in hours.",
         validator=at_least(-1),
     ),
-    define(
+    positive_long(
         "log.retention.check.interval.ms",
-        ConfigType.LONG,
         300_000,
         "Interval between retention checks.",
-        validator=at_least(1),
     ),
-    define(
+    positive_long(
         "log.flush.scheduler.interval.ms",
-        ConfigType.LONG,
         LONG_MAX,
         "Interval between checks for logs to flush.",
-        validator=at_least(1),
     ),
-    define(
+    positive_int(
         "log.flush.offset.checkpoint.interval.ms",
-        ConfigType.INT,
         60_000,
         "Interval between writes of the recovery point checkpoint.",
-        validator=at_least(1),
     ),
-    define(
+    positive_int(
         "num.recovery.threads.per.data.dir",
-        ConfigType.INT,
         2,
         "No effect: the broker opens and recovers up to 16 logs at once.",
-        validator=at_least(1),
     ),
-    define(
+    positive_int(
         "producer.id.expiration.ms",
-        ConfigType.INT,
         86_400_000,
         "Time after which the state of an inactive producer expires.",
-        validator=at_least(1),
     ),
 )

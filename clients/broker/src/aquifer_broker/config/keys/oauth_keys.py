@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from aquifer_core.config._numbers import non_negative_int, positive_long
 from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
 
 OAUTHBEARER: Final = "OAUTHBEARER"
@@ -24,19 +25,15 @@ OAUTH_DEFINITIONS: Final = (
         "Interval between reads of the signing keys (at most 5 s for a file). A withdrawn key can stay valid this long.",
         validator=at_least(100),
     ),
-    define(
+    positive_long(
         "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms",
-        ConfigType.LONG,
         100,
         "Delay after a failed read of the keys; it doubles with each failure.",
-        validator=at_least(1),
     ),
-    define(
+    positive_long(
         "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms",
-        ConfigType.LONG,
         10_000,
         "Maximum delay after a failed read of the keys.",
-        validator=at_least(1),
     ),
     define(
         "sasl.oauthbearer.expected.issuer",
@@ -76,12 +73,10 @@ OAUTH_DEFINITIONS: Final = (
         "The claim that holds the scopes. They grant nothing, but must not be blank or repeated.",
         validator=not_empty,
     ),
-    define(
+    non_negative_int(
         "sasl.oauthbearer.clock.skew.seconds",
-        ConfigType.INT,
         30,
         "Allowed difference between the clocks of the provider and the broker.",
-        validator=at_least(0),
     ),
     define(
         "sasl.oauthbearer.jwt.validator.class",

@@ -2,11 +2,11 @@
 
 from typing import Final
 
+from aquifer_core.config._numbers import non_negative_int, positive_int, positive_long
 from aquifer_core.config.definitions import (
     INT_MAX,
     LONG_MAX,
     ConfigType,
-    at_least,
     between,
     define,
     not_empty,
@@ -59,20 +59,16 @@ REMOTE_DEFINITIONS: Final = (
         validator=between(1, INT_MAX),
         counts_elsewhere="AQUIFER_MANAGER_TASK_INTERVAL_MS of the manager",
     ),
-    define(
+    positive_long(
         "remote.log.manager.task.retry.backoff.ms",
-        ConfigType.LONG,
         500,
         "Initial backoff after a task fails.",
-        validator=at_least(1),
         counts_elsewhere="AQUIFER_MANAGER_TASK_RETRY_BACKOFF_MS of the manager",
     ),
-    define(
+    positive_long(
         "remote.log.manager.task.retry.backoff.max.ms",
-        ConfigType.LONG,
         30_000,
         "Maximum backoff after a task fails.",
-        validator=at_least(1),
         counts_elsewhere="AQUIFER_MANAGER_TASK_RETRY_BACKOFF_MAX_MS of the manager",
     ),
     define(
@@ -90,51 +86,39 @@ REMOTE_DEFINITIONS: Final = (
         "Maximum queued remote reads; further fetches get an empty, throttled response.",
         validator=between(1, 100_000),
     ),
-    define(
+    positive_long(
         "remote.log.index.file.cache.total.size.bytes",
-        ConfigType.LONG,
         1 << 30,
         "Disk space of the remote index cache.",
-        validator=at_least(1),
         counts_elsewhere="AQUIFER_MANAGER_INDEX_CACHE_BYTES of the manager",
     ),
-    define(
+    non_negative_int(
         "remote.log.metadata.custom.metadata.max.bytes",
-        ConfigType.INT,
         128,
         "No effect: the broker does not limit a segment's custom metadata.",
-        validator=at_least(0),
     ),
-    define(
+    positive_int(
         "remote.fetch.max.wait.ms",
-        ConfigType.INT,
         500,
         "Maximum time that a fetch waits for remote records.",
-        validator=at_least(1),
         dynamic=True,
     ),
-    define(
+    positive_long(
         "remote.list.offsets.request.timeout.ms",
-        ConfigType.LONG,
         30_000,
         "Timeout of a search by timestamp in remote data.",
-        validator=at_least(1),
         dynamic=True,
     ),
-    define(
+    positive_long(
         "remote.log.manager.copy.max.bytes.per.second",
-        ConfigType.LONG,
         LONG_MAX,
         "Rate limit for copying this broker's segments to remote storage.",
-        validator=at_least(1),
         dynamic=True,
     ),
-    define(
+    positive_long(
         "remote.log.manager.fetch.max.bytes.per.second",
-        ConfigType.LONG,
         LONG_MAX,
         "Rate limit for this broker's reads of remote segments for consumers.",
-        validator=at_least(1),
         dynamic=True,
     ),
 )

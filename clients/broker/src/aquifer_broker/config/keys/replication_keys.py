@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from aquifer_core.config._numbers import non_negative_long, positive_int, positive_long
 from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, define, one_of
 
 RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
@@ -23,26 +24,20 @@ REPLICATION_DEFINITIONS: Final = (
             None if value.lower() in ("https", "") else "must be https or empty"
         ),
     ),
-    define(
+    positive_long(
         "replica.lag.time.max.ms",
-        ConfigType.LONG,
         30_000,
         "A follower that has not caught up for this long leaves the ISR.",
-        validator=at_least(1),
     ),
-    define(
+    positive_int(
         "replica.fetch.wait.max.ms",
-        ConfigType.INT,
         500,
         "Longest time that a follower's fetch waits for records.",
-        validator=at_least(1),
     ),
-    define(
+    positive_int(
         "replica.fetch.max.bytes",
-        ConfigType.INT,
         4 << 20,
         "Bytes that a follower fetches per partition at once; a larger batch is still replicated.",
-        validator=at_least(1),
     ),
     define(
         "replica.fetch.response.max.bytes",
@@ -51,26 +46,20 @@ REPLICATION_DEFINITIONS: Final = (
         "Bytes that a follower fetches from one leader at once; a larger batch is still replicated.",
         validator=at_least(1),
     ),
-    define(
+    positive_int(
         "replica.fetch.backoff.ms",
-        ConfigType.INT,
         1_000,
         "Longest pause before a follower retries a failed fetch.",
-        validator=at_least(1),
     ),
-    define(
+    positive_int(
         "replica.socket.timeout.ms",
-        ConfigType.INT,
         30_000,
         "Deadline of a request to another broker.",
-        validator=at_least(1),
     ),
-    define(
+    non_negative_long(
         "aquifer.shutdown.isr.wait.ms",
-        ConfigType.LONG,
         0,
         "How long a broker delays its shutdown while leaving would take a partition below `min.insync.replicas`. Add it to your supervisor's kill timeout.",
-        validator=at_least(0),
     ),
     define(
         "replica.selector.class",
@@ -79,28 +68,22 @@ REPLICATION_DEFINITIONS: Final = (
         f"`{RACK_AWARE_SELECTOR}` sends consumers to an in-sync replica in their `client.rack`. By default they read from the leader.",
         validator=one_of(RACK_AWARE_SELECTOR),
     ),
-    define(
+    positive_long(
         "leader.replication.throttled.rate",
-        ConfigType.LONG,
         LONG_MAX,
         "Bytes per second sent to out-of-sync followers of the replicas in `leader.replication.throttled.replicas`.",
-        validator=at_least(1),
         dynamic=True,
     ),
-    define(
+    positive_long(
         "follower.replication.throttled.rate",
-        ConfigType.LONG,
         LONG_MAX,
         "Bytes per second fetched by the out-of-sync replicas in `follower.replication.throttled.replicas`.",
-        validator=at_least(1),
         dynamic=True,
     ),
-    define(
+    positive_long(
         "aquifer.reassignment.throttled.rate",
-        ConfigType.LONG,
         LONG_MAX,
         "Bytes per second, in each direction, for the out-of-sync replicas that a reassignment adds. `aquifer rebalance` sets it.",
-        validator=at_least(1),
         dynamic=True,
     ),
 )

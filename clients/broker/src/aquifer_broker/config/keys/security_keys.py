@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from aquifer_core.cluster_metadata.access import SCRAM_HASHES
+from aquifer_core.config._numbers import non_negative_int, non_negative_long, positive_int
 from aquifer_core.config.definitions import ConfigType, at_least, define, one_of
 
 from aquifer_broker.config.keys.oauth_keys import HANDLER_KEY, OAUTH_DEFINITIONS, OAUTHBEARER
@@ -107,26 +108,20 @@ LISTENER_DEFINITIONS: Final = (
         "Maximum request size before a connection has authenticated.",
         validator=at_least(1024),
     ),
-    define(
+    positive_int(
         "aquifer.authentication.timeout.ms",
-        ConfigType.INT,
         15_000,
         "Time allowed for the TLS handshake, and again for SASL.",
-        validator=at_least(1),
     ),
-    define(
+    non_negative_int(
         "connection.failed.authentication.delay.ms",
-        ConfigType.INT,
         100,
         "Delay of the response to a failed SASL authentication.",
-        validator=at_least(0),
     ),
-    define(
+    non_negative_long(
         MAX_REAUTH,
-        ConfigType.LONG,
         0,
         "Maximum lifetime of a SASL session (KIP-368); with 0, only a token's expiry ends it. The prefix `listener.name.<listener>.<mechanism>.` limits one mechanism.",
-        validator=at_least(0),
     ),
 )
 """Each of these keys also takes the prefix `listener.name.<listener>.`."""

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from aquifer_core.config._numbers import non_negative_int
 from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
 
 SUITE_DEFINITIONS: Final = (
@@ -104,19 +105,15 @@ SUITE_DEFINITIONS: Final = (
         "`direct` reads remote records from the storage service; `manager` reads them through the manager.",
         validator=one_of("manager", "direct"),
     ),
-    define(
+    non_negative_int(
         "aquifer.remote.fetch.read.ahead.bytes",
-        ConfigType.INT,
         8_388_608,
         "Maximum bytes read ahead per partition for a sequential consumer; 0 disables read-ahead.",
-        validator=at_least(0),
     ),
-    define(
+    non_negative_int(
         "aquifer.remote.fetch.max.loop.delay.ms",
-        ConfigType.INT,
         2,
         "Event loop delay above which remote reads are throttled in favour of local traffic; 0 disables this.",
-        validator=at_least(0),
     ),
     define(
         "aquifer.response.max.bytes",
