@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from copy import copy
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -57,7 +57,7 @@ class ConnectionOptions:
         }[role]
 
 
-class Session:
+class Session(AbstractAsyncContextManager["Session"]):
     """A command's service connections, opened on first use."""
 
     def __init__(self, options: ConnectionOptions) -> None:
@@ -68,9 +68,6 @@ class Session:
         self._changes = SentChanges()
         self._peers: dict[tuple[Role | None, tuple[str, ...]], Peer] = {}
         self._names: dict[str, str] = {}
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()

@@ -2,9 +2,9 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, replace
-from typing import Final, Self, TypeVar
+from typing import Final, TypeVar
 
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError
@@ -76,7 +76,7 @@ class Usage:
     disk_bytes: int | None
 
 
-class Queries:
+class Queries(AbstractAsyncContextManager["Queries"]):
     """Runs and caches the console's queries. An async context manager. No query raises: a failure is the `error` of its reading.
 
     A stale result is withheld if it says that something works, or how far a group has come. Sizes and lists stay, with their age.
@@ -95,9 +95,6 @@ class Queries:
         self._has_nodes = False
         self._read_replica: ReadReplicaState | None = None
         self._read_replica_at_s = 0.0
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._of_cluster.aclose()

@@ -6,8 +6,8 @@ import ssl
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final, Protocol, Self, cast
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from typing import Any, Final, Protocol, cast
 
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
 from aquifer_core.errors import ErrorReason, UnavailableError
@@ -184,7 +184,7 @@ class _Lane:
         )
 
 
-class PeerClient:
+class PeerClient(AbstractAsyncContextManager["PeerClient"]):
     """Connections to the inter-broker listeners of the cluster; leaving the context closes them."""
 
     def __init__(
@@ -214,9 +214,6 @@ class PeerClient:
         self._lanes: dict[tuple[int, str], _Lane] = {}
         self._registrations = self._current_registrations()
         view.on_change(self._drop_stale_connections)
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, *exc: object) -> None:
         for lane in self._lanes.values():

@@ -1,8 +1,8 @@
 """Clients of the owners of all shards."""
 
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from contextvars import copy_context
-from typing import Final, Self
+from typing import Final
 
 from aquifer_core.journal.store import JournalStore
 from aquifer_rpc.channel import connect
@@ -12,7 +12,7 @@ from aquifer_rpc.settings import GrpcClientSettings
 from aquifer_client.journal.coordinator import CoordinatorClient
 
 
-class ShardClients:
+class ShardClients(AbstractAsyncContextManager["ShardClients"]):
     """Makes a client for each shard that is used, so that no shard's failure affects another. An async context manager."""
 
     def __init__(self, store: JournalStore, settings: GrpcClientSettings) -> None:
@@ -22,9 +22,6 @@ class ShardClients:
         self._context = copy_context()
         self._clients: dict[int, CoordinatorClient] = {}
         self._open = AsyncExitStack()
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         await self._open.aclose()

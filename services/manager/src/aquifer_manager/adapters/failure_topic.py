@@ -1,7 +1,8 @@
 """Publishes failed deletions to a Kafka topic."""
 
 from collections.abc import Mapping
-from typing import Any, Final, Self
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Final
 
 from aiokafka import AIOKafkaProducer  # type: ignore[import-untyped]
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic  # type: ignore[import-untyped]
@@ -13,7 +14,7 @@ _CLIENT_ID: Final = "aquifer-manager"
 _TIMEOUT_MS: Final = 10_000
 
 
-class KafkaFailureTopic:
+class KafkaFailureTopic(AbstractAsyncContextManager["KafkaFailureTopic"]):
     """Writes to a compacted topic, which it creates if missing; implements `FailureTopic`.
 
     Connects on the first record, so that a manager can start without brokers.
@@ -27,9 +28,6 @@ class KafkaFailureTopic:
         self._bootstrap_servers = bootstrap_servers
         self._topic = topic
         self._producer: Any = None
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, *_: object) -> None:
         producer, self._producer = self._producer, None

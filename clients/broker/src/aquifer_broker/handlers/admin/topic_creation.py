@@ -3,8 +3,9 @@
 import asyncio
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
-from typing import Final, Self
+from typing import Final
 
 import structlog
 from aquifer_core.bounds.stored import NEW_PARTITIONS, TOPICS_PER_REQUEST
@@ -57,15 +58,12 @@ def creation_error_code(
     return error_code_of(error, unavailable=unavailable)
 
 
-class TopicCreation:
+class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
     """Creates topics, explicitly or automatically. Exiting the context cancels creations in progress."""
 
     def __init__(self, services: BrokerServices) -> None:
         self._services = services
         self._automatic: dict[str, asyncio.Task[dict[str, ErrorCode]]] = {}
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, *exc: object) -> None:
         tasks = set(self._automatic.values())

@@ -4,10 +4,16 @@ import asyncio
 import copy
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    nullcontext,
+    suppress,
+)
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, TypeVar
 
 import structlog
 from aquifer_core._concurrency.task_owner import TaskOwner
@@ -123,7 +129,7 @@ class _Lifetime:
     """The driver's connections that a task has opened and the pool does not have yet."""
 
 
-class Database:
+class Database(AbstractAsyncContextManager["Database"]):
     """A pool of tested connections, with transactions that are retried where that is safe.
 
     Attributes:
@@ -188,9 +194,6 @@ class Database:
     def is_pooled(self) -> bool:
         """Whether a transaction pooler was seen, behind which the server may change at any time."""
         return self._seen.is_pooled
-
-    async def __aenter__(self) -> Self:
-        return self
 
     async def __aexit__(self, *exc_info: object) -> None:
         self._lifetime.is_over = True
