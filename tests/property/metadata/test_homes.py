@@ -4,7 +4,7 @@ from collections import Counter
 
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo
 from aquifer_core.cluster_metadata.zones import ZoneChange, zone_broker
-from aquifer_metadata.domain.partitions.homes import rehomed
+from fixtures.metadata.homes import rehomed
 from hypothesis import given
 from hypothesis import strategies as st
 

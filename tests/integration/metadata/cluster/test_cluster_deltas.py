@@ -47,6 +47,7 @@ from fixtures.broker.cluster_steps import (
     new_process,
     snapshot,
 )
+from fixtures.metadata.homes import rehomed
 from fixtures.metadata.lag_rounds import add_topics
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.metadata.table_reads import execute, table_reads
@@ -181,7 +182,7 @@ def assert_homes_follow_the_rules(before, after, registered):
     topics = sorted(before.topics, key=lambda topic: topic.topic_id.raw)
     old = {topic.name: topic.partitions for topic in topics if is_coordinated(topic.configs)}
     able, routing = homes.candidates(after.brokers), Routing(before.brokers, after.brokers)
-    moved = homes.rehomed(old, able, registered=None if registered < 0 else registered)
+    moved = rehomed(old, able, registered=None if registered < 0 else registered)
     for topic in after.topics:
         if topic.name in old:
             pairs = zip(old[topic.name], moved[topic.name], strict=True)

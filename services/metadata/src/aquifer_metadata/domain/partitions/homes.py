@@ -6,10 +6,9 @@ working log directory for the partition; they cannot be homes until they have re
 """
 
 from collections import Counter
-from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import cycle
-from typing import TypeVar
 
 from aquifer_core.cluster_metadata.topology import (
     NO_LEADER,
@@ -22,8 +21,6 @@ from aquifer_core.config.definitions import refusal
 from aquifer_core.config.topic import DISKLESS_MODE
 from aquifer_core.errors import ErrorReason, InvalidRequestError, NotLeaderError
 from aquifer_core.journal.logs import COORDINATED_FEATURE
-
-_Topic = TypeVar("_Topic", bound=Hashable)
 
 
 def candidates(brokers: Iterable[BrokerInfo]) -> list[int]:
@@ -62,31 +59,12 @@ def created(
     return tuple(made)
 
 
-def rehomed(
-    topics: Mapping[_Topic, Sequence[PartitionInfo]],
-    able: Sequence[int],
-    *,
-    registered: int | None = None,
-) -> dict[_Topic, list[PartitionInfo]]:
-    """Spreads all coordinated partitions over the `able` brokers, with few moves.
+class Rehoming:
+    """Spreads all coordinated partitions over the `able` brokers, with few moves, for a caller that knows most only by their homes.
 
     The brokers' shares differ by at most one partition, in each topic and in total. A home that has
     just `registered` gets a new leader epoch too, because its previous process may still be running.
     """
-    everyone = (partition for partitions in topics.values() for partition in partitions)
-    rehoming = Rehoming(able, everyone, registered=() if registered is None else (registered,))
-    homes = {
-        key: [partition.leader for partition in partitions] for key, partitions in topics.items()
-    }
-    for _ in rehoming.balance(homes.values()):
-        pass
-    return {
-        key: list(map(rehoming.moved, partitions, homes[key])) for key, partitions in topics.items()
-    }
-
-
-class Rehoming:
-    """The steps of `rehomed`, for a caller that knows most partitions only by their homes."""
 
     def __init__(
         self,
@@ -138,7 +116,7 @@ def converted(partition: PartitionInfo) -> PartitionInfo:
 
 
 def reported(partition: PartitionInfo, broker_id: int, report: ReplicaReport) -> PartitionInfo:
-    """Applies a broker's report on the partition. Only a failed log directory matters; call `rehomed` afterwards."""
+    """Applies a broker's report on the partition. Only a failed log directory matters; use `Rehoming` afterwards."""
     is_current = (broker_id, report.leader_epoch) == (partition.leader, partition.leader_epoch)
     if not (report.offline and is_current):
         return partition
