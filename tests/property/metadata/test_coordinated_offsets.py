@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from aquifer_broker.cluster import ports
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.coordination.classic.coordinator import GroupCoordinator
 from aquifer_broker.coordination.classic.values import (
@@ -18,7 +17,12 @@ from aquifer_broker.coordination.classic.values import (
     SyncRequest,
 )
 from aquifer_broker.coordination.placement import coordinator_of
-from aquifer_core.cluster_metadata.topology import BrokerInfo, ClusterUpdate
+from aquifer_core.cluster_metadata.topology import (
+    BrokerInfo,
+    ClusterUpdate,
+    Coordination,
+    GroupOffset,
+)
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.adapters.postgres.cluster.brokers import SqlBrokerStore
@@ -78,7 +82,7 @@ class Offsets:
         self.arrived = asyncio.Event()
 
     async def commit_offsets(
-        self, group_id: str, offsets: Sequence[ports.GroupOffset], said: ports.Coordination
+        self, group_id: str, offsets: Sequence[GroupOffset], said: Coordination
     ) -> None:
         await self._reach()
         try:
@@ -93,7 +97,7 @@ class Offsets:
 
     async def fetch_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
-    ) -> list[ports.GroupOffset]:
+    ) -> list[GroupOffset]:
         found = await self._store.fetch(group_id, ())
         return list(found)
 
@@ -104,7 +108,7 @@ class Offsets:
         self,
         group_id: str,
         partitions: Sequence[tuple[str, int]] | None,
-        said: ports.Coordination,
+        said: Coordination,
     ) -> None:
         await self._store.delete(group_id, (), said)
 
@@ -287,7 +291,7 @@ class Coordination:
         if stands_still:
             node.offsets.go.clear()
         node.offsets.arrived.clear()
-        offset = ports.GroupOffset(topic="t", partition=0, offset=self.next_offset)
+        offset = GroupOffset(topic="t", partition=0, offset=self.next_offset)
         task = asyncio.create_task(
             node.groups.commit(GROUP, member.identity, member.generation_id, [offset])
         )

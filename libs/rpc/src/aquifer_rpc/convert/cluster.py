@@ -401,13 +401,15 @@ def coordination_from_pb(
     request: pb.CommitOffsetsRequest | pb.DeleteOffsetsRequest | pb.ExpireOffsetsRequest,
 ) -> Coordination | None:
     """The coordinator that writes a group's offsets; None for an unfenced write."""
-    if not request.HasField("coordinator"):
-        return None
-    coordinator = request.coordinator
+    return coordination_of(request.coordinator) if request.HasField("coordinator") else None
+
+
+def coordination_of(message: pb.GroupCoordinator) -> Coordination:
+    """Converts the identity by which a group or transaction coordinator's write is fenced."""
     return Coordination(
-        broker_id=coordinator.broker_id,
-        broker_epoch=coordinator.broker_epoch,
-        cluster_version=coordinator.cluster_version,
+        broker_id=message.broker_id,
+        broker_epoch=message.broker_epoch,
+        cluster_version=message.cluster_version,
     )
 
 

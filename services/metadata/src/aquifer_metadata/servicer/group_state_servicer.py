@@ -6,10 +6,9 @@ from aquifer.metadata.v1 import group_state_service_pb2 as pb
 from aquifer.metadata.v1.group_state_service_pb2_grpc import GroupStateServiceServicer
 from aquifer_core.cluster_metadata.groups import GroupStateStore, ShareState, StoredGroup
 from aquifer_core.ids import KafkaUuid
+from aquifer_rpc.convert.cluster import coordination_of
 from aquifer_rpc.convert.group import share_state_from_pb, share_state_to_pb
 from aquifer_rpc.group_pages import first_page, rows_to_read
-
-from aquifer_metadata.servicer.messages import coordination_of
 
 
 class PagedGroupStateStore(GroupStateStore, Protocol):

@@ -6,11 +6,9 @@ from aquifer.metadata.v1 import transaction_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2 import TopicPartition
 from aquifer.metadata.v1.transaction_service_pb2_grpc import TransactionServiceServicer
 from aquifer_core.cluster_metadata.transactions import TransactionLog
-from aquifer_rpc.convert.cluster import group_offset_from_pb
+from aquifer_rpc.convert.cluster import coordination_of, group_offset_from_pb
 from aquifer_rpc.convert.transaction import producer_from_pb, transaction_from_pb, transaction_to_pb
 from aquifer_rpc.group_pages import pages
-
-from aquifer_metadata.servicer.messages import coordination_of
 
 
 class TransactionServicer(TransactionServiceServicer):

@@ -1,5 +1,7 @@
 """Table definitions; a test keeps them in sync with `migrations/`."""
 
+from typing import Any
+
 from sqlalchemy import (
     BigInteger,
     Boolean,
@@ -24,13 +26,20 @@ from aquifer_metadata.adapters.postgres.client_text import ClientText
 
 metadata = MetaData()
 
+
+def _partition_key() -> tuple[Column[Any], ...]:
+    return (
+        Column("topic_id", Uuid, primary_key=True),
+        Column("partition", Integer, primary_key=True, autoincrement=False),
+    )
+
+
 # --- remote log segments -------------------------------------------------------------------------
 
 remote_log_partition = Table(
     "remote_log_partition",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("topic", Text, nullable=False),
     Column("highest_leader_epoch", Integer, nullable=False),
     Column("earliest_log_offset", BigInteger),
@@ -96,8 +105,7 @@ remote_store = Table(
 remote_log_segment_epoch = Table(
     "remote_log_segment_epoch",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("leader_epoch", Integer, primary_key=True, autoincrement=False),
     Column("segment_id", Uuid, primary_key=True),
     Column("start_offset", BigInteger, nullable=False),
@@ -139,8 +147,7 @@ Index(
 remote_log_epoch = Table(
     "remote_log_epoch",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("leader_epoch", Integer, primary_key=True, autoincrement=False),
     Column("highest_offset", BigInteger, nullable=False),
 )
@@ -296,8 +303,7 @@ topic = Table(
 topic_partition = Table(
     "topic_partition",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("replicas", ARRAY(Integer), nullable=False),
     Column("isr", ARRAY(Integer), nullable=False),
     Column("leader", Integer, nullable=False),
@@ -338,8 +344,7 @@ deleted_topic = Table(
 kept_start = Table(
     "kept_start",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("start_offset", BigInteger, nullable=False),
     Column("steps", JSONB, nullable=False),
     Column("topic", Text),
@@ -362,8 +367,7 @@ trash_request = Table(
 conversion_report = Table(
     "conversion_report",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("conversion", Text, nullable=False),
     Column("leader_epoch", Integer, nullable=False),
     Column("waits_for", Text, nullable=False),
@@ -415,8 +419,7 @@ share_state = Table(
     "share_state",
     metadata,
     Column("group_id", ClientText, primary_key=True),
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("start_offset", BigInteger, nullable=False),
     Column("ranges", JSONB, nullable=False),
     Column("token", BigInteger, nullable=False, server_default="0"),
@@ -484,8 +487,7 @@ pending_group_offset = Table(
     metadata,
     Column("transactional_id", ClientText, primary_key=True),
     Column("group_id", ClientText, primary_key=True),
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("offset", BigInteger, nullable=False),
     Column("leader_epoch", Integer, nullable=False),
     Column("metadata", ClientText, nullable=False),
@@ -498,8 +500,7 @@ task_pause = Table(
     metadata,
     Column("topic", Text, primary_key=True),
     # A whole topic uses the zero id and partition -1.
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("since_ms", BigInteger, nullable=False),
     Column("paused_by", Text, nullable=False),
     Column("reason", Text, nullable=False),
@@ -535,8 +536,7 @@ change_mark = Table(
 offset_gap = Table(
     "offset_gap",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("start_offset", BigInteger, primary_key=True, autoincrement=False),
     Column("end_offset", BigInteger, nullable=False),
     Column("accepted", Boolean, nullable=False),
@@ -545,8 +545,7 @@ offset_gap = Table(
 partition_bounds = Table(
     "partition_bounds",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("start_offset", BigInteger, nullable=False, server_default="0"),
     Column("end_offset", BigInteger, nullable=False, server_default="0"),
     Column("leader_epoch", Integer, nullable=False, server_default="-1"),
@@ -597,8 +596,7 @@ wal_file = Table(
 wal_pin = Table(
     "wal_pin",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("name", Text, primary_key=True),
     Column("epoch", BigInteger, nullable=False),
     Column("topic", Text, nullable=False),
@@ -677,8 +675,7 @@ journal = Table(
 coordinated_log = Table(
     "coordinated_log",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("shard", Integer, nullable=False),
     Column("leader_epoch", Integer, nullable=False, server_default="0"),
     Column("log_start_offset", BigInteger, nullable=False, server_default="0"),
@@ -693,8 +690,7 @@ coordinated_log = Table(
 coordinated_producers = Table(
     "coordinated_producers",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("sequence", BigInteger, primary_key=True, autoincrement=False),
     Column("snapshot", LargeBinary, nullable=False),
     ForeignKeyConstraint(
@@ -708,8 +704,7 @@ coordinated_producers = Table(
 coordinated_chunk = Table(
     "coordinated_chunk",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("end_offset", BigInteger, primary_key=True, autoincrement=False),
     Column("start_offset", BigInteger, nullable=False),
     Column("first_wal_epoch", BigInteger, nullable=False),
@@ -757,8 +752,7 @@ kafka_topic = Table(
 kafka_partition = Table(
     "kafka_partition",
     metadata,
-    Column("topic_id", Uuid, primary_key=True),
-    Column("partition", Integer, primary_key=True, autoincrement=False),
+    *_partition_key(),
     Column("topic", Text, nullable=False),
     Column("leader_epoch", Integer, nullable=False),
     Column("log_start_offset", BigInteger, nullable=False),
