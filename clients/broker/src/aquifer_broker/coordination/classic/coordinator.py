@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import structlog
 from aquifer_core.bounds.coordination import CLASSIC_GROUP
-from aquifer_core.cluster_metadata.topology import BrokerInfo, Coordination, GroupOffset
+from aquifer_core.cluster_metadata.topology import Coordination, GroupOffset
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
 from kio.schema.errors import ErrorCode
@@ -70,30 +70,11 @@ class GroupCoordinator:
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._turns = OffsetWriteLocks()
         self._placement.on_moved(self._drop_moved)
-
-    def registered_as(self, broker_epoch: int) -> None:
-        """Resets the groups after this broker obtained a new lease."""
-        self._placement.registered_as(broker_epoch)
-
-    def on_moved(self, listener: Callable[[Moved], None]) -> None:
-        """Calls the listener when groups have, or may have had, another coordinator."""
-        self._placement.on_moved(listener)
-
-    def coordinator(self, group_id: str) -> BrokerInfo | None:
-        """The broker that coordinates a group, or None if no live broker is known."""
-        return self._placement.coordinator(group_id)
-
-    def refusal(self, group_id: str) -> ErrorCode:
-        """The error code if this broker cannot serve a group, otherwise NONE."""
-        return self._placement.refusal(group_id)
-
-    def coordination(self, group_id: str) -> Coordination:
-        """The fencing token for a deletion decided from now on.
-
-        Raises:
-            GroupRefusedError: this broker does not coordinate the group.
-        """
-        return self._placement.coordination(group_id)
+        self.registered_as = self._placement.registered_as
+        self.on_moved = self._placement.on_moved
+        self.coordinator = self._placement.coordinator
+        self.refusal = self._placement.refusal
+        self.coordination = self._placement.coordination
 
     def get(self, group_id: str) -> Group | None:
         """A classic group in memory."""
