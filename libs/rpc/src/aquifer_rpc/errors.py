@@ -204,7 +204,7 @@ def is_unimplemented(error: AquiferError) -> bool:
 
 
 @contextmanager
-def if_unimplemented(instead: AquiferError | None = None) -> Iterator[None]:
+def if_unimplemented(instead: Exception | None = None) -> Iterator[None]:
     """Suppresses the error of a service that is too old to know a call, or raises another instead."""
     try:
         yield

@@ -17,7 +17,7 @@ from aquifer.metadata.v1.cluster_metadata_service_pb2 import (
 )
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
 from aquifer_core.cluster_metadata.defaults import ClusterDefault
-from aquifer_core.errors import AquiferError, UnavailableError
+from aquifer_core.errors import UnavailableError
 from aquifer_core.health._bounds import DECLARED_STARTS_FEATURE, KnownBounds
 from aquifer_core.health.audit import OffsetEvidence, audit_offsets
 from aquifer_core.health.findings import Finding
@@ -28,7 +28,7 @@ from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
 from aquifer_rpc.cluster_parts import watch_request, whole_changes
 from aquifer_rpc.convert.cluster import default_from_pb
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_manager.adapters.audit_survey import Surveyor
 from aquifer_manager.adapters.bounds_audit import Key
@@ -138,12 +138,9 @@ class AuditFollower:
             if self._clock.monotonic_s() >= self._sweep_due_s:
                 self._copy = _Copy()
                 self._sweep_due_s = self._clock.monotonic_s() + _SWEEP_INTERVAL_S
-            try:
+            survey = None
+            with if_unimplemented():
                 survey = await self._survey_changes()
-            except AquiferError as error:
-                if not is_unimplemented(error):
-                    raise
-                survey = None
             return survey or await self._surveyor.survey("")
 
     async def _survey_changes(self) -> Survey | None:

@@ -22,7 +22,7 @@ from aquifer_core.cluster_metadata.gaps import without
 from aquifer_core.cluster_metadata.recovery import EPOCH_GAP
 from aquifer_core.cluster_metadata.store_binding import OwnerState, StoreBinding
 from aquifer_core.cluster_metadata.wal import WalFileId
-from aquifer_core.errors import AquiferError, ConcurrentUpdateError, RemoteResourceNotFoundError
+from aquifer_core.errors import ConcurrentUpdateError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.journal.logs import wal_namespace
 from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
@@ -31,7 +31,7 @@ from aquifer_rpc import convert
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.bulk_deletion import record_deletions
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.errors import if_unimplemented, is_unimplemented
+from aquifer_rpc.errors import if_unimplemented
 
 from aquifer_storage.domain.maintenance.last_batch import LastBatch
 from aquifer_storage.domain.maintenance.metadata_view import BindingUnsupportedError
@@ -68,12 +68,8 @@ class GrpcMetadataView:
                 yield each.cluster_id, each.page
 
     async def binding(self) -> StoreBinding | None:
-        try:
+        with if_unimplemented(BindingUnsupportedError()):
             response = await call_unary(self._store.GetStoreBinding, pb.GetStoreBindingRequest())
-        except AquiferError as error:
-            if is_unimplemented(error):
-                raise BindingUnsupportedError from error
-            raise
         return _binding(response)
 
     async def new_store_id(self, location: str, expected: StoreBinding | None) -> str:
