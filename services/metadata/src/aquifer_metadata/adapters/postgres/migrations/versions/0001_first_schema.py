@@ -27,7 +27,6 @@ def upgrade() -> None:
         "broker_alive_by_lease",
         "broker",
         ["lease_expires_at"],
-        unique=False,
         postgresql_where=sa.text("alive"),
     )
     op.create_table(
@@ -115,13 +114,11 @@ def upgrade() -> None:
         "remote_log_segment_by_offset",
         "remote_log_segment",
         ["topic_id", "partition", "start_offset", "segment_id"],
-        unique=False,
     )
     op.create_index(
         "remote_log_segment_by_version",
         "remote_log_segment",
         ["topic_id", "partition", "version"],
-        unique=False,
     )
     op.create_table(
         "remote_log_segment_epoch",
@@ -148,7 +145,6 @@ def upgrade() -> None:
         "remote_log_segment_epoch_displaced",
         "remote_log_segment_epoch",
         ["topic_id", "partition", "leader_epoch", "start_offset"],
-        unique=False,
         postgresql_where=sa.text("finished_version IS NOT NULL AND NOT referenced"),
     )
     op.create_table(
@@ -176,13 +172,11 @@ def upgrade() -> None:
         "remote_log_segment_event_by_segment",
         "remote_log_segment_event",
         ["segment_id", "sequence"],
-        unique=False,
     )
     op.create_index(
         "remote_log_segment_event_by_version",
         "remote_log_segment_event",
         ["topic_id", "partition", "version"],
-        unique=False,
     )
     op.create_table(
         "topic",
@@ -211,7 +205,6 @@ def upgrade() -> None:
         "topic_partition_by_replica",
         "topic_partition",
         ["replicas"],
-        unique=False,
         postgresql_using="gin",
     )
     op.create_table(

@@ -19,7 +19,6 @@ def upgrade() -> None:
         "remote_log_partition_deleting",
         "remote_log_partition",
         ["topic_id", "partition"],
-        unique=False,
         postgresql_where=sa.text("delete_state = 0 OR delete_state = 1"),
     )
 
