@@ -20,17 +20,20 @@ _SERVICE_LINK = re.compile(
 S = TypeVar("S", bound=BaseSettings)
 
 
-def load_settings(settings_type: type[S], prefix: str) -> S:
+def load_settings(
+    settings_type: type[S], prefix: str, environ: Mapping[str, str] | None = None
+) -> S:
     """Reads the settings of a process from its environment.
 
     Args:
         settings_type: a `BaseSettings` class with `env_nested_delimiter` "__".
         prefix: of the variables, for example `AQUIFER_STORAGE_`.
+        environ: defaults to `os.environ`; another mapping is used only to check names.
 
     Raises:
         InvalidConfigurationError: a prefixed variable is unknown or has an invalid value.
     """
-    refuse_unknown_variables(settings_type, prefix, os.environ)
+    refuse_unknown_variables(settings_type, prefix, os.environ if environ is None else environ)
     try:
         return settings_type(_env_prefix=prefix)
     except ValidationError as error:
