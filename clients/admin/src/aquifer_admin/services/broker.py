@@ -22,7 +22,6 @@ class Broker(Peer):
         stub = BrokerLogServiceStub(self.channel)
         self._describe_logs = Unary(self, stub.DescribeLogs, pb.DescribeLogsRequest)
         self._find_wal_offsets = Unary(self, stub.FindWalOffsets, pb.FindWalOffsetsRequest)
-        self.roll_segment = Unary(self, stub.RollSegment, pb.RollSegmentRequest)
         self.list_log_usage = Stream(self, stub.ListLogUsage, pb.ListLogUsageRequest)
         self.list_producers_behind = Unary(
             self, stub.ListProducersBehind, pb.ListProducersBehindRequest

@@ -26,16 +26,14 @@ class Outbox:
         self._tasks = tasks
         self._queues: dict[int, list[_Posted]] = {}
 
-    def post(
-        self, broker_id: int, message: bytes, on_failure: Callable[[str], None] | None = None
-    ) -> None:
-        """Queues a message. `on_failure` gets the cause if it may not have arrived."""
-        self._queue(broker_id).append((message, on_failure))
+    def post(self, broker_id: int, message: bytes) -> None:
+        """Queues a message. A failure is only logged."""
+        self._queue(broker_id).append((message, None))
 
     def post_all(
         self, broker_id: int, messages: Iterable[bytes], on_failure: Callable[[str], None]
     ) -> None:
-        """Queues messages. `on_failure` is called once if any of them may not have arrived."""
+        """Queues messages. `on_failure` is called once, with the cause, if any of them may not have arrived."""
         self._queue(broker_id).extend(zip(messages, repeat(on_failure)))
 
     def _queue(self, broker_id: int) -> list[_Posted]:
