@@ -7,6 +7,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final, Protocol, cast
 
 from aquifer_core.cluster_metadata.topology import BrokerInfo, Endpoint
@@ -184,36 +185,30 @@ class _Lane:
         )
 
 
+@dataclass(eq=False, repr=False)
 class PeerClient(AbstractAsyncContextManager["PeerClient"]):
-    """Connections to the inter-broker listeners of the cluster; leaving the context closes them."""
+    """Connections to the inter-broker listeners of the cluster; leaving the context closes them.
 
-    def __init__(
-        self,
-        view: ClusterView,
-        *,
-        client_id: str,
-        timeout_s: float,
-        max_response_bytes: int,
-        endpoint_of: Callable[[BrokerInfo], Endpoint | None],
-        log_in: Callable[[SendRequest], Awaitable[int]],
-        tls: Callable[[], ssl.SSLContext] | None = None,
-    ) -> None:
-        """`timeout_s` is the deadline of every request; `tls` returns the context for a new connection.
+    `timeout_s` is the deadline of every request; `tls` returns the context for a new connection.
 
-        `log_in` authenticates a connection and returns the session's lifetime in ms, or 0.
-        """
-        self.log_in = log_in
-        self.endpoint_of = endpoint_of
-        self.client_id = client_id
-        self.timeout_s = timeout_s
+    `log_in` authenticates a connection and returns the session's lifetime in ms, or 0.
+    """
+
+    view: ClusterView
+    _: KW_ONLY
+    client_id: str
+    timeout_s: float
+    max_response_bytes: int
+    endpoint_of: Callable[[BrokerInfo], Endpoint | None]
+    log_in: Callable[[SendRequest], Awaitable[int]]
+    tls: Callable[[], ssl.SSLContext] | None = None
+
+    def __post_init__(self) -> None:
         self.asked_s: dict[int, float] = {}
         """By broker, the time of the first request since its last response. `watch_brokers` takes the old ones."""
-        self._view = view
-        self._max_response_bytes = max_response_bytes
-        self._tls = tls
         self._lanes: dict[tuple[int, str], _Lane] = {}
         self._registrations = self._current_registrations()
-        view.on_change(self._drop_stale_connections)
+        self.view.on_change(self._drop_stale_connections)
 
     async def __aexit__(self, *exc: object) -> None:
         for lane in self._lanes.values():
@@ -231,17 +226,17 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
         Raises:
             ConnectionError: The broker has no inter-broker listener, or it cannot be reached.
         """
-        broker = self._view.brokers.get(broker_id)
+        broker = self.view.brokers.get(broker_id)
         endpoint = self.endpoint_of(broker) if broker is not None else None
         if endpoint is None:
             raise ConnectionError("it has registered no inter-broker listener; start or upgrade it")
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 _, connection = await asyncio.get_running_loop().create_connection(
-                    lambda: _Connection(self._max_response_bytes),
+                    lambda: _Connection(self.max_response_bytes),
                     endpoint.host,
                     endpoint.port,
-                    ssl=self._tls() if self._tls is not None else None,
+                    ssl=self.tls() if self.tls is not None else None,
                 )
         except OSError as error:
             raise ConnectionError(
@@ -251,7 +246,7 @@ class PeerClient(AbstractAsyncContextManager["PeerClient"]):
 
     def _current_registrations(self) -> dict[int, tuple[int, bool]]:
         return {
-            key: (broker.broker_epoch, broker.alive) for key, broker in self._view.brokers.items()
+            key: (broker.broker_epoch, broker.alive) for key, broker in self.view.brokers.items()
         }
 
     def _drop_stale_connections(self, change: ClusterChange) -> None:

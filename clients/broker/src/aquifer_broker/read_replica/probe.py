@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from aquifer_core.cluster_metadata.read_replica import SourceRange
@@ -48,30 +49,23 @@ class _UnusableError(Exception):
     """Nothing can be read. The arguments are the cause and the remedy."""
 
 
+@dataclass(kw_only=True, eq=False, repr=False)
 class SourceProbe:
-    """Reads the newest segment of up to three partitions. It keeps to them, so the source answers from its caches."""
+    """Reads the newest segment of up to three partitions. It keeps to them, so the source answers from its caches.
 
-    def __init__(
-        self,
-        *,
-        broker: str,
-        partitions: Callable[[], Sequence[TopicIdPartition]],
-        is_known: Callable[[TopicIdPartition], bool],
-        ranges: Callable[[Sequence[TopicIdPartition]], Awaitable[Sequence[SourceRange]]],
-        check_storage: Callable[[], Awaitable[None]],
-        manager: ManagerClient,
-        metadata: RemoteLogMetadataManager,
-        storage: RemoteStorageManager,
-    ) -> None:
-        """`partitions` lists the replica's, and `is_known` tests for one of them. `check_storage` raises unless a storage service is ready."""
-        self._broker = broker
-        self._partitions = partitions
-        self._is_known = is_known
-        self._ranges = ranges
-        self._check_storage = check_storage
-        self._manager = manager
-        self._metadata = metadata
-        self._storage = storage
+    `partitions` lists the replica's, and `is_known` tests for one of them. `check_storage` raises unless a storage service is ready.
+    """
+
+    broker: str
+    partitions: Callable[[], Sequence[TopicIdPartition]]
+    is_known: Callable[[TopicIdPartition], bool]
+    ranges: Callable[[Sequence[TopicIdPartition]], Awaitable[Sequence[SourceRange]]]
+    check_storage: Callable[[], Awaitable[None]]
+    manager: ManagerClient
+    metadata: RemoteLogMetadataManager
+    storage: RemoteStorageManager
+
+    def __post_init__(self) -> None:
         self._sample: list[TopicIdPartition] = []
         self._unsearched: deque[TopicIdPartition] = deque()
 
@@ -81,8 +75,8 @@ class SourceProbe:
             return await self._read_sample()
         except _UnusableError as error:
             cause, remedy = error.args
-            cause = f"{self._broker} cannot read the source's records: {cause}"
-            return [FindingCode.SOURCE_UNAVAILABLE.found(self._broker, cause, remedy)]
+            cause = f"{self.broker} cannot read the source's records: {cause}"
+            return [FindingCode.SOURCE_UNAVAILABLE.found(self.broker, cause, remedy)]
 
     async def _read_sample(self) -> list[Finding]:
         losses: list[tuple[TopicIdPartition, int, AquiferError]] = []
@@ -103,7 +97,7 @@ class SourceProbe:
                 has_read = await self._loss_of(oldest) is None
         # Cached segments stay readable while the store is not.
         with _asking(_STORAGE):
-            await self._check_storage()
+            await self.check_storage()
         if losses and not has_read:
             # If only these partitions are lost, another sample will show it.
             self._sample = self._sample[:1]
@@ -125,12 +119,12 @@ class SourceProbe:
         """
         tips = self._sample
         if len(tips) < _SAMPLED_PARTITIONS:
-            unsearched = self._unsearched = self._unsearched or deque(self._partitions())
+            unsearched = self._unsearched = self._unsearched or deque(self.partitions())
             count = min(len(unsearched), _SEARCHED_PARTITIONS)
             tips = [*tips, *(unsearched.popleft() for _ in range(count))]
-        tips = list(filter(self._is_known, dict.fromkeys(tips)))
+        tips = list(filter(self.is_known, dict.fromkeys(tips)))
         with _asking(_METADATA):
-            extents = await self._ranges(tips)
+            extents = await self.ranges(tips)
         tiered = [item for item in zip(tips, extents, strict=True) if _has_records(item[1])]
         found = [(tip, extent) for tip, extent in tiered if extent.is_known]
         if tiered and not found:
@@ -163,7 +157,7 @@ class SourceProbe:
         )
         with _asking(_MANAGER):
             try:
-                return (await self._manager.plan_fetch(request, _DEADLINE_S, fresh=fresh)).segment
+                return (await self.manager.plan_fetch(request, _DEADLINE_S, fresh=fresh)).segment
             except (OffsetOutOfRangeError, QuotaExceededError):
                 return None
 
@@ -171,7 +165,7 @@ class SourceProbe:
         with _asking(_METADATA):
             async with (
                 asyncio.timeout(_DEADLINE_S),
-                closing(self._metadata.list_remote_log_segments(tip)) as listing,
+                closing(self.metadata.list_remote_log_segments(tip)) as listing,
             ):
                 async for segment in listing:
                     if segment.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED:
@@ -180,7 +174,7 @@ class SourceProbe:
 
     async def _loss_of(self, segment: RemoteLogSegmentMetadata) -> AquiferError | None:
         """Has storage decode a segment's last chunk. No batch fits in one byte, so nothing is sent."""
-        records = self._storage.fetch_records(segment, segment.end_offset, 1, min_one_batch=False)
+        records = self.storage.fetch_records(segment, segment.end_offset, 1, min_one_batch=False)
         with _asking(_STORAGE):
             try:
                 async with asyncio.timeout(_DEADLINE_S), closing(records):

@@ -106,30 +106,25 @@ class _Pending:
             self.timer = None
 
 
+@dataclass(eq=False, repr=False)
 class CoordinatorCommitter:
     """Commits the batches of one shard, as a `Committer` does. One request is in flight; the batches that arrive meanwhile share the next.
 
     After a failure it sends empty requests until one succeeds, so that no more batches get an unknown outcome.
+    `on_committed` is called with a log's key and the offset after each committed batch.
+
+    `max_stalled` returns the shard's share of the WAL buffer, in batches. The shard may exceed it for a second.
     """
 
-    def __init__(
-        self,
-        client: CoordinatorClient,
-        tasks: TaskOwner,
-        on_committed: Callable[[LogKey, int], None],
-        max_stalled: Callable[[], float],
-    ) -> None:
-        """`on_committed` is called with a log's key and the offset after each committed batch.
+    client: CoordinatorClient
+    tasks: TaskOwner
+    on_committed: Callable[[LogKey, int], None]
+    max_stalled: Callable[[], float]
 
-        `max_stalled` returns the shard's share of the WAL buffer, in batches. The shard may exceed it for a second.
-        """
-        self._max_stalled = max_stalled
+    def __post_init__(self) -> None:
         self._is_stalled = False
         self._shedding: asyncio.TimerHandle | None = None
         self._in_flight: Sequence[_Pending] = ()
-        self._client = client
-        self._on_committed = on_committed
-        self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._pending: dict[Coordinates, _Pending] = {}
         # The lowest sequence whose transaction could not be verified.
@@ -148,7 +143,7 @@ class CoordinatorCommitter:
         """Returns the error for new batches after a long outage, or while a shard that is down or slow has its share of the buffer."""
         if self.is_failing and self._loop.time() >= self._failing_since_s + _PATIENCE_S:
             return CommitResult(ErrorCode.kafka_storage_error, self._failure)
-        if (self._is_stalled or self.is_failing) and len(self._pending) >= self._max_stalled():
+        if (self._is_stalled or self.is_failing) and len(self._pending) >= self.max_stalled():
             return _STALLED
         return None
 
@@ -182,7 +177,7 @@ class CoordinatorCommitter:
         self._changed.set()
         if not self._is_sending:
             self._is_sending = True
-            self._tasks.start(self._send_all())
+            self.tasks.start(self._send_all())
 
     def abandon(self, stored: Coordinates) -> None:
         """See `Committer`."""
@@ -191,7 +186,7 @@ class CoordinatorCommitter:
 
     def _watch_backlog(self) -> None:
         """Schedules `_shed` once the batches exceed the shard's share, and cancels it once they fall below."""
-        surplus = len(self._pending) - self._max_stalled()
+        surplus = len(self._pending) - self.max_stalled()
         if surplus > 0 and self._shedding is None:
             delay_s = 0 if self._is_stalled else _STALLED_S
             self._shedding = self._loop.call_later(delay_s, self._shed)
@@ -203,7 +198,7 @@ class CoordinatorCommitter:
     def _shed(self) -> None:
         """Fails the newest batches beyond the shard's share, because other shards' batches may be waiting for their room."""
         self._shedding, self._is_stalled = None, True
-        in_flight, max_stalled = set(self._in_flight), self._max_stalled()
+        in_flight, max_stalled = set(self._in_flight), self.max_stalled()
         for pending in reversed(tuple(self._pending.values())):
             if len(self._pending) > max_stalled and pending not in in_flight:
                 self._complete(pending, _STALLED_IN_DOUBT if pending.is_in_doubt else _STALLED)
@@ -279,7 +274,7 @@ class CoordinatorCommitter:
             )
         self._in_flight = due
         try:
-            results = await self._client.commit(commits, ids)
+            results = await self.client.commit(commits, ids)
         except AquiferError as error:
             self._note_failure(due, now_s, error)
             return
@@ -292,7 +287,7 @@ class CoordinatorCommitter:
             code, base_offset, time_ms, log_start_offset = result
             if not code:
                 produced_bytes[pending.topic] += pending.stored.size_bytes
-                self._on_committed(
+                self.on_committed(
                     pending.commit.key, base_offset + pending.header[Field.LAST_OFFSET_DELTA] + 1
                 )
                 if has_unverified:

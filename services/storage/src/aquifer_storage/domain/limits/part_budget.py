@@ -4,6 +4,7 @@ import asyncio
 import mmap
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, TypeAlias
 
 from aquifer_core.errors import InvalidConfigurationError
@@ -52,6 +53,7 @@ class PartBuffer:
         return taken
 
 
+@dataclass(eq=False, repr=False)
 class PartBudget:
     """Allocates buffers within a byte budget, in FIFO order.
 
@@ -59,21 +61,16 @@ class PartBudget:
     pages. Spare buffers count towards the budget.
     """
 
-    def __init__(
-        self,
-        capacity_bytes: int,
-        reservable_bytes: int = 0,
-        holdable_bytes: int = 0,
-        *,
-        spare_s: float = _SPARE_S,
-    ) -> None:
-        self.capacity_bytes = capacity_bytes
-        self._total = WeightedSemaphore(capacity_bytes)
-        self._held = WeightedSemaphore(holdable_bytes)
-        self._holdable_bytes = holdable_bytes
-        self._reservable_bytes = reservable_bytes
+    capacity_bytes: int
+    reservable_bytes: int = 0
+    holdable_bytes: int = 0
+    _: KW_ONLY
+    spare_s: float = _SPARE_S
+
+    def __post_init__(self) -> None:
+        self._total = WeightedSemaphore(self.capacity_bytes)
+        self._held = WeightedSemaphore(self.holdable_bytes)
         self._spare: list[_Memory] = []
-        self._spare_s = spare_s
         self._spare_ends: asyncio.TimerHandle | None = None
 
     @property
@@ -116,7 +113,7 @@ class PartBudget:
         The total is capped at `holdable_bytes`, for the reason given in `try_reserve`. A larger request is
         charged that amount and runs alone.
         """
-        weight = min(size_bytes, self._holdable_bytes)
+        weight = min(size_bytes, self.holdable_bytes)
         try:
             async with self._held.hold(weight), self._total.hold(weight, LOW_PRIORITY):
                 self._fit_spare()
@@ -129,21 +126,21 @@ class PartBudget:
 
         The total is capped at `reservable_bytes`: a holder may wait for a buffer, so the remainder must fit one.
         """
-        if size_bytes > self._reservable_bytes or not self._total.try_acquire(size_bytes):
+        if size_bytes > self.reservable_bytes or not self._total.try_acquire(size_bytes):
             return False
-        self._reservable_bytes -= size_bytes
+        self.reservable_bytes -= size_bytes
         self._fit_spare()
         return True
 
     def give_back(self, size_bytes: int) -> None:
         """Release a reservation made by `try_reserve`."""
-        self._reservable_bytes += size_bytes
+        self.reservable_bytes += size_bytes
         self._total.release(size_bytes)
 
     def _note_idle(self) -> None:
         if not self.used_bytes and self._spare_ends is None:
             loop = asyncio.get_running_loop()
-            self._spare_ends = loop.call_later(self._spare_s, self._drop_spare)
+            self._spare_ends = loop.call_later(self.spare_s, self._drop_spare)
 
     def _memory(self, size_bytes: int) -> _Memory:
         for number, spare in enumerate(self._spare):

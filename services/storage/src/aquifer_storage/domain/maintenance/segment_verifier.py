@@ -3,6 +3,7 @@
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
+from dataclasses import KW_ONLY, dataclass
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError
 from aquifer_core.formats.batches.record_batch import (
@@ -28,34 +29,26 @@ INDEXES_PART = "indexes"
 MANIFEST_PART = "manifest"
 
 
+@dataclass(eq=False, repr=False)
 class SegmentVerifier:
     """Verifies one segment, bypassing all caches, and reports corruption as findings.
 
     Raises only if the store is unavailable, or the segment or its key is missing.
     """
 
-    def __init__(
-        self,
-        objects: ObjectStore,
-        keys: ObjectKeys,
-        manifests: ManifestStore,
-        opened: OpenedSegments,
-        options: StorageOptions,
-        *,
-        threads: CpuThreads,
-    ) -> None:
-        self._objects = objects
-        self._keys = keys
-        self._manifests = manifests
-        self._opened = opened
-        self._options = options
-        self._threads = threads
+    objects: ObjectStore
+    keys: ObjectKeys
+    manifests: ManifestStore
+    opened: OpenedSegments
+    options: StorageOptions
+    _: KW_ONLY
+    threads: CpuThreads
 
     async def verify(self, metadata: RemoteLogSegmentMetadata) -> AsyncIterator[VerifyProgress]:
         """Yield progress and findings; see `RemoteStorageManager.verify_segment`."""
-        keys = self._keys.of(metadata)
+        keys = self.keys.of(metadata)
         try:
-            stored = await self._manifests.read(keys)
+            stored = await self.manifests.read(keys)
         except RemoteResourceNotFoundError as error:
             raise segment_not_found(metadata) from error
         except CorruptDataError as error:
@@ -67,7 +60,7 @@ class SegmentVerifier:
             )
             return
         manifest = stored.manifest
-        transform = (await self._opened.open(manifest)).transform
+        transform = (await self.opened.open(manifest)).transform
         total = stored.stored_segment().stored_bytes
         findings = list(_manifest_findings(metadata, manifest))
         bundle, bundle_findings = await self._read_bundle(stored, transform)
@@ -92,7 +85,7 @@ class SegmentVerifier:
             return b"", []
         if bundle is None:
             try:
-                bundle = await self._objects.get(stored.keys.indexes)
+                bundle = await self.objects.get(stored.keys.indexes)
             except RemoteResourceNotFoundError:
                 return b"", [_finding(INDEXES_PART, f"{stored.keys.indexes} is not in the store")]
         findings = []
@@ -105,7 +98,7 @@ class SegmentVerifier:
         for part, location in manifest.parts.items():
             data = bundle[location.position : location.position + location.size_bytes]
             try:
-                data = await self._threads.run(opened_part, transform, part, location, data)
+                data = await self.threads.run(opened_part, transform, part, location, data)
                 if part is BundlePart.REMOTE_LOG_INDEX:
                     parse_table(manifest.data_metadata, data)
             except CorruptDataError as error:
@@ -116,8 +109,8 @@ class SegmentVerifier:
         self, segment: ReadableSegment, manifest: Manifest
     ) -> AsyncGenerator[tuple[int, tuple[VerifyFinding, ...]], None]:
         """Read the log in requests of several chunks; yield bytes read and findings."""
-        key = self._keys.of(segment.metadata).log
-        found_bytes = await self._objects.size_bytes(key)
+        key = self.keys.of(segment.metadata).log
+        found_bytes = await self.objects.size_bytes(key)
         if found_bytes is None:
             yield 0, (_finding(LOG_PART, f"{key} is not in the store"),)
             return
@@ -132,12 +125,12 @@ class SegmentVerifier:
             entries = [segment.table.entries[number] for number in numbers]
             lengths = [entry.data_id.stored_length_bytes for entry in entries]
             async with aclosing(
-                self._objects.read(key, entries[0].data_id.position, lengths)
+                self.objects.read(key, entries[0].data_id.position, lengths)
             ) as pieces:
                 following = iter(numbers)
                 async for data in pieces:
                     read_bytes += len(data)
-                    finding = await self._threads.run(
+                    finding = await self.threads.run(
                         self._check, segment, next(following), data, digest
                     )
                     findings += [finding] if finding is not None else []
@@ -169,7 +162,7 @@ class SegmentVerifier:
         for number, entry in enumerate(segment.table.entries):
             group.append(number)
             size_bytes += entry.data_id.stored_length_bytes
-            if size_bytes >= self._options.read_size_bytes:
+            if size_bytes >= self.options.read_size_bytes:
                 yield group
                 group, size_bytes = [], 0
         if group:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import asdict
+from dataclasses import KW_ONLY, asdict, dataclass
 from typing import Final
 
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY
@@ -65,26 +65,22 @@ _LAST_EXPORT: Final = text(
 )
 
 
+@dataclass(eq=False, repr=False)
 class SqlRecoveryStore:
     """Implements `RecoveryStore`."""
 
-    def __init__(
-        self,
-        database: Database,
-        signal: ChangeSignal,
-        *,
-        max_partitions: int,
-        has_grace: bool = True,
-    ) -> None:
-        self._has_grace = has_grace
-        self._database = database
-        self._signal = signal
-        self._max_partitions = max_partitions
+    database: Database
+    signal: ChangeSignal
+    _: KW_ONLY
+    max_partitions: int
+    has_grace: bool = True
+
+    def __post_init__(self) -> None:
         self._cache = ManifestCache()
         self._exporting = asyncio.Lock()
 
     async def status(self) -> RecoveryStatus:
-        [row] = await self._database.read(lambda connection: _STATUS.rows(connection, {}))
+        [row] = await self.database.read(lambda connection: _STATUS.rows(connection, {}))
         cluster_id, version, idle_versions, manifest_sequence, outdated, awaited, live = row
         return RecoveryStatus(
             cluster_id=cluster_id,
@@ -109,7 +105,7 @@ class SqlRecoveryStore:
         """Returns an export without data if the stored manifest is the last export, and a new one would have the same content."""
 
         async def work(connection: AsyncConnection) -> Export | None:
-            values = {"has_grace": self._has_grace}
+            values = {"has_grace": self.has_grace}
             last = (await connection.execute(_LAST_EXPORT, values)).one_or_none()
             if last is None or last[:3] != (cluster_id, stored_sequence, False):
                 return None
@@ -127,7 +123,7 @@ class SqlRecoveryStore:
                 is_unchanged=True,
             )
 
-        return await self._database.snapshot(work)
+        return await self.database.snapshot(work)
 
     async def _export(self, cluster_id: str, stored_sequence: int) -> Export:
 
@@ -142,7 +138,7 @@ class SqlRecoveryStore:
                 await mark_outdated(changes, state)
             else:
                 state.manifest_sequence += 1
-                await start_erasures(connection, has_grace=self._has_grace)
+                await start_erasures(connection, has_grace=self.has_grace)
                 await save_state(connection, state)
             return state
 
@@ -155,17 +151,17 @@ class SqlRecoveryStore:
             await self._cache.refresh(connection)
             return await prepared_transactions(connection)
 
-        state = await self._database.write(advance)
+        state = await self.database.write(advance)
         if state.outdated:
             raise PreconditionError(OUTDATED, reason=ErrorReason.NOT_READY)
-        sequence, prepared = state.manifest_sequence, await self._database.snapshot(snapshot)
+        sequence, prepared = state.manifest_sequence, await self.database.snapshot(snapshot)
         if prepared is None or not (self._cache.has_topics or stored_sequence):
             return Export(sequence)
-        decisions, heads = await await_markers(self._database, prepared)
+        decisions, heads = await await_markers(self.database, prepared)
         encoded = self._cache.encoded(decisions)
         if encoded.used_percent >= 100:
             return Export(sequence, used_percent=encoded.used_percent)
-        await self._database.execute(
+        await self.database.execute(
             update(cluster_recovery)
             .where(cluster_recovery.c.manifest_sequence == sequence)
             .values(manifest_digest=f"{sequence}:{encoded.digest}")
@@ -190,8 +186,8 @@ class SqlRecoveryStore:
                 await record_rebuild(connection)
             return result
 
-        result = await self._database.write(work)
-        self._signal.changed(CLUSTER)
+        result = await self.database.write(work)
+        self.signal.changed(CLUSTER)
         return result
 
     async def restore_journal(self, part: JournalPart) -> None:
@@ -201,8 +197,8 @@ class SqlRecoveryStore:
             if await store_part(connection, part):
                 await _arrived(changes, await load_state(connection), AWAITED_JOURNAL)
 
-        await self._database.write(work)
-        self._signal.changed(CLUSTER)
+        await self.database.write(work)
+        self.signal.changed(CLUSTER)
 
     async def report(self, report: LogReport) -> ReportResult:
 
@@ -232,7 +228,7 @@ class SqlRecoveryStore:
             )
 
         # Raised outside the transaction, which must commit the mark.
-        result = await self._database.write(work)
+        result = await self.database.write(work)
         if isinstance(result, str):
             raise InvalidConfigurationError(result)
         return result
@@ -248,9 +244,9 @@ class SqlRecoveryStore:
         if report.broker_id < 0:
             return
         for log in (*report.logs, *report.strays):
-            if not 0 <= log.partition < self._max_partitions:
+            if not 0 <= log.partition < self.max_partitions:
                 raise InvalidConfigurationError(
-                    f"directory {log.topic}-{log.partition} exceeds the limit of {self._max_partitions}"
+                    f"directory {log.topic}-{log.partition} exceeds the limit of {self.max_partitions}"
                     " partitions per topic; move it out of log.dirs"
                 )
         values = {
