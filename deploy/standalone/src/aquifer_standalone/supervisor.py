@@ -158,8 +158,7 @@ def supervisor_pid(data_dir: Path) -> int | None:
 
 def _dependencies(children: Mapping[str, ChildProcess]) -> dict[str, set[str]]:
     graph = {name: set(child.spec.depends_on) for name, child in children.items()}
-    unknown = set().union(*graph.values()) - graph.keys()
-    if unknown:
+    if unknown := set().union(*graph.values()) - graph.keys():
         raise InvalidConfigurationError(f"unknown processes: {', '.join(sorted(unknown))}")
     try:
         graphlib.TopologicalSorter(graph).prepare()

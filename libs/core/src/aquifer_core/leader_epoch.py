@@ -213,8 +213,7 @@ def find_highest_remote_offset(
     if isinstance(find, Mapping):
         find = find.get
     for entry in reversed(cache.entries):
-        highest_offset = find(entry.epoch)
-        if highest_offset is not None:
+        if (highest_offset := find(entry.epoch)) is not None:
             return bound_highest_remote_offset(cache, entry.epoch, highest_offset, log_end_offset)
     return -1
 

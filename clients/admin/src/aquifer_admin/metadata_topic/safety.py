@@ -36,8 +36,7 @@ def unsafe_to_import(
         if segment.state != FINISHED:
             continue
         topic, _, number = where = partition_key(segment)
-        log_start = log_starts.get(where, 0)
-        if log_start is None:
+        if (log_start := log_starts.get(where, 0)) is None:
             refused[key] = f"{topic}-{number}: {_NO_LEADER}"
         elif segment.end_offset < log_start:
             refused[key] = (

@@ -52,8 +52,7 @@ class BrokerIdClaim:
         """
         online = [path for path, _, is_online in self._logs.log_dir_states() if is_online]
         self._lock_id = await on_disk(lock_id, online)
-        lease_ms = await acquire_id(self._claim)
-        if lease_ms is not None:
+        if (lease_ms := await acquire_id(self._claim)) is not None:
             interval_s = lease_ms / 1000 / RENEWALS_PER_LEASE
             await self._running.enter_async_context(
                 SupervisedLoop("id claim", self._claim, interval_s=interval_s, backoff_max_s=1.0)

@@ -238,8 +238,7 @@ class ClusterView:
 
     def _forget(self, topic_ids: Iterable[KafkaUuid]) -> Iterable[TopicInfo]:
         for topic_id in topic_ids:
-            topic = self._topics_by_id.pop(topic_id, None)
-            if topic is not None:
+            if (topic := self._topics_by_id.pop(topic_id, None)) is not None:
                 if self._topics.get(topic.name) is topic:
                     del self._topics[topic.name]
                 yield topic

@@ -97,8 +97,7 @@ class Dispatcher:
         Raises:
             ValueError: a handler is missing, so that something would be advertised that is not implemented.
         """
-        missing = SUPPORTED.keys() ^ handlers.keys()
-        if missing:
+        if missing := SUPPORTED.keys() ^ handlers.keys():
             raise ValueError(f"no handler, or no versions, for {sorted(missing)}")
         self._handlers = dict(handlers)
         self._response_budget = response_budget

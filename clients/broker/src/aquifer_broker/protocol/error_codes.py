@@ -47,8 +47,7 @@ def error_code_of(
     error: BaseException, *, unavailable: ErrorCode = ErrorCode.request_timed_out
 ) -> ErrorCode:
     """The code for an exception; `unavailable` stands for a dependency that does not respond."""
-    kafka_error_code = getattr(error, "kafka_error_code", None)
-    if kafka_error_code is not None:
+    if (kafka_error_code := getattr(error, "kafka_error_code", None)) is not None:
         return ErrorCode(kafka_error_code)
     if isinstance(error, UnavailableError | TimeoutError):
         return unavailable

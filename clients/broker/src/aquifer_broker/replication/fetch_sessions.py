@@ -91,8 +91,7 @@ class _Session:
         self.wakeup.set()
 
     def remove(self, key: SessionKey) -> None:
-        entry = self.entries.pop(key, None)
-        if entry is not None:
+        if (entry := self.entries.pop(key, None)) is not None:
             entry.unsubscribe()
             self.changed.pop(entry, None)
             self.outside_isr.pop(entry, None)

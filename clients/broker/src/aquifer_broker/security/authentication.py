@@ -60,8 +60,7 @@ class Authenticator:
             InvalidRequestError: The connection must be closed.
         """
         if client.sasl is not None and client.sasl.is_raw:
-            token = await self._step(client, bytes(frame))
-            if token is not None:
+            if (token := await self._step(client, bytes(frame))) is not None:
                 return Reply([len(token).to_bytes(4, "big") + token])
             raise InvalidRequestError("authentication failed")
         expected = _BEFORE_AUTHENTICATION if client.sasl is None else (ApiKey.SASL_AUTHENTICATE,)

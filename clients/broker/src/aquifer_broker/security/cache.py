@@ -82,8 +82,7 @@ class AccessCache:
         """Brings the cache up to date."""
         async with self._syncing:
             seen = self.state.version if self._is_loaded else await on_disk(self._read_version)
-            state = await self.store.sync(seen, cached=self._is_loaded)
-            if state is not None:
+            if (state := await self.store.sync(seen, cached=self._is_loaded)) is not None:
                 await self._adopt(state)
                 await on_disk(self._write_version, state.version)
             return self.state

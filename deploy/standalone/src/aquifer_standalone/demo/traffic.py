@@ -231,8 +231,7 @@ class _Reader:
 
     def _take(self, message: Message) -> bool:
         """Adds a record; False for a transient error, which librdkafka retries by itself."""
-        error = message.error()
-        if error is not None:
+        if (error := message.error()) is not None:
             if error.retriable() or error.code() == KafkaError.KAFKA_STORAGE_ERROR:
                 return False
             raise KafkaException(error)

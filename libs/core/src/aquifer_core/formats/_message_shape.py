@@ -218,8 +218,7 @@ def _nullable(entity: _Shape) -> _Shape:
 
 
 def _scalar(kafka_type: str, flexible: bool) -> _Shape:
-    fixed_bytes = _FIXED_BYTES.get(kafka_type)
-    if fixed_bytes is not None:
+    if (fixed_bytes := _FIXED_BYTES.get(kafka_type)) is not None:
         return _fixed(fixed_bytes)
     if kafka_type == "error_code":
         return _Shape(_skip_error_code, 2, None)

@@ -95,8 +95,7 @@ def readable_until(
     """
     if not lineage:
         return segment.end_offset
-    last_offset = valid_until(segment, lineage, offset)
-    if last_offset is not None:
+    if (last_offset := valid_until(segment, lineage, offset)) is not None:
         return last_offset
     ends = (last for _, last in segment.epoch_ranges().values() if last >= offset)
     return min(ends, default=segment.end_offset)

@@ -109,8 +109,7 @@ class _Decision:
         for segment in finished:
             if not any(epoch in self._lineage for epoch in segment.segment_leader_epochs):
                 continue
-            reason = self._reason(segment)
-            if reason is not None:
+            if (reason := self._reason(segment)) is not None:
                 chosen.append(RetentionCandidate(metadata=segment, reason=reason))
             elif segment.segment_id in self._valid:
                 break

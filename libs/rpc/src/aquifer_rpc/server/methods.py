@@ -99,8 +99,7 @@ class ServedMethods(grpc.GenericRpcHandler):
 
     def _wrapped(self, details: grpc.HandlerCallDetails) -> Handler | None:
         for added in self._added:
-            handler = added.service(details)
-            if handler is not None:
+            if (handler := added.service(details)) is not None:
                 watch_over = self._streaming if handler.response_streaming else self._unary
                 watched = self._watched[details.method] = watch_over(details.method, handler)
                 return watched

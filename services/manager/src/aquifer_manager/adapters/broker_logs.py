@@ -249,8 +249,7 @@ class GrpcBrokerConnections:
         return logs
 
     async def forget(self, address: str) -> None:
-        logs = self._logs.pop(address, None)
-        if logs is not None:
+        if (logs := self._logs.pop(address, None)) is not None:
             await logs.channel.close()
 
     async def close(self) -> None:

@@ -79,8 +79,7 @@ class DiskIndexCache:
         name = f"{metadata.start_offset:020d}_{metadata.segment_id.id}{suffix}"
         if name in self._sizes:
             self._sizes.move_to_end(name)
-            data = await asyncio.to_thread(self._read, name)
-            if data is not None:
+            if (data := await asyncio.to_thread(self._read, name)) is not None:
                 return data
             self._forget(name)
         load = self._loads.get(name)

@@ -12,8 +12,7 @@ def check_topic_name(name: str) -> None:
     Raises:
         InvalidRequestError: INVALID_TOPIC.
     """
-    problem = topic_name_problem(name)
-    if problem:
+    if problem := topic_name_problem(name):
         raise InvalidRequestError(
             f"topic name {shortened(name)!r} {problem}",
             reason=ErrorReason.INVALID_TOPIC,

@@ -350,12 +350,10 @@ class GroupCoordinator:
 
     def drop(self, group_id: str, error: ErrorCode) -> None:
         """Removes a classic group from memory; requests that wait get the error."""
-        group = self._groups.pop(group_id, None)
-        if group is not None:
+        if (group := self._groups.pop(group_id, None)) is not None:
             group.kill(error)
             self.memory.record(group, 0)
-        timer = self._timers.pop(group_id, None)
-        if timer is not None:
+        if (timer := self._timers.pop(group_id, None)) is not None:
             timer.cancel()
 
     def _arm(self, group: Group) -> None:
@@ -363,11 +361,9 @@ class GroupCoordinator:
         if self._groups.get(group.group_id) is not group:
             return
         self.memory.record(group, empty_group_bytes(group.group_id) + group.size_bytes)
-        timer = self._timers.pop(group.group_id, None)
-        if timer is not None:
+        if (timer := self._timers.pop(group.group_id, None)) is not None:
             timer.cancel()
-        deadline_ms = group.next_tick_ms()
-        if deadline_ms is not None:
+        if (deadline_ms := group.next_tick_ms()) is not None:
             member_count = len(group.members) + len(group.members.pending)
             deadline_ms += member_count // _MEMBERS_PER_PAUSE_MS
             self._timers[group.group_id] = asyncio.get_running_loop().call_at(

@@ -165,8 +165,7 @@ class TopicCreation(AbstractAsyncContextManager["TopicCreation"]):
         )
 
     def _refuse(self, topic: NewTopic) -> TopicResult | None:
-        wrong = check_topic_name(topic.name)
-        if wrong is not None:
+        if (wrong := check_topic_name(topic.name)) is not None:
             return TopicResult(name=topic.name, reason=ErrorReason.INVALID_TOPIC, message=wrong)
         try:
             # The metadata service checks this too, unless it is older than 0.3.0.

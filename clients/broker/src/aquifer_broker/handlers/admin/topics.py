@@ -116,8 +116,7 @@ class DeleteTopicsHandler(ApiHandler):
             for named in asked
             if counts[named] > 1 or (named[0] is None) == (named[1] is None)
         }
-        good = [named for named in asked if named not in answers]
-        if good:
+        if good := [named for named in asked if named not in answers]:
             answers.update(zip(good, await self._deleted(call.body, good), strict=True))
         return {"responses": [answers[named] for named in counts]}
 

@@ -84,8 +84,7 @@ class LogMoves:
 
     async def cancel(self, key: tuple[str, int]) -> None:
         """Cancels a move at any stage; idempotent."""
-        move = self._moves.pop(key, None)
-        if move is not None:
+        if (move := self._moves.pop(key, None)) is not None:
             move.task.cancel()
             await asyncio.wait([move.task])
 

@@ -64,8 +64,7 @@ class DisklessLog(WalRecords):
         for candidate in state.segments_in_step(offset):
             if candidate.base_offset >= bound:
                 break
-            segment = state.segments.diskless.get(candidate)
-            if segment is None:
+            if (segment := state.segments.diskless.get(candidate)) is None:
                 with self._guard:
                     location = candidate.find_records(offset, bound)
                 if location is not None and not location.is_empty:

@@ -28,8 +28,7 @@ async def find_by_timestamp(
         entry = segment.time_index.lookup(timestamp_ms)
         position = segment.offset_index.lookup(max(entry.offset, start_offset)).position
         search = partial(_search, segment, position, start_offset, timestamp_ms)
-        match = await _in_thread(segment, search)
-        if match is not None:
+        if (match := await _in_thread(segment, search)) is not None:
             return with_epoch(state, match)
     return None
 

@@ -40,8 +40,7 @@ def parse_meta_properties(data: Buffer) -> MetaProperties:
     version = properties.get("version")
     if version != _VERSION:
         raise CorruptIndexError(f"{_NAME}: version {version} is not supported")
-    missing = {"cluster.id", "node.id"} - properties.keys()
-    if missing:
+    if missing := {"cluster.id", "node.id"} - properties.keys():
         raise CorruptIndexError(f"{_NAME}: {', '.join(sorted(missing))} missing")
     directory_id = properties.get("directory.id")
     try:

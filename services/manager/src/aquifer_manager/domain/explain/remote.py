@@ -24,8 +24,7 @@ _State = RemoteLogSegmentState
 def explain_not_deleted(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
     """Why metadata still lists a segment."""
     deletion = evidence.tasks.get(TaskType.PARTITION_DELETION)
-    failed = _failing(evidence, segment)
-    if failed is not None:
+    if (failed := _failing(evidence, segment)) is not None:
         return failed
     if deletion is not None:
         text = "remote data of the whole partition is being deleted"
@@ -166,8 +165,7 @@ def _kept(evidence: Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
         return _explanation(
             segment, WhyReason.RETENTION_UNLIMITED, "retention has no time or size limit"
         )
-    first = _stays_first(evidence, segment, retention.retention_ms)
-    if first is not None:
+    if (first := _stays_first(evidence, segment, retention.retention_ms)) is not None:
         text = (
             f"older segments are deleted first, and the one at offset {first.start_offset} is"
             f" retained: {_age(evidence, first)}"

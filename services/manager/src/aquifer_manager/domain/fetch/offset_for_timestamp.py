@@ -127,8 +127,7 @@ class OffsetForTimestamp:
             async for batch in batches:
                 if batch.last_offset > last_offset:
                     break
-                found = await self._first_in(batch, query)
-                if found is not None:
+                if (found := await self._first_in(batch, query)) is not None:
                     return found
         return None
 

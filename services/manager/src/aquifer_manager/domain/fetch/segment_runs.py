@@ -16,8 +16,7 @@ class RunLookup:
 
     async def find(self, request: FetchRequest) -> SegmentRun | None:
         """A reader's next segments; None if metadata is unavailable or does not support runs."""
-        run = await self._finder.run(request)
-        if run is not None:
+        if (run := await self._finder.run(request)) is not None:
             return run
         runs, tip = self._runs, request.topic_id_partition
         if runs is None:

@@ -52,8 +52,7 @@ class ExpectedDescribes:
         self._looked_s = self.clock.monotonic_s()
         self._by_address = defaultdict(deque)
         for key in due:
-            expected = self._expected(key)
-            if expected is not None:
+            if (expected := self._expected(key)) is not None:
                 address, query = expected
                 self._by_address[address].append(query)
 

@@ -121,8 +121,7 @@ class LeaderLogs:
 
     def update_index(self, assignment: Assignment, log: LogDescription) -> None:
         """Report the highest remote offset to the partition's local remote index."""
-        copied = assignment.work.copied_offset
-        if copied is not None:
+        if (copied := assignment.work.copied_offset) is not None:
             tip = assignment.topic_id_partition
             self.indexes.set_target(tip, log.leader_epochs, log.log_start_offset, copied)
 
@@ -307,8 +306,7 @@ async def find_log_start_offset(
     Never below the log start that the broker knows. Source: `RLMCopyTask.findLogStartOffset`.
     """
     tip = log.topic_id_partition
-    recorded = await find_recorded_log_start(metadata, log, summary)
-    if recorded is not None:
+    if (recorded := await find_recorded_log_start(metadata, log, summary)) is not None:
         return recorded
     first = None
     if summary is None or summary.segments:

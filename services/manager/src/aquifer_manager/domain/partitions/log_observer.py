@@ -140,8 +140,7 @@ class LogObserver:
     async def observe_one(self, tip: TopicIdPartition) -> None:
         """Poll one log. If the broker is unreachable, the last observation is kept and ages."""
         try:
-            assignment = self._registry.observed_leader(tip)
-            if assignment is not None:
+            if (assignment := self._registry.observed_leader(tip)) is not None:
                 await self._observe_some(assignment.address, [assignment])
         except AquiferError as error:
             logger.debug("log_not_observed", topic=tip.topic, partition=tip.partition, error=error)
@@ -168,8 +167,7 @@ class LogObserver:
     def _by_address(self, partitions: Iterable[TopicIdPartition]) -> dict[str, list[Assignment]]:
         by_address: dict[str, list[Assignment]] = defaultdict(list)
         for tip in partitions:
-            assignment = self._registry.observed_leader(tip)
-            if assignment is not None:
+            if (assignment := self._registry.observed_leader(tip)) is not None:
                 by_address[assignment.address].append(assignment)
         return by_address
 

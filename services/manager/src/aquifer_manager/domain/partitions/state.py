@@ -140,8 +140,7 @@ class PartitionWork:
         self.observed = log
         reaches = self.highest_remote_offset
         waiting = (segment.base_offset for segment in log.segments if segment.end_offset > reaches)
-        oldest = next(waiting, None)
-        if oldest is None:
+        if (oldest := next(waiting, None)) is None:
             self.lagging = None
         elif self.lagging is None or self.lagging[0] != oldest:
             self.lagging = (oldest, now_ms)

@@ -399,6 +399,5 @@ class RemoteIndexes:
             if now_s - partition.used_s > self.unused_for_s:
                 self._drop(partition)
         used = list(self._partitions)
-        deleted = await asyncio.to_thread(self.store.delete_unused, used, self.unused_for_s)
-        if deleted:
+        if deleted := await asyncio.to_thread(self.store.delete_unused, used, self.unused_for_s):
             logger.info("unused_remote_indexes_deleted", count=deleted)

@@ -92,8 +92,7 @@ async def classify_extra(
     Raises:
         RemoteStorageUnavailableError: metadata did not respond; nothing is concluded.
     """
-    history = await metadata.segment_history(segment.segment_id)
-    if history:
+    if history := await metadata.segment_history(segment.segment_id):
         gone = history[-1].to_state is RemoteLogSegmentState.DELETE_SEGMENT_FINISHED
         return ExtraReason.DELETED_IN_METADATA if gone else None
     tip = segment.topic_id_partition

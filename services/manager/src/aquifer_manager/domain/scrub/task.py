@@ -132,8 +132,7 @@ class ScrubTask:
                         continue
                     if len(findings) == _MAX_FINDINGS:
                         return _Checked(findings=findings, to_offset=segment.start_offset - 1)
-                    finding = await self._check(segment, deep=deep)
-                    if finding is not None:
+                    if (finding := await self._check(segment, deep=deep)) is not None:
                         findings.append(finding)
         return _Checked(findings=findings)
 

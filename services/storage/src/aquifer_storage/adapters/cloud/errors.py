@@ -76,8 +76,7 @@ def refused(text: str) -> RefusedByStoreError:
 def _from_answer(answer: AnswerError, what: str) -> AquiferError:
     status = answer.status
     text = _line(f"{what}: the object store returned {status} {answer.code} {answer.text}")
-    kind = _BY_CODE.get(answer.code) or _kind_without_code(answer)
-    if kind is not None:
+    if (kind := _BY_CODE.get(answer.code) or _kind_without_code(answer)) is not None:
         return kind(text)
     if status == 404:
         cause = "the bucket or container does not exist at this endpoint"

@@ -244,8 +244,7 @@ class S3Client(CheckedWrites):
                 self.bucket, name, offset=position, length=length_bytes or 0
             ),
         )
-        other = unasked(response, position, length_bytes)
-        if other is not None:
+        if (other := unasked(response, position, length_bytes)) is not None:
             release(response)
             raise RemoteStorageUnavailableError(
                 f"requested {key} from byte {position}, but received {other}",

@@ -68,8 +68,7 @@ class Rewrapper:
             ConcurrentUpdateError: others rewrap it repeatedly.
         """
         for _ in range(_ATTEMPTS):
-            done = await self._attempt(metadata)
-            if done is not None:
+            if (done := await self._attempt(metadata)) is not None:
                 return done
         raise ConcurrentUpdateError(
             f"the manifest of segment {metadata.segment_id} keeps being replaced concurrently"

@@ -67,8 +67,7 @@ class SegmentVerifier:
         findings += bundle_findings
         verified = stored.size_bytes + (0 if manifest.bundle is not None else len(bundle))
         yield VerifyProgress(verified_bytes=verified, total_bytes=total, findings=tuple(findings))
-        segment = _readable(manifest, bundle, transform)
-        if segment is not None:
+        if (segment := _readable(manifest, bundle, transform)) is not None:
             async with aclosing(self._verify_log(segment, manifest)) as steps:
                 async for read_bytes, found in steps:
                     verified += read_bytes

@@ -141,8 +141,7 @@ class ManifestStore:
         keys = self._keys.of(manifest.metadata)
         data = encode_manifest(manifest)
         if not await self._objects.create(keys.manifest, data):
-            existing = await self.find(manifest.metadata)
-            if existing is not None:
+            if (existing := await self.find(manifest.metadata)) is not None:
                 return existing
             raise ConcurrentUpdateError(
                 f"segment {manifest.metadata.segment_id} is being deleted; copy with a new segment id"

@@ -191,8 +191,7 @@ class ChunkReader:
         may_cross = self._options.read_ahead_bytes and (plan.is_sequential or hint is not None)
         if may_cross and origin + plan.limit_bytes > 0 and depth < _SEGMENTS_AHEAD:
             cross = partial(self._prefetch, origin=origin, plan=plan, depth=depth + 1)
-            following = self._following.find(segment.metadata, hint, cross)
-            if following is not None:
+            if (following := self._following.find(segment.metadata, hint, cross)) is not None:
                 cross(following)
 
     def _reserve(self, segment: ReadableSegment, first: int, end: int) -> list[ChunkEntry]:

@@ -73,8 +73,7 @@ class ChunkTables:
             raise
 
     async def _read(self, metadata: RemoteLogSegmentMetadata) -> ReadableSegment:
-        embedded = decode_chunks(metadata)
-        if embedded is not None:
+        if (embedded := decode_chunks(metadata)) is not None:
             return _unencrypted(metadata, embedded)
         location = decode_location(metadata.custom_metadata)
         if location is not None:

@@ -78,8 +78,7 @@ class NextSegments:
         on_opened: Callable[[ReadableSegment], None],
     ) -> None:
         try:
-            following = hint or await self._search(metadata)
-            if following is not None:
+            if (following := hint or await self._search(metadata)) is not None:
                 self._next[metadata.segment_id.id] = following
                 on_opened(await self._tables.get(following, with_indexes=hint is None))
         except AquiferError as error:  # the reader gets the error itself if it arrives there

@@ -43,8 +43,7 @@ class StoredChunks:
         """
         missing: list[int] = []
         for number in numbers:
-            chunk = await self._from_disk(segment, number)
-            if chunk is None:
+            if (chunk := await self._from_disk(segment, number)) is None:
                 missing.append(number)
             else:
                 yield number, chunk

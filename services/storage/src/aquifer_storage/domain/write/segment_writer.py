@@ -201,8 +201,7 @@ class SegmentWriter:
     async def _wait_for_other(self, metadata: RemoteLogSegmentMetadata) -> StoredManifest:
         """Wait for another process's copy of the segment, and return its manifest."""
         for _ in range(_OTHER_COPY_POLLS):
-            manifest = await self.manifests.find(metadata)
-            if manifest is not None:
+            if (manifest := await self.manifests.find(metadata)) is not None:
                 return manifest
             await asyncio.sleep(_OTHER_COPY_PAUSE_S)
         raise ConcurrentUpdateError(

@@ -114,8 +114,7 @@ class SqlClusterWatch:
         last_sent_s = self._clock.monotonic_s()
         with self._signal.subscribe(CLUSTER) as subscription:
             while True:
-                change = await self._next(_Position(version, accepts_partial))
-                if change is not None:
+                if (change := await self._next(_Position(version, accepts_partial))) is not None:
                     yield change
                     version = change.version
                     last_sent_s = self._clock.monotonic_s()

@@ -136,8 +136,7 @@ class PoolRecord:
         entry.info[_TAKEN_AT] = time.monotonic()
 
     def _checkin(self, _: DBAPIConnection | None, entry: ConnectionPoolEntry) -> None:
-        taken_at_s = entry.info.pop(_TAKEN_AT, None)
-        if taken_at_s is not None:
+        if (taken_at_s := entry.info.pop(_TAKEN_AT, None)) is not None:
             self._owner.use_time.record(time.monotonic() - taken_at_s, self._labels)
 
     def _invalidate(

@@ -70,8 +70,7 @@ def _started(connection: Connection, statement: str, batch_size: int) -> Span:
 
 
 def _end(connection: Connection, *_: Any) -> None:
-    span = connection.info.pop(_SPAN, None)
-    if span is not None:
+    if (span := connection.info.pop(_SPAN, None)) is not None:
         span.end()
 
 

@@ -113,8 +113,7 @@ class RemoteLogWatch:
             rows = await self._rows(_EVENTS, tip, after=version, page_size=self._page_size)
             for row in rows:
                 version = row["version"]
-                changed = change_from_event(tip, row)
-                if changed is not None:
+                if (changed := change_from_event(tip, row)) is not None:
                     yield changed
             if not rows:
                 await woken.wait()
