@@ -8,7 +8,7 @@ broker property.
 from collections.abc import Mapping
 from typing import Any, Final
 
-from aquifer_core.config._numbers import (
+from aquifer_core.config._kinds import (
     non_negative_int,
     non_negative_long,
     positive_int,

@@ -2,11 +2,14 @@
 
 from typing import Final
 
-from aquifer_core.config._numbers import (
+from aquifer_core.config._kinds import (
+    boolean,
     non_negative_int,
     non_negative_long,
+    optional_string,
     positive_int,
     positive_long,
+    string_list,
 )
 from aquifer_core.config.definitions import (
     INT_MAX,
@@ -39,9 +42,8 @@ _NODE: Final = (
         "Unique id of this broker. Required, except for stateless brokers, which get ids from 1000000000 up.",
         aliases=("broker.id",),
     ),
-    define(
+    boolean(
         "broker.stateless",
-        ConfigType.BOOLEAN,
         False,
         "Makes this a broker without replicas or persistent data, which serves only coordinated topics. The metadata service assigns its id.",
     ),
@@ -52,22 +54,18 @@ _NODE: Final = (
         "Number of stateless brokers to run as one unit, each on a core. Worker N adds N to every port. Limits, memory and PUTs count per worker.",
         validator=between(1, 64),
     ),
-    define(
+    optional_string(
         "broker.rack",
-        ConfigType.STRING,
-        None,
         "Rack of this broker, reported to clients and used to spread replicas.",
     ),
-    define(
+    string_list(
         "listeners",
-        ConfigType.LIST,
         ("PLAINTEXT://:9092",),
         "Listeners as NAME://host:port. An empty host binds all interfaces, over IPv4 and IPv6; port 0 picks a free port.",
         validator=not_empty,
     ),
-    define(
+    string_list(
         "advertised.listeners",
-        ConfigType.LIST,
         (),
         "Addresses that clients connect to; defaults to `listeners`. An empty host means this machine's host name.",
     ),
@@ -76,15 +74,13 @@ _NODE: Final = (
         30_000,
         "How long a broker whose name has a new address waits before it joins running brokers.",
     ),
-    define(
+    string_list(
         "listener.security.protocol.map",
-        ConfigType.LIST,
         (),
         "Each listener's protocol, as NAME:PROTOCOL. A listener named after its protocol needs no entry.",
     ),
-    define(
+    string_list(
         "controller.listener.names",
-        ConfigType.LIST,
         (),
         "Listeners of Kafka's KRaft controller. The broker neither opens nor advertises them.",
     ),
@@ -119,9 +115,8 @@ _NODE: Final = (
 )
 
 _TOPICS: Final = (
-    define(
+    boolean(
         "auto.leader.rebalance.enable",
-        ConfigType.BOOLEAN,
         True,
         "Whether this broker takes back the partitions whose preferred leader it is.",
     ),
@@ -153,13 +148,12 @@ _TOPICS: Final = (
         "Default replication factor of a new topic. The cluster uses the highest value of its brokers with a disk.",
         validator=between(1, 32_767),
     ),
-    define(
+    boolean(
         "auto.create.topics.enable",
-        ConfigType.BOOLEAN,
         True,
         "Whether a Metadata request for an unknown topic creates it.",
     ),
-    define("delete.topic.enable", ConfigType.BOOLEAN, True, "Whether topics can be deleted."),
+    boolean("delete.topic.enable", True, "Whether topics can be deleted."),
 )
 
 _GROUPS: Final = (

@@ -5,15 +5,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from aquifer_core.config._numbers import non_negative_int, positive_int
-from aquifer_core.config.definitions import (
-    INT_MAX,
-    ConfigType,
-    Definition,
-    at_least,
-    define,
-    refusal,
-)
+from aquifer_core.config._kinds import non_negative_int, positive_int, string
+from aquifer_core.config.definitions import INT_MAX, Definition, at_least, refusal
 
 from aquifer_broker.protocol.listener.admission import ConnectionLimits
 
@@ -57,9 +50,8 @@ CONNECTION_DEFINITIONS: Final = (
         "Maximum connections from one IP address; 0 admits only the addresses that have an override.",
         dynamic=True,
     ),
-    define(
+    string(
         _OVERRIDES,
-        ConfigType.STRING,
         "",
         "Replaces `max.connections.per.ip` for some addresses or host names, as in `app.example.com:100,10.0.0.1:200,::1:50`.",
         validator=_check_overrides,

@@ -4,7 +4,7 @@ from collections.abc import Container
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.wal import MAX_ROLL_DELAY_MS
-from aquifer_core.config._numbers import positive_long
+from aquifer_core.config._kinds import boolean, positive_long, string_list
 from aquifer_core.config.definitions import ConfigType, between, define
 
 PUTS_PER_SECOND: Final = "diskless.wal.puts.per.second"
@@ -40,9 +40,8 @@ DISKLESS_DEFINITIONS: Final = (
         validator=between(1, 1000),
         dynamic=True,
     ),
-    define(
+    boolean(
         "diskless.producer.pacing.enable",
-        ConfigType.BOOLEAN,
         True,
         "Whether a producer with all its requests in flight is paused until the next WAL upload is due."
         " This lowers its latency, and shows as throttle time.",
@@ -71,9 +70,8 @@ DISKLESS_DEFINITIONS: Final = (
         " With `diskless.segment.ms`, this bounds the lifetime of WAL files. Lower values cost more requests and CPU.",
         validator=between(0, MAX_ROLL_DELAY_MS),
     ),
-    define(
+    string_list(
         "diskless.storage.endpoints",
-        ConfigType.LIST,
         (),
         "Storage replicas in this broker's zone, preferred for WAL files. Otherwise the storage plugin's endpoints are used.",
     ),

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from aquifer_core.config._numbers import positive_int
+from aquifer_core.config._kinds import boolean, positive_int, string, string_list
 from aquifer_core.config.definitions import (
     INT_MAX,
     ConfigType,
@@ -84,9 +84,8 @@ def _bounded_keys() -> Iterator[Definition]:
 
 GROUP_BROKER_DEFINITIONS: Final = (
     *_bounded_keys(),
-    define(
+    string_list(
         "group.consumer.assignors",
-        ConfigType.LIST,
         ("uniform", "range"),
         "Assignors that consumers may choose. The first is the default.",
         validator=lambda names: not_empty(names) or each_of("uniform", "range")(names),
@@ -117,23 +116,20 @@ GROUP_DEFINITIONS: Final = {
             define(name, ConfigType.INT, default, doc, synonyms=(f"group.{name}",))
             for name, (default, _, _, doc) in _BOUNDED.items()
         ),
-        define(
+        string(
             "share.auto.offset.reset",
-            ConfigType.STRING,
             "latest",
             "Where a share group starts in a partition.",
             validator=_reset_strategy,
         ),
-        define(
+        string(
             "share.isolation.level",
-            ConfigType.STRING,
             "read_uncommitted",
             "Whether records of open and aborted transactions are delivered.",
             validator=one_of("read_uncommitted", "read_committed"),
         ),
-        define(
+        boolean(
             "share.renew.acknowledge.enable",
-            ConfigType.BOOLEAN,
             True,
             "Whether consumers may renew acquisition locks.",
         ),

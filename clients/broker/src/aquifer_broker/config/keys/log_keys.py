@@ -3,11 +3,13 @@
 from dataclasses import replace
 from typing import Final
 
-from aquifer_core.config._numbers import (
+from aquifer_core.config._kinds import (
+    boolean,
     non_negative_int,
     non_negative_long,
     positive_int,
     positive_long,
+    string_list,
 )
 from aquifer_core.config.definitions import (
     LONG_MAX,
@@ -34,9 +36,8 @@ def _broker_default(topic: Definition) -> Definition:
 
 
 LOG_DEFINITIONS: Final = (
-    define(
+    string_list(
         "log.dirs",
-        ConfigType.LIST,
         ("/tmp/kafka-logs",),
         "Directories that hold the logs. A stateless broker uses them as scratch space, and defaults to a temporary directory.",
         aliases=("log.dir",),
@@ -47,7 +48,7 @@ LOG_DEFINITIONS: Final = (
         for definition in TOPIC_DEFINITIONS.values()
         if definition.synonyms
     ),
-    define("log.cleaner.enable", ConfigType.BOOLEAN, True, "Whether this broker compacts logs."),
+    boolean("log.cleaner.enable", True, "Whether this broker compacts logs."),
     non_negative_long(
         "log.cleaner.backoff.ms",
         15_000,

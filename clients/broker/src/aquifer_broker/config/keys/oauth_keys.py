@@ -2,7 +2,14 @@
 
 from typing import Final
 
-from aquifer_core.config._numbers import non_negative_int, positive_long
+from aquifer_core.config._kinds import (
+    boolean,
+    non_negative_int,
+    optional_string,
+    positive_long,
+    string,
+    string_list,
+)
 from aquifer_core.config.definitions import ConfigType, at_least, define, not_empty, one_of
 
 OAUTHBEARER: Final = "OAUTHBEARER"
@@ -12,10 +19,8 @@ _PACKAGE: Final = "org.apache.kafka.common.security.oauthbearer"
 _VALIDATORS: Final = (f"{_PACKAGE}.DefaultJwtValidator", f"{_PACKAGE}.BrokerJwtValidator")
 
 OAUTH_DEFINITIONS: Final = (
-    define(
+    optional_string(
         JWKS_URL,
-        ConfigType.STRING,
-        None,
         "The `https:`, `http:` or `file:` URL of the identity provider's JSON Web Key Set.",
     ),
     define(
@@ -35,40 +40,33 @@ OAUTH_DEFINITIONS: Final = (
         10_000,
         "Maximum delay after a failed read of the keys.",
     ),
-    define(
+    optional_string(
         "sasl.oauthbearer.expected.issuer",
-        ConfigType.STRING,
-        None,
         "The `iss` claim that a token must have.",
     ),
-    define(
+    string_list(
         "sasl.oauthbearer.expected.audience",
-        ConfigType.LIST,
         (),
         "A token's `aud` claim must have one of these.",
     ),
-    define(
+    boolean(
         "sasl.oauthbearer.allow.unverified.issuer",
-        ConfigType.BOOLEAN,
         False,
         "Whether the expected issuer may be unset, which admits any issuer.",
     ),
-    define(
+    boolean(
         "sasl.oauthbearer.allow.unverified.audience",
-        ConfigType.BOOLEAN,
         False,
         "Whether the expected audience may be unset, which admits tokens for other applications.",
     ),
-    define(
+    string(
         "sasl.oauthbearer.sub.claim.name",
-        ConfigType.STRING,
         "sub",
         "The claim that holds the user's name.",
         validator=not_empty,
     ),
-    define(
+    string(
         "sasl.oauthbearer.scope.claim.name",
-        ConfigType.STRING,
         "scope",
         "The claim that holds the scopes. They grant nothing, but must not be blank or repeated.",
         validator=not_empty,
@@ -78,9 +76,8 @@ OAUTH_DEFINITIONS: Final = (
         30,
         "Allowed difference between the clocks of the provider and the broker.",
     ),
-    define(
+    string(
         "sasl.oauthbearer.jwt.validator.class",
-        ConfigType.STRING,
         _VALIDATORS[0],
         "Only Kafka's own validator for brokers is supported.",
         validator=one_of(*_VALIDATORS),

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from aquifer_core.config._numbers import non_negative_int, positive_int, positive_long
+from aquifer_core.config._kinds import boolean, non_negative_int, positive_int, positive_long
 from aquifer_core.config.definitions import (
     INT_MAX,
     LONG_MAX,
@@ -22,9 +22,8 @@ GRPC_METADATA_MANAGER: Final = "aquifer_client.GrpcRemoteLogMetadataManager"
 
 
 REMOTE_DEFINITIONS: Final = (
-    define(
+    boolean(
         "remote.log.storage.enable",
-        ConfigType.BOOLEAN,
         False,
         "Enables tiered storage. Without it, the broker loads no storage plugin and does not use the manager.",
         aliases=("remote.log.storage.system.enable",),

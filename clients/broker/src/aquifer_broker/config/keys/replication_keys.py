@@ -2,22 +2,25 @@
 
 from typing import Final
 
-from aquifer_core.config._numbers import non_negative_long, positive_int, positive_long
+from aquifer_core.config._kinds import (
+    non_negative_long,
+    optional_string,
+    positive_int,
+    positive_long,
+    string,
+)
 from aquifer_core.config.definitions import LONG_MAX, ConfigType, at_least, define, one_of
 
 RACK_AWARE_SELECTOR: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 
 
 REPLICATION_DEFINITIONS: Final = (
-    define(
+    optional_string(
         "inter.broker.listener.name",
-        ConfigType.STRING,
-        None,
         "The listener that other brokers connect to. Defaults to the first listener or, without SASL and an authorizer, a copy of it on a free port.",
     ),
-    define(
+    string(
         "ssl.endpoint.identification.algorithm",
-        ConfigType.STRING,
         "https",
         "`https` checks the host name in another broker's certificate; empty skips that check.",
         validator=lambda value: (
@@ -61,10 +64,8 @@ REPLICATION_DEFINITIONS: Final = (
         0,
         "How long a broker delays its shutdown while leaving would take a partition below `min.insync.replicas`. Add it to your supervisor's kill timeout.",
     ),
-    define(
+    optional_string(
         "replica.selector.class",
-        ConfigType.STRING,
-        None,
         f"`{RACK_AWARE_SELECTOR}` sends consumers to an in-sync replica in their `client.rack`. By default they read from the leader.",
         validator=one_of(RACK_AWARE_SELECTOR),
     ),

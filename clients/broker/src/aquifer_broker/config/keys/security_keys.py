@@ -4,7 +4,15 @@ import re
 from typing import Final
 
 from aquifer_core.cluster_metadata.access import SCRAM_HASHES
-from aquifer_core.config._numbers import non_negative_int, non_negative_long, positive_int
+from aquifer_core.config._kinds import (
+    boolean,
+    non_negative_int,
+    non_negative_long,
+    optional_string,
+    positive_int,
+    string,
+    string_list,
+)
 from aquifer_core.config.definitions import ConfigType, at_least, define, one_of
 
 from aquifer_broker.config.keys.oauth_keys import HANDLER_KEY, OAUTH_DEFINITIONS, OAUTHBEARER
@@ -20,85 +28,66 @@ _PRINCIPAL_BUILDER: Final = (
 
 
 LISTENER_DEFINITIONS: Final = (
-    define(
+    optional_string(
         "ssl.keystore.location",
-        ConfigType.STRING,
-        None,
         "PEM, PKCS12 or JKS file with the private key and certificate chain of TLS listeners.",
     ),
-    define(
+    optional_string(
         "aquifer.ssl.key.location",
-        ConfigType.STRING,
-        None,
         "PEM file with the private key, if `ssl.keystore.location` has only certificates.",
     ),
-    define(
+    optional_string(
         "ssl.key.password",
-        ConfigType.STRING,
-        None,
         "Password of the private key in a PEM or JKS file.",
         sensitive=True,
     ),
-    define(
+    optional_string(
         "ssl.truststore.location",
-        ConfigType.STRING,
-        None,
         "PEM, PKCS12 or JKS file with the CA certificates that verify clients and other brokers.",
     ),
     *(
         definition
         for store, name in (("keystore", "key store"), ("truststore", "trust store"))
         for definition in (
-            define(
+            string(
                 f"ssl.{store}.type",
-                ConfigType.STRING,
                 "PEM",
                 "`PEM`, `PKCS12` or `JKS`. The broker detects the actual format from the file.",
             ),
-            define(
+            optional_string(
                 f"ssl.{store}.password",
-                ConfigType.STRING,
-                None,
                 f"Password of a PKCS12 or JKS {name}.",
                 sensitive=True,
             ),
-            define(
+            optional_string(
                 f"aquifer.ssl.{store}.password.file",
-                ConfigType.STRING,
-                None,
                 f"File that holds `ssl.{store}.password`. It is reloaded with the {name}.",
             ),
         )
     ),
-    define(
+    string_list(
         "ssl.enabled.protocols",
-        ConfigType.LIST,
         ("TLSv1.2", "TLSv1.3"),
         "TLS versions to accept: `TLSv1.2`, `TLSv1.3` or both.",
     ),
-    define(
+    string(
         "ssl.client.auth",
-        ConfigType.STRING,
         "none",
         "Whether clients must present a certificate: `none`, `requested` or `required`. On a SASL_SSL listener it needs the listener's prefix.",
         validator=one_of("none", "requested", "required"),
     ),
-    define(
+    string(
         "ssl.principal.mapping.rules",
-        ConfigType.STRING,
         "DEFAULT",
         "Rules that turn a certificate's subject into a user name: `RULE:pattern/replacement/[LU]` or `DEFAULT`, separated by commas.",
     ),
-    define(
+    string_list(
         "sasl.enabled.mechanisms",
-        ConfigType.LIST,
         (),
         "Mechanisms of SASL listeners: any of `SCRAM-SHA-256`, `SCRAM-SHA-512`, `PLAIN` and `OAUTHBEARER`.",
     ),
-    define(
+    optional_string(
         "aquifer.sasl.users.file",
-        ConfigType.STRING,
-        None,
         "File of `name=password` lines, valid for every enabled mechanism and reloaded every 5 s.",
     ),
     define(
@@ -129,56 +118,44 @@ LISTENER_DEFINITIONS: Final = (
 SECURITY_DEFINITIONS: Final = (
     *LISTENER_DEFINITIONS,
     *OAUTH_DEFINITIONS,
-    define(
+    optional_string(
         "sasl.jaas.config",
-        ConfigType.STRING,
-        None,
         "JAAS line with PLAIN's users, the inter-broker login or an identity provider's trust store. It needs the prefix `listener.name.<listener>.<mechanism>.`.",
         sensitive=True,
     ),
-    define(
+    optional_string(
         "security.inter.broker.protocol",
-        ConfigType.STRING,
-        None,
         "Protocol of the inter-broker listener. It selects that listener if `inter.broker.listener.name` is unset.",
         validator=lambda value: one_of(*PROTOCOLS)(value.upper()),
     ),
-    define(
+    optional_string(
         "sasl.mechanism.inter.broker.protocol",
-        ConfigType.STRING,
-        None,
         "SASL mechanism between brokers. Defaults to the first enabled one other than OAUTHBEARER.",
     ),
-    define(
+    optional_string(
         "aquifer.sasl.inter.broker.user",
-        ConfigType.STRING,
-        None,
         "The user in `aquifer.sasl.users.file` as which this broker logs in to other brokers.",
     ),
-    define(
+    string(
         "authorizer.class.name",
-        ConfigType.STRING,
         "",
         f"`{AUTHORIZER}` enforces ACLs. If empty, every client may do everything.",
         validator=lambda value: (
             None if value in _AUTHORIZERS else f"the only authorizer is {AUTHORIZER}"
         ),
     ),
-    define(
+    string(
         "super.users",
-        ConfigType.STRING,
         "",
         "Principals that need no ACLs, separated by semicolons. Include the brokers.",
     ),
-    define(
+    boolean(
         "allow.everyone.if.no.acl.found",
-        ConfigType.BOOLEAN,
         False,
         "Whether a resource without any ACL is open to all.",
     ),
-    define(
+    string(
         "principal.builder.class",
-        ConfigType.STRING,
         _PRINCIPAL_BUILDER,
         "Only Kafka's default is supported.",
         validator=one_of(_PRINCIPAL_BUILDER),
