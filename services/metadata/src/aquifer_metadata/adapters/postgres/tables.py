@@ -21,10 +21,15 @@ from sqlalchemy import (
     text,
 )
 from sqlalchemy.dialects.postgresql import ARRAY, JSONB
+from sqlalchemy.schema import SchemaItem
 
 from aquifer_metadata.adapters.postgres.client_text import ClientText
 
 metadata = MetaData()
+
+
+def _table(name: str, *items: SchemaItem, **options: Any) -> Table:
+    return Table(name, metadata, *items, **options)
 
 
 def _partition_key() -> tuple[Column[Any], ...]:
@@ -36,9 +41,8 @@ def _partition_key() -> tuple[Column[Any], ...]:
 
 # --- remote log segments -------------------------------------------------------------------------
 
-remote_log_partition = Table(
+remote_log_partition = _table(
     "remote_log_partition",
-    metadata,
     *_partition_key(),
     Column("topic", Text, nullable=False),
     Column("highest_leader_epoch", Integer, nullable=False),
@@ -65,9 +69,8 @@ remote_log_partition = Table(
     ),
 )
 
-remote_log_segment = Table(
+remote_log_segment = _table(
     "remote_log_segment",
-    metadata,
     Column("segment_id", Uuid, primary_key=True),
     Column("topic_id", Uuid, nullable=False),
     Column("partition", Integer, nullable=False),
@@ -94,17 +97,15 @@ remote_log_segment = Table(
     Index("remote_log_segment_deleting", "segment_id", postgresql_where=text("state = 2")),
 )
 
-remote_store = Table(
+remote_store = _table(
     "remote_store",
-    metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("store_id", Text, nullable=False),
     Column("location", Text, nullable=False),
 )
 
-remote_log_segment_epoch = Table(
+remote_log_segment_epoch = _table(
     "remote_log_segment_epoch",
-    metadata,
     *_partition_key(),
     Column("leader_epoch", Integer, primary_key=True, autoincrement=False),
     Column("segment_id", Uuid, primary_key=True),
@@ -144,17 +145,15 @@ Index(
 )
 
 # The trigger `keep_recent_epochs` leaves a partition its last 32 rows. A leader looks for the latest epoch that has a copy.
-remote_log_epoch = Table(
+remote_log_epoch = _table(
     "remote_log_epoch",
-    metadata,
     *_partition_key(),
     Column("leader_epoch", Integer, primary_key=True, autoincrement=False),
     Column("highest_offset", BigInteger, nullable=False),
 )
 
-remote_log_segment_event = Table(
+remote_log_segment_event = _table(
     "remote_log_segment_event",
-    metadata,
     Column("sequence", BigInteger, Identity(), primary_key=True),
     Column("topic_id", Uuid, nullable=False),
     Column("partition", Integer, nullable=False),
@@ -178,9 +177,8 @@ remote_log_segment_event = Table(
 
 # --- the cluster ---------------------------------------------------------------------------------
 
-cluster = Table(
+cluster = _table(
     "cluster",
-    metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("cluster_id", Text, nullable=False),
     Column("version", BigInteger, nullable=False),
@@ -205,9 +203,8 @@ cluster = Table(
     Column("deleted_leader_epoch", Integer, nullable=False, server_default="-1"),
 )
 
-cluster_change = Table(
+cluster_change = _table(
     "cluster_change",
-    metadata,
     Column("version", BigInteger, primary_key=True, autoincrement=False),
     Column("broker_ids", ARRAY(Integer), nullable=False),
     Column("topic_ids", ARRAY(Uuid), nullable=False),
@@ -217,9 +214,8 @@ cluster_change = Table(
     Column("partitions", JSONB(none_as_null=True)),
 )
 
-broker = Table(
+broker = _table(
     "broker",
-    metadata,
     Column("broker_id", Integer, primary_key=True, autoincrement=False),
     Column("incarnation", Text, nullable=False),
     Column("replaced_incarnations", ARRAY(Text), nullable=False),
@@ -235,26 +231,23 @@ broker = Table(
     Index("broker_alive_by_lease", "lease_expires_at", postgresql_where=text("alive")),
 )
 
-broker_claim = Table(
+broker_claim = _table(
     "broker_claim",
-    metadata,
     Column("broker_id", Integer, primary_key=True, autoincrement=False),
     Column("incarnation", Text, nullable=False),
     Column("lock_id", Text, nullable=False),
     Column("expires_at", DateTime(timezone=True), nullable=False),
 )
 
-clock_skew = Table(
+clock_skew = _table(
     "clock_skew",
-    metadata,
     Column("process", Text, primary_key=True),
     Column("skew_ms", BigInteger, nullable=False),
     Column("reported_at", DateTime(timezone=True), nullable=False),
 )
 
-process = Table(
+process = _table(
     "process",
-    metadata,
     Column("process_id", BigInteger, primary_key=True, autoincrement=False),
     Column("service", Text, nullable=False),
     Column("state", Text, nullable=False),
@@ -263,18 +256,16 @@ process = Table(
     Column("reported_at", DateTime(timezone=True), nullable=False),
 )
 
-older_process = Table(
+older_process = _table(
     "older_process",
-    metadata,
     Column("caller", Text, primary_key=True),
     Column("seen_at", DateTime(timezone=True), nullable=False),
     # The latest release that the caller can be of.
     Column("release", Text, nullable=False, server_default="0.3.0"),
 )
 
-topic = Table(
+topic = _table(
     "topic",
-    metadata,
     Column("topic_id", Uuid, primary_key=True),
     Column("name", Text, nullable=False, unique=True),
     Column("collision_name", Text, nullable=False, unique=True),
@@ -300,9 +291,8 @@ topic = Table(
     ),
 )
 
-topic_partition = Table(
+topic_partition = _table(
     "topic_partition",
-    metadata,
     *_partition_key(),
     Column("replicas", ARRAY(Integer), nullable=False),
     Column("isr", ARRAY(Integer), nullable=False),
@@ -323,9 +313,8 @@ topic_partition = Table(
     Index("topic_partition_by_replica", "replicas", postgresql_using="gin"),
 )
 
-deleted_topic = Table(
+deleted_topic = _table(
     "deleted_topic",
-    metadata,
     Column("topic_id", Uuid, primary_key=True),
     Column("name", Text, nullable=False),
     Column("configs", JSONB, nullable=False),
@@ -341,9 +330,8 @@ deleted_topic = Table(
 )
 
 # The fields of `KeptStart`, for the partitions whose log start has risen. A row from a manifest or an earlier release has no topic.
-kept_start = Table(
+kept_start = _table(
     "kept_start",
-    metadata,
     *_partition_key(),
     Column("start_offset", BigInteger, nullable=False),
     Column("steps", JSONB, nullable=False),
@@ -351,9 +339,8 @@ kept_start = Table(
 )
 
 # The last restore of a topic to each name, and its last erasure, whose name is empty. `request` is a `TrashRequest`.
-trash_request = Table(
+trash_request = _table(
     "trash_request",
-    metadata,
     Column("topic_id", Uuid, primary_key=True),
     Column("new_name", Text, primary_key=True),
     Column("topic", Text, nullable=False),
@@ -364,9 +351,8 @@ trash_request = Table(
     Column("unserved_id", Uuid),
 )
 
-conversion_report = Table(
+conversion_report = _table(
     "conversion_report",
-    metadata,
     *_partition_key(),
     Column("conversion", Text, nullable=False),
     Column("leader_epoch", Integer, nullable=False),
@@ -383,16 +369,14 @@ conversion_report = Table(
     Column("whole_log_epoch", Integer),
 )
 
-broker_config = Table(
+broker_config = _table(
     "broker_config",
-    metadata,
     Column("name", Text, primary_key=True),
     Column("configs", JSONB, nullable=False),
 )
 
-group_offset = Table(
+group_offset = _table(
     "group_offset",
-    metadata,
     Column("group_id", ClientText, primary_key=True),
     Column("topic", Text, primary_key=True),
     Column("partition", Integer, primary_key=True, autoincrement=False),
@@ -407,17 +391,15 @@ group_offset = Table(
     Index("group_offset_by_partition", "topic", "partition"),
 )
 
-group_state = Table(
+group_state = _table(
     "group_state",
-    metadata,
     Column("group_id", ClientText, primary_key=True),
     Column("version", BigInteger, nullable=False),
     Column("document", Text, nullable=False),
 )
 
-share_state = Table(
+share_state = _table(
     "share_state",
-    metadata,
     Column("group_id", ClientText, primary_key=True),
     *_partition_key(),
     Column("start_offset", BigInteger, nullable=False),
@@ -427,16 +409,14 @@ share_state = Table(
     Index("share_state_by_partition", "topic_id", "partition"),
 )
 
-producer_id_block = Table(
+producer_id_block = _table(
     "producer_id_block",
-    metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("next_producer_id", BigInteger, nullable=False),
 )
 
-transaction_state = Table(
+transaction_state = _table(
     "transaction_state",
-    metadata,
     Column("transactional_id", Text, primary_key=True),
     Column("producer_id", BigInteger, nullable=False),
     Column("producer_epoch", Integer, nullable=False),
@@ -450,9 +430,8 @@ transaction_state = Table(
 UNFINISHED_TRANSACTION = "phase IN ('Ongoing', 'PrepareCommit', 'PrepareAbort')"
 
 # One row for each id; see `engine.versioned_rows`.
-transaction_log = Table(
+transaction_log = _table(
     "transaction_log",
-    metadata,
     Column("transactional_id", ClientText, primary_key=True),
     # Producer id and epoch.
     Column("producer", ARRAY(BigInteger), nullable=False),
@@ -482,9 +461,8 @@ transaction_log = Table(
     ),
 )
 
-pending_group_offset = Table(
+pending_group_offset = _table(
     "pending_group_offset",
-    metadata,
     Column("transactional_id", ClientText, primary_key=True),
     Column("group_id", ClientText, primary_key=True),
     *_partition_key(),
@@ -495,9 +473,8 @@ pending_group_offset = Table(
     Index("pending_group_offset_by_group", "group_id"),
 )
 
-task_pause = Table(
+task_pause = _table(
     "task_pause",
-    metadata,
     Column("topic", Text, primary_key=True),
     # A whole topic uses the zero id and partition -1.
     *_partition_key(),
@@ -508,9 +485,8 @@ task_pause = Table(
 
 # --- recovery ------------------------------------------------------------------------------------
 
-cluster_recovery = Table(
+cluster_recovery = _table(
     "cluster_recovery",
-    metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("manifest_sequence", BigInteger, nullable=False),
     Column("outdated", Boolean, nullable=False),
@@ -524,27 +500,24 @@ cluster_recovery = Table(
 )
 
 # Written by triggers; see `engine.change_marks`.
-change_mark = Table(
+change_mark = _table(
     "change_mark",
-    metadata,
     Column("subject", Text, primary_key=True),
     Column("xid", BigInteger, primary_key=True, autoincrement=False),
     Column("group_id", ClientText, primary_key=True),
     Column("topic", Text, primary_key=True),
 )
 
-offset_gap = Table(
+offset_gap = _table(
     "offset_gap",
-    metadata,
     *_partition_key(),
     Column("start_offset", BigInteger, primary_key=True, autoincrement=False),
     Column("end_offset", BigInteger, nullable=False),
     Column("accepted", Boolean, nullable=False),
 )
 
-partition_bounds = Table(
+partition_bounds = _table(
     "partition_bounds",
-    metadata,
     *_partition_key(),
     Column("start_offset", BigInteger, nullable=False, server_default="0"),
     Column("end_offset", BigInteger, nullable=False, server_default="0"),
@@ -557,9 +530,8 @@ partition_bounds = Table(
     Column("divergence", JSONB),
 )
 
-database_position = Table(
+database_position = _table(
     "database_position",
-    metadata,
     Column("writer", Text, primary_key=True),
     Column("number", BigInteger, nullable=False),
     Column("cluster_version", BigInteger, nullable=False),
@@ -567,35 +539,31 @@ database_position = Table(
 )
 
 # Inherits from `database_position`, whose queries include it. One row for each writer; see `engine.versioned_rows`.
-service_position = Table(
+service_position = _table(
     "service_position",
-    metadata,
     Column("writer", Text, primary_key=True),
     Column("number", BigInteger, primary_key=True, autoincrement=False),
     Column("cluster_version", BigInteger, nullable=False),
     Index("service_position_by_number", "number"),
 )
 
-recovery_report = Table(
+recovery_report = _table(
     "recovery_report",
-    metadata,
     Column("broker_id", Integer, primary_key=True, autoincrement=False),
     Column("logs", JSONB, nullable=False),
     Column("strays", JSONB, nullable=False, server_default="[]"),
 )
 
-wal_file = Table(
+wal_file = _table(
     "wal_file",
-    metadata,
     Column("epoch", BigInteger, primary_key=True, autoincrement=False),
     Column("name", Text, primary_key=True),
     Column("size_bytes", BigInteger, nullable=False),
     Column("created_ms", BigInteger, nullable=False),
 )
 
-wal_pin = Table(
+wal_pin = _table(
     "wal_pin",
-    metadata,
     *_partition_key(),
     Column("name", Text, primary_key=True),
     Column("epoch", BigInteger, nullable=False),
@@ -603,9 +571,8 @@ wal_pin = Table(
     Index("wal_pin_by_file", "name"),
 )
 
-acl = Table(
+acl = _table(
     "acl",
-    metadata,
     Column("resource_type", SmallInteger, primary_key=True),
     Column("resource_name", Text, primary_key=True),
     Column("pattern_type", SmallInteger, primary_key=True),
@@ -615,9 +582,8 @@ acl = Table(
     Column("permission_type", SmallInteger, primary_key=True),
 )
 
-scram_credential = Table(
+scram_credential = _table(
     "scram_credential",
-    metadata,
     Column("name", Text, primary_key=True),
     Column("mechanism", Text, primary_key=True),
     Column("iterations", Integer, nullable=False),
@@ -627,9 +593,8 @@ scram_credential = Table(
 )
 
 # An empty name is the default user or client id if its flag is set, and otherwise no part of the quota.
-client_quota = Table(
+client_quota = _table(
     "client_quota",
-    metadata,
     Column("quota_type", Text, primary_key=True),
     Column("by_user", Boolean, primary_key=True),
     Column("user_name", Text, primary_key=True),
@@ -641,9 +606,8 @@ client_quota = Table(
 # --- the journal of the batch coordinators --------------------------------------------------------
 
 # One row for each shard; see `engine.versioned_rows`.
-journal_shard = Table(
+journal_shard = _table(
     "journal_shard",
-    metadata,
     Column("shard", Integer, primary_key=True, autoincrement=False),
     Column("term", BigInteger, nullable=False, server_default="0"),
     Column("owner", Text, nullable=False, server_default=""),
@@ -663,18 +627,16 @@ journal_shard = Table(
     Column("batches_per_s", Double, nullable=False, server_default="0"),
 )
 
-journal = Table(
+journal = _table(
     "journal",
-    metadata,
     Column("shard", Integer, primary_key=True, autoincrement=False),
     Column("sequence", BigInteger, primary_key=True, autoincrement=False),
     Column("wal_epoch", BigInteger, nullable=False),
     Column("data", LargeBinary, nullable=False),
 )
 
-coordinated_log = Table(
+coordinated_log = _table(
     "coordinated_log",
-    metadata,
     *_partition_key(),
     Column("shard", Integer, nullable=False),
     Column("leader_epoch", Integer, nullable=False, server_default="0"),
@@ -687,9 +649,8 @@ coordinated_log = Table(
 )
 
 # The rows of a log count only while its `producers` is a stub. See `journal/producers.py`.
-coordinated_producers = Table(
+coordinated_producers = _table(
     "coordinated_producers",
-    metadata,
     *_partition_key(),
     Column("sequence", BigInteger, primary_key=True, autoincrement=False),
     Column("snapshot", LargeBinary, nullable=False),
@@ -701,9 +662,8 @@ coordinated_producers = Table(
     ),
 )
 
-coordinated_chunk = Table(
+coordinated_chunk = _table(
     "coordinated_chunk",
-    metadata,
     *_partition_key(),
     Column("end_offset", BigInteger, primary_key=True, autoincrement=False),
     Column("start_offset", BigInteger, nullable=False),
@@ -712,9 +672,8 @@ coordinated_chunk = Table(
     Column("entries", LargeBinary, nullable=False),
 )
 
-coordinator = Table(
+coordinator = _table(
     "coordinator",
-    metadata,
     Column("address", Text, primary_key=True),
     Column("seen_at", DateTime(timezone=True), nullable=False),
     Column("impediment", Text, nullable=False, server_default=""),
@@ -724,9 +683,8 @@ coordinator = Table(
 
 # --- Apache Kafka --------------------------------------------------------------------------------
 
-kafka_broker = Table(
+kafka_broker = _table(
     "kafka_broker",
-    metadata,
     Column("cluster_id", Text, primary_key=True),
     Column("broker_id", Integer, primary_key=True, autoincrement=False),
     Column("reported_at", DateTime(timezone=True), nullable=False),
@@ -738,9 +696,8 @@ kafka_broker = Table(
     Column("revision", BigInteger),
 )
 
-kafka_topic = Table(
+kafka_topic = _table(
     "kafka_topic",
-    metadata,
     Column("topic_id", Uuid, primary_key=True),
     Column("cluster_id", Text, nullable=False),
     # For a topic that only read replicas serve, the topic whose trashed segments it was made from.
@@ -749,9 +706,8 @@ kafka_topic = Table(
 )
 
 # Each partition as its leader last reported it. The row stays if the broker's next report omits the partition.
-kafka_partition = Table(
+kafka_partition = _table(
     "kafka_partition",
-    metadata,
     *_partition_key(),
     Column("topic", Text, nullable=False),
     Column("leader_epoch", Integer, nullable=False),
@@ -761,27 +717,24 @@ kafka_partition = Table(
 )
 
 # Has its one row only in the database of a read replica.
-read_replica = Table(
+read_replica = _table(
     "read_replica",
-    metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("source_cluster_id", Text, nullable=False),
     Column("reported_at", DateTime(timezone=True), nullable=False),
     Column("report", LargeBinary, nullable=False),
 )
 
-link = Table(
+link = _table(
     "link",
-    metadata,
     Column("name", Text, primary_key=True),
     # A `StoredLink` message.
     Column("document", JSONB, nullable=False),
 )
 
 # What a rebuild does not need of a link. Times are the database's.
-link_run = Table(
+link_run = _table(
     "link_run",
-    metadata,
     Column("name", Text, primary_key=True),
     Column("owner", Text, nullable=False),
     Column("claimed_ms", BigInteger, nullable=False),
