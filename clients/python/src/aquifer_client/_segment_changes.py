@@ -33,10 +33,7 @@ class SegmentChanges:
         self._stub = stub
         self._unsupported_until_s = 0.0
         self._batcher: RequestBatcher[pb.SegmentChange, bool | None] = RequestBatcher(
-            self._send,
-            most_at_once=_CALLS_AT_ONCE,
-            most_together=SEGMENT_CHANGES.most,
-            is_of_one=lambda _: False,
+            self._send, most_at_once=_CALLS_AT_ONCE, most_together=SEGMENT_CHANGES.most
         )
 
     async def record(self, change: pb.SegmentChange) -> bool:

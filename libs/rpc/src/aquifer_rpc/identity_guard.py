@@ -54,7 +54,7 @@ class IdentityGuard:
         # For each identity that was admitted, what the service's own identity was then.
         self._admitted: dict[str, str] = {}
         self._refreshes: RequestBatcher[None, None] = RequestBatcher(
-            self._try_refresh, most_at_once=1, most_together=_MAX_WAITING, is_of_one=lambda _: False
+            self._try_refresh, most_together=_MAX_WAITING
         )
 
     async def unary(self, call: GuardedCall, handle: Callable[[], Awaitable[T]]) -> T:

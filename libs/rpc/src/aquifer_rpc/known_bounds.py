@@ -61,7 +61,7 @@ class SharedDeclarations:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._batcher: RequestBatcher[tuple[TopicIdPartition, int], None] = RequestBatcher(
-            self._send, most_at_once=1, most_together=BOUNDS_PER_MESSAGE, is_of_one=lambda _: False
+            self._send, most_together=BOUNDS_PER_MESSAGE
         )
 
     async def declare(self, starts: Sequence[tuple[TopicIdPartition, int]]) -> None:

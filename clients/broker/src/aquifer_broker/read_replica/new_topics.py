@@ -36,10 +36,7 @@ class NewTopics:
         self._listed_s = -inf
         self._missing: TTLCache[str, None] = TTLCache(_REMEMBERED_NAMES, _REMEMBERED_S)
         self._lookups: RequestBatcher[Sequence[str], list[str]] = RequestBatcher(
-            self._existing,
-            most_at_once=1,
-            most_together=_REMEMBERED_NAMES,
-            is_of_one=lambda _: False,
+            self._existing, most_together=_REMEMBERED_NAMES
         )
 
     async def wait_for(self, names: Collection[str]) -> None:

@@ -72,10 +72,7 @@ class SourcePartitions:
         self._closed: dict[KafkaUuid, dict[int, int | None]] = {}
         self._load_slots = asyncio.Semaphore(_CONCURRENT_LOADS)
         self._ranges: RequestBatcher[TopicIdPartition, SourceRange] = RequestBatcher(
-            self.source.ranges,
-            most_at_once=1,
-            most_together=SOURCE_RANGES.most,
-            is_of_one=lambda _: False,
+            self.source.ranges, most_together=SOURCE_RANGES.most
         )
         self.loop = SupervisedLoop(
             "source partitions", self._refresh, interval_s=POLL_S, backoff_max_s=2 * POLL_S

@@ -49,7 +49,7 @@ class CoordinatorClient:
         self._settings = settings
         self._identity = ClusterIdentity.current()
         self._lookups: RequestBatcher[None, None] = RequestBatcher(
-            self._look_up, most_at_once=1, most_together=_MAX_WAITING, is_of_one=lambda _: False
+            self._look_up, most_together=_MAX_WAITING
         )
         self._is_current = False
         self._address = ""

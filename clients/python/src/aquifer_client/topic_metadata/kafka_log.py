@@ -77,10 +77,7 @@ class KafkaLog:
         address = self._leader(partition)
         if address not in self._end_offsets:
             self._end_offsets[address] = RequestBatcher(
-                partial(self._list_offsets, address),
-                most_at_once=1,
-                most_together=1000,
-                is_of_one=lambda _: False,
+                partial(self._list_offsets, address), most_together=1000
             )
         code, offset = await self._end_offsets[address].answer(partition)
         _check(partition, code)

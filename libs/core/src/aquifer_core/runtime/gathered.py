@@ -34,9 +34,9 @@ class RequestBatcher(Generic[Q, A]):
         self,
         ask: Callable[[Sequence[Q]], Awaitable[Sequence[A]]],
         *,
-        most_at_once: int,
+        most_at_once: int = 1,
         most_together: int,
-        is_of_one: Callable[[Exception], bool],
+        is_of_one: Callable[[Exception], bool] = lambda _: False,
     ) -> None:
         """Configures the batcher.
 
@@ -45,7 +45,7 @@ class RequestBatcher(Generic[Q, A]):
             most_at_once: maximum number of batches in progress at the same time, at least 1.
             most_together: maximum batch size, at least 1.
             is_of_one: whether an error may be caused by a single request. If so, the batch is bisected to
-                isolate it; any other error fails the whole batch.
+                isolate it; any other error fails the whole batch, as all do by default.
         """
         self._ask = ask
         self._max_calls = most_at_once

@@ -69,10 +69,7 @@ class Audits:
         self._clock = clock
         self._last: AuditReport | None = None
         self._runs: RequestBatcher[bool, AuditReport] = RequestBatcher(
-            self._audit_cluster,
-            most_at_once=2,
-            most_together=_MAX_WAITING,
-            is_of_one=lambda _: False,
+            self._audit_cluster, most_at_once=2, most_together=_MAX_WAITING
         )
 
     async def run(self) -> None:

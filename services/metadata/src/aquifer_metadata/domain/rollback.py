@@ -108,10 +108,10 @@ class RollbackDetector:
         self.position: DatabasePosition | None = None
         self.identity = ""
         self._reads: RequestBatcher[DatabasePosition | None, History] = RequestBatcher(
-            self._read, most_at_once=2, most_together=_MAX_BATCH, is_of_one=lambda _: False
+            self._read, most_at_once=2, most_together=_MAX_BATCH
         )
         self._advances: RequestBatcher[None, None] = RequestBatcher(
-            self._advance, most_at_once=1, most_together=_MAX_BATCH, is_of_one=lambda _: False
+            self._advance, most_together=_MAX_BATCH
         )
 
     async def admit(self, seen: DatabasePosition | None, caller: str) -> None:

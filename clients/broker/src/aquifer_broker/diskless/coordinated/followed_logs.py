@@ -81,10 +81,7 @@ class FollowedLogs:
         self._session = FollowSession(client, self._position_of, self._mark_all_unverified)
         self._ends = EndOffsets(shard, client)
         self._mirrored_ends: RequestBatcher[LogKey, int] = RequestBatcher(
-            lambda keys: client.sync(keys, mirrored=True),
-            most_at_once=1,
-            most_together=_MIRRORED_TOGETHER,
-            is_of_one=lambda _: False,
+            lambda keys: client.sync(keys, mirrored=True), most_together=_MIRRORED_TOGETHER
         )
         self._follower = SupervisedLoop(
             name_in_shard("coordinated copies", shard),

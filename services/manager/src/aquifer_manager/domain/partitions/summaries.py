@@ -23,10 +23,10 @@ class SummaryLookup:
             metadata if isinstance(metadata, PartitionSummaries) else None
         )
         self._leaders: RequestBatcher[tuple[TopicIdPartition, int], None] = RequestBatcher(
-            self._announce, most_at_once=1, most_together=_PER_CALL, is_of_one=_is_of_one
+            self._announce, most_together=_PER_CALL, is_of_one=_is_of_one
         )
         self._batcher: RequestBatcher[TopicIdPartition, PartitionSummary | None] = RequestBatcher(
-            self._summarize, most_at_once=1, most_together=_PER_CALL, is_of_one=_is_of_one
+            self._summarize, most_together=_PER_CALL, is_of_one=_is_of_one
         )
 
     async def announce(self, tip: TopicIdPartition, leader_epoch: int) -> None:

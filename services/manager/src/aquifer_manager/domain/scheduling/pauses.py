@@ -46,7 +46,7 @@ class PausedTasks:
         # A listing started before a change would overwrite it in the cache.
         self._lock = asyncio.Lock()
         self._refreshes: RequestBatcher[None, None] = RequestBatcher(
-            self._refresh, most_at_once=1, most_together=_MAX_CALLERS, is_of_one=lambda _: False
+            self._refresh, most_together=_MAX_CALLERS
         )
 
     def watch(self, on_resumed: Callable[[Collection[PauseTarget]], None]) -> None:

@@ -58,7 +58,6 @@ class BatchedUpdate:
         self._statement = update_of_rows(table, condition=condition, counter=counter)
         self._batcher: RequestBatcher[str, bool] = RequestBatcher(
             self._execute,
-            most_at_once=1,
             most_together=_MAX_BATCH_ROWS,
             is_of_one=lambda error: isinstance(error, InvalidRequestError | DataError),
         )

@@ -130,7 +130,7 @@ class FastPath:
         self._statement = statement
         self._database = database
         self._batcher: RequestBatcher[_PendingWrite, bool] = RequestBatcher(
-            self._run, most_at_once=1, most_together=_MAX_BATCH_SIZE, is_of_one=_is_of_one
+            self._run, most_together=_MAX_BATCH_SIZE, is_of_one=_is_of_one
         )
 
     async def has_effect(self, values: Mapping[str, Any]) -> bool:

@@ -70,7 +70,6 @@ class RemoteLogLookups:
         self._database = database
         self._batcher: RequestBatcher[LookupRequest, Sequence[Any]] = RequestBatcher(
             self._query,
-            most_at_once=1,
             most_together=_MAX_BATCH_SIZE,
             # A value that the driver rejects affects one request; a database failure affects the
             # whole batch.

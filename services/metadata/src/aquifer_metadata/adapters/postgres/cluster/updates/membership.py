@@ -44,7 +44,7 @@ class MembershipChanges:
         self._signal = signal
         self._running: dict[str, asyncio.Task[Any]] = {}
         self._batcher: RequestBatcher[_Change, Any] = RequestBatcher(
-            self._commit, most_at_once=1, most_together=_MAX_GROUP, is_of_one=_may_be_of_one
+            self._commit, most_together=_MAX_GROUP, is_of_one=_may_be_of_one
         )
 
     async def run(

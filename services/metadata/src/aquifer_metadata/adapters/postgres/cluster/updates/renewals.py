@@ -45,7 +45,7 @@ class Renewals:
         self._database = database.reserved
         self._lengths = {"lease_ms": lease_ms, "stateless_lease_ms": stateless_lease_ms}
         self._batcher: RequestBatcher[_Registration, RenewedLease | None] = RequestBatcher(
-            self._renew_all, most_at_once=2, most_together=_MAX_BATCH, is_of_one=lambda _: False
+            self._renew_all, most_at_once=2, most_together=_MAX_BATCH
         )
 
     async def renew(self, broker_id: int, broker_epoch: int) -> RenewedLease | None:
