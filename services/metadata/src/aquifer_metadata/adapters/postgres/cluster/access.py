@@ -63,7 +63,6 @@ class SqlAccessStore:
         self._signal = signal
 
     async def sync(self, seen_version: int, *, cached: bool) -> AccessState | None:
-
         async def suspend(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             await advance_access(connection, suspended=True, above=seen_version)
@@ -126,7 +125,6 @@ class SqlAccessStore:
             self._signal.changed(CLUSTER)
 
     async def describe(self) -> AccessSummary:
-
         async def work(connection: AsyncConnection) -> AccessSummary:
             return AccessSummary(
                 suspended=bool(await connection.scalar(select(cluster.c.access_suspended))),
@@ -137,7 +135,6 @@ class SqlAccessStore:
         return await self._database.read(work)
 
     async def confirm(self) -> None:
-
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             if await connection.scalar(select(cluster_recovery.c.outdated)):

@@ -107,7 +107,6 @@ class SqlBrokerStore:
         self._turns = asyncio.Semaphore(_CONCURRENT_CHANGES)
 
     async def allocate_id(self) -> int:
-
         async def work(connection: AsyncConnection) -> int:
             while True:
                 changes = await cluster_log.begin(connection)
@@ -122,7 +121,6 @@ class SqlBrokerStore:
         return allocated
 
     async def claim(self, claim: BrokerClaim) -> int:
-
         async def work(connection: AsyncConnection) -> None:
             await cluster_log.begin(connection)
             await broker_claims.take(
@@ -139,7 +137,6 @@ class SqlBrokerStore:
         return self._lease_ms
 
     async def register(self, broker_: BrokerInfo) -> Lease:
-
         async def work(changes: cluster_log.ClusterTransaction) -> Lease:
             connection = changes.connection
             await check_not_recovering(connection)
@@ -205,7 +202,6 @@ class SqlBrokerStore:
         return await self._database.read(work)
 
     async def unregister(self, broker_id: int, broker_epoch: int) -> None:
-
         async def work(changes: cluster_log.ClusterTransaction) -> None:
             existing = await self._find(changes.connection, broker_id, lock=True)
             if existing is not None and existing.alive and existing.broker_epoch == broker_epoch:
@@ -214,7 +210,6 @@ class SqlBrokerStore:
         await self._membership.run(f"departure of {broker_id}", work)
 
     async def remove(self, broker_id: int) -> None:
-
         async def work(connection: AsyncConnection) -> None:
             changes = await cluster_log.begin(connection)
             existing = await self._find(connection, broker_id, lock=True)

@@ -33,7 +33,6 @@ class SqlClockStore:
         self._clock = clock
 
     async def describe(self) -> ClockReadings:
-
         async def work(connection: AsyncConnection) -> ClockReadings:
             before_ms = self._clock.now_ms()
             database_ms, skews_ms = (await connection.execute(_READINGS)).one()
@@ -46,7 +45,6 @@ class SqlClockStore:
         return await self._database.read(work)
 
     async def report(self, process: str, skew_ms: int) -> None:
-
         async def work(connection: AsyncConnection) -> None:
             if not skew_ms:
                 obsolete = (clock_skew.c.process == process) | ~_IS_RECENT

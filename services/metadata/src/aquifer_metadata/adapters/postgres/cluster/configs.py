@@ -58,7 +58,6 @@ class SqlConfigStore:
     async def alter(
         self, resource: ConfigResource, changes: Sequence[ConfigChange], *, validate_only: bool
     ) -> tuple[Mapping[str, str], int]:
-
         async def work(connection: AsyncConnection) -> tuple[Mapping[str, str], int]:
             transaction = await cluster_log.begin(connection)
             if resource.type is ConfigResourceType.TOPIC:

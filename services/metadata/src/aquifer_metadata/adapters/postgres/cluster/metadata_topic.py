@@ -72,7 +72,6 @@ class SqlMetadataTopicStore:
         self.ownership = SqlSegmentOwnership(database)
 
     async def describe(self) -> tuple[TopicInfo | None, list[BrokerInfo]]:
-
         async def work(connection: AsyncConnection) -> tuple[TopicInfo | None, list[BrokerInfo]]:
             live = [broker for broker in await load_brokers(connection) if broker.alive]
             return await _find(connection), live
@@ -80,7 +79,6 @@ class SqlMetadataTopicStore:
         return await self._database.snapshot(work)
 
     async def create(self, new: NewTopic, *, validate_only: bool) -> None:
-
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             existing = await _find(connection)
@@ -100,7 +98,6 @@ class SqlMetadataTopicStore:
         await self._change(work)
 
     async def begin_export(self, new: NewTopic) -> None:
-
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             if (existing := await _find(connection)) is not None:

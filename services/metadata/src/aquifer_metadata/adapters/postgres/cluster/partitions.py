@@ -107,7 +107,6 @@ class SqlPartitionStore:
         self._max_replication_factor = max_replication_factor
 
     async def change_isrs(self, requests: Sequence[IsrChange]) -> list[PartitionResult]:
-
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
             live = await live_broker_epochs(changes.connection)
             # Refuse a leader that has not heard of its topic's conversion: it would adopt the returned state, and lead again.

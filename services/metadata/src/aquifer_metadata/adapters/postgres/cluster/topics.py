@@ -179,7 +179,6 @@ class SqlTopicStore:
         return TopicResults(results=tuple(results), version=await creation.changes.finish())
 
     async def delete(self, names: Sequence[str], topic_ids: Sequence[KafkaUuid]) -> TopicResults:
-
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
             results = await self.delete_within(changes, names, topic_ids)
@@ -221,7 +220,6 @@ class SqlTopicStore:
     async def add_partitions(
         self, topics: Sequence[NewPartitions], *, validate_only: bool
     ) -> TopicResults:
-
         async def work(connection: AsyncConnection) -> TopicResults:
             changes = await cluster_log.begin(connection)
             named = has_text_of(topic.c.name, (new.name for new in topics))

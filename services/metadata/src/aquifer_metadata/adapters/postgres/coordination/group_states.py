@@ -44,12 +44,10 @@ class SqlGroupStateStore:
             query = query.distinct().where(_SHARE.topic_id == UUID(bytes=sharing.raw))
         if after:
             query = query.where(group_id > after)
-
         return [row.group_id for row in await self._database.rows(query)]
 
     async def get(self, group_id: str) -> StoredGroup:
         query = select(group_state).where(group_state.c.group_id == group_id)
-
         rows = await self._database.rows(query)
         return StoredGroup(rows[0].version, rows[0].document) if rows else StoredGroup()
 
@@ -87,7 +85,6 @@ class SqlGroupStateStore:
         query = query.order_by(*key).limit(limit)
         if after is not None:
             query = query.where(tuple_(*key) > (UUID(bytes=after.topic_id.raw), after.partition))
-
         return [_state(row) for row in await self._database.rows(query)]
 
     async def reset_shares(

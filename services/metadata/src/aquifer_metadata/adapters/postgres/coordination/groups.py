@@ -93,7 +93,6 @@ class SqlGroupStore:
         if after is not None:
             query = query.where(tuple_(*key) > (after.topic, after.partition))
         query = query.order_by(*key).limit(limit)
-
         return [
             without_lost_records(
                 GroupOffset(
@@ -134,7 +133,6 @@ class SqlGroupStore:
     async def expire(
         self, group_id: str, expiry: OffsetExpiry, coordinator: Coordination | None = None
     ) -> int:
-
         async def work(connection: AsyncConnection) -> int:
             deleted = await offset_expiry.expire(connection, group_id, expiry)
             await check_coordination(connection, coordinator)
@@ -151,7 +149,6 @@ class SqlGroupStore:
             query = query.where(group_id > after)
         if topic:
             query = query.where(group_offset.c.topic == topic)
-
         return [row.group_id for row in await self._database.rows(query)]
 
 

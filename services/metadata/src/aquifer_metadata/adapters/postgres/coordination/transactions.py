@@ -41,7 +41,6 @@ class SqlTransactionStore:
         query = select(transaction_state).where(
             transaction_state.c.transactional_id == transactional_id
         )
-
         if not (rows := await self._database.rows(query)):
             return None
         values = rows[0]._asdict()

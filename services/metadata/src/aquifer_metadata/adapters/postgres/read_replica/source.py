@@ -103,7 +103,6 @@ class SqlReadReplicaSource:
         self._database = database
 
     async def topics(self, cluster_id: str) -> SourceTopics:
-
         async def work(connection: AsyncConnection) -> SourceTopics:
             await check_not_recovering(connection)
             if original := await source_of(connection):
@@ -132,7 +131,6 @@ class SqlReadReplicaSource:
         return await self._database.read(work)
 
     async def changes(self, cursor: int) -> SourceChanges:
-
         async def work(connection: AsyncConnection) -> SourceChanges:
             await check_not_recovering(connection)
             return await changes_since(connection, cursor)

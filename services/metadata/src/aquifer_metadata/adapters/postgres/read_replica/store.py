@@ -61,7 +61,6 @@ class SqlReadReplicaStore:
         self._former_homes: dict[str, Sequence[int]] = {}
 
     async def bind(self, source_cluster_id: str) -> None:
-
         async def work(connection: AsyncConnection) -> None:
             own_id = (await change_log.begin(connection)).cluster_id
             if (source := await source_of(connection)) == source_cluster_id:
@@ -82,7 +81,6 @@ class SqlReadReplicaStore:
         topics: Sequence[SourceTopic],
         floors: Sequence[EpochFloor],
     ) -> int:
-
         async def work(connection: AsyncConnection) -> int:
             changes = await change_log.begin(connection)
             if (source := await source_of(connection)) is None:
@@ -106,7 +104,6 @@ class SqlReadReplicaStore:
         await self._database.execute(statement)
 
     async def state(self) -> ReadReplicaState:
-
         rows = await self._database.rows(_STATE)
         return ReadReplicaState(*rows[0]) if rows else ReadReplicaState()
 

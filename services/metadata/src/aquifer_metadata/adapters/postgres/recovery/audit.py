@@ -95,7 +95,6 @@ class SqlAuditStore:
         self._signal = signal
 
     async def changed_topics(self, cursor: str) -> ChangedTopics:
-
         async def work(connection: AsyncConnection) -> ChangedTopics:
             following, marks = await changes_since(connection, cursor, [Subject.TOPIC])
             topic_ids = None
@@ -111,7 +110,6 @@ class SqlAuditStore:
     ) -> AsyncIterator[Sequence[StoredOffsets]]:
         values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
         values["topic_ids"] = list(map(to_uuid, topic_ids))
-
         while rows := await self._database.rows(_SOME_STORED if topic_ids else _ALL_STORED, values):
             yield [
                 StoredOffsets._make(
@@ -147,7 +145,6 @@ class SqlAuditStore:
             "topic_ids": list(map(to_uuid, retention_ms)),
             "retention_ms": list(retention_ms.values()),
         }
-
         rows = await self._database.rows(_EARLY_DELETIONS, values)
         return [EarlyDeletion(from_uuid(topic_id), *rest) for topic_id, *rest in rows]
 

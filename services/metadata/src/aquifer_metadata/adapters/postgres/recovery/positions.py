@@ -103,7 +103,6 @@ class SqlPositionStore:
         return None if self._database.is_pooled else self._database.connections_opened
 
     async def history(self, writers: Collection[str]) -> History:
-
         async def work(connection: AsyncConnection) -> tuple[History, str, bool]:
             connections = self.connections
             rows = await _HISTORY.rows(connection, {"writers": [*writers, REBUILD_WRITER]})
@@ -152,7 +151,6 @@ class SqlPositionStore:
         await self._database.write(work)
 
     async def complete_segment_rebuild(self, restored: Sequence[RestoredTopic]) -> None:
-
         async def work(connection: AsyncConnection) -> None:
             await change_log.begin(connection)
             for each in restored:

@@ -126,7 +126,6 @@ class SqlRecoveryStore:
         return await self.database.snapshot(work)
 
     async def _export(self, cluster_id: str, stored_sequence: int) -> Export:
-
         async def advance(connection: AsyncConnection) -> RecoveryState:
             changes = await change_log.begin(connection)
             if changes.cluster_id != cluster_id:
@@ -191,7 +190,6 @@ class SqlRecoveryStore:
         return result
 
     async def restore_journal(self, part: JournalPart) -> None:
-
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             if await store_part(connection, part):
@@ -201,7 +199,6 @@ class SqlRecoveryStore:
         self.signal.changed(CLUSTER)
 
     async def report(self, report: LogReport) -> ReportResult:
-
         async def work(connection: AsyncConnection) -> ReportResult | str:
             changes = await change_log.begin(connection)
             state = await load_state(connection)

@@ -60,7 +60,6 @@ class RemoteLogHistoryReader:
 
     async def highest_deleted_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
         values = partition_key(tip).values | {"leader_epoch": leader_epoch}
-
         offset: int | None = await self._database.scalar(_HIGHEST_DELETED, values)
         return offset
 

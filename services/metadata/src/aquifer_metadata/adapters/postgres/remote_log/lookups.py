@@ -89,7 +89,6 @@ class RemoteLogLookups:
 
     async def _query(self, requests: Sequence[LookupRequest]) -> Sequence[Sequence[Any]]:
         values = lookup_values(requests)
-
         return await self._database.read(lambda connection: LOOKUP.rows(connection, values))
 
 

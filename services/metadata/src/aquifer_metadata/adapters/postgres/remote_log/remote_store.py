@@ -186,7 +186,6 @@ class SqlRemoteStore:
     async def usage(self, topic: str) -> AsyncIterator[list[RemoteUsage]]:
         """Reads each page in a statement of its own, so that none reads all segments."""
         values = {"topic": topic, "topic_id": uuid.UUID(int=0), "partition": -1}
-
         while rows := await self._database.rows(_USAGE, values):
             yield [RemoteUsage._make((KafkaUuid(row.topic_id.bytes), *row[1:])) for row in rows]
             if len(rows) < _USAGE_PAGE:

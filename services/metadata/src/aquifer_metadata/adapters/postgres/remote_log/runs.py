@@ -113,7 +113,6 @@ class RemoteLogRuns:
 
     async def _query(self, requests: Sequence[RunRequest]) -> list[list[Sequence[Any]]]:
         values = run_values(requests)
-
         answers: list[list[Sequence[Any]]] = [[] for _ in requests]
         for row in await self._database.read(lambda connection: RUNS.rows(connection, values)):
             answers[row[0] - 1].append(row)

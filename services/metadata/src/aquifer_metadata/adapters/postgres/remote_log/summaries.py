@@ -58,7 +58,6 @@ class RemoteLogSummaries:
                 f"{len(partitions)} partitions in one request, at most {MAX_SUMMARIES} are allowed"
             )
         values = summary_values(partitions)
-
         rows = await self._database.read(lambda connection: SUMMARIES.rows(connection, values))
         return [
             None if row[0] == known else _summary(row)

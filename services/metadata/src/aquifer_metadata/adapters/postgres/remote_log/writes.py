@@ -200,7 +200,6 @@ class RemoteLogWrites:
             {**partition_key(tip).values, "topic": tip.topic, "leader_epoch": leaders[tip]}
             for tip in sorted(leaders)
         ]
-
         if rows:
             await self.database.write(
                 lambda connection: connection.execute(statements.SEE_LEADERS, rows)
