@@ -10,14 +10,8 @@ from aquifer_core.health.findings import Finding, FindingCode, Severity, errors_
 from aquifer_core.text.amounts import as_bytes
 from aquifer_rpc import kafka_reports as reports
 
+from aquifer_admin.apache import managers
 from aquifer_admin.apache.asking import connect_to_apache
-from aquifer_admin.apache.managers import (
-    ENABLE,
-    METADATA_MANAGER,
-    OUR_METADATA_MANAGER,
-    OUR_STORAGE_MANAGER,
-    STORAGE_MANAGER,
-)
 from aquifer_admin.apache.model import ApacheCluster, ApacheTopic
 from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.retention import kafka_configs_command
@@ -134,7 +128,7 @@ def broker_findings(
     brokers = defaultdict(list)
     for broker_id, own in sorted(configs.items()):
         # Beside brokers with the plugin, one without tiering only lacks their lines.
-        must_move = tiers and (own.get(ENABLE) == "true" or not reporting)
+        must_move = tiers and (own.get(managers.ENABLE) == "true" or not reporting)
         for problem in _problems(own, tiers=must_move, is_reporting=broker_id in reporting):
             brokers[problem].append(str(broker_id))
     for problem, ids in brokers.items():
@@ -170,20 +164,20 @@ def topic_findings(
 
 
 def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) -> Iterator[_Problem]:
-    is_on = configs.get(ENABLE) == "true"
+    is_on = configs.get(managers.ENABLE) == "true"
     if not is_on:
-        remedy = f"add `{ENABLE}=true` to server.properties, also on dedicated controllers"
-        yield _Problem(ENABLE, "tiering is off", remedy)
+        remedy = f"add `{managers.ENABLE}=true` to server.properties, also on dedicated controllers"
+        yield _Problem(managers.ENABLE, "tiering is off", remedy)
     for key, ours, prefix, endpoints in (
-        (STORAGE_MANAGER, OUR_STORAGE_MANAGER, "rsm.config.", "aquifer.storage.endpoints=HOST:7100"),
-        (METADATA_MANAGER, OUR_METADATA_MANAGER, "rlmm.config.", "aquifer.metadata.endpoints=HOST:7200"),
+        (managers.STORAGE_MANAGER, managers.OUR_STORAGE_MANAGER, "rsm.config.", "aquifer.storage.endpoints=HOST:7100"),
+        (managers.METADATA_MANAGER, managers.OUR_METADATA_MANAGER, "rlmm.config.", "aquifer.metadata.endpoints=HOST:7200"),
     ):  # fmt: skip
         base = key.removesuffix("class.name")
         address = configs.get(f"{base}impl.prefix", prefix) + endpoints
         if (given := configs.get(key)) != ours:
             lines = f"add `{key}={ours}`, `{base}class.path={_JAR}` and `{address}` to server.properties"
             # Kafka's own metadata manager works with Aquifer's storage manager.
-            works = is_on and configs.get(STORAGE_MANAGER) == OUR_STORAGE_MANAGER
+            works = is_on and configs.get(managers.STORAGE_MANAGER) == managers.OUR_STORAGE_MANAGER
             yield _Problem(
                 key,
                 f"{key} is {given or 'not set'}"
@@ -193,7 +187,7 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
             )
         elif (name := address.partition("=")[0]) not in configs:
             yield _Problem(name, f"{name} is not set", f"add `{address}` to server.properties")
-        elif key == METADATA_MANAGER and is_on and not is_reporting:
+        elif key == managers.METADATA_MANAGER and is_on and not is_reporting:
             yield _Problem(
                 name,
                 "the plugin does not report to this metadata service",

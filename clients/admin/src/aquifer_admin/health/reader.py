@@ -18,33 +18,14 @@ from aquifer_admin.cluster.lookup import (
     reached_by_id,
 )
 from aquifer_admin.cluster.managed import Listing, read_briefly
+from aquifer_admin.health import processes, replicas
 from aquifer_admin.health.apache_kafka import apache_findings, audit_apache
 from aquifer_admin.health.audit import Audit, audit_hidden, joined, read_audit
 from aquifer_admin.health.clients import producer_findings, read_findings, sign_in_findings
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
 from aquifer_admin.health.database import database_findings
-from aquifer_admin.health.processes import (
-    BrokerState,
-    ServiceState,
-    State,
-    broker_findings,
-    broker_row,
-    failed_check,
-    service_findings,
-    without_nodes,
-)
 from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
-from aquifer_admin.health.replicas import (
-    UnhealthyPartition,
-    count_leaderless,
-    hidden_replica_findings,
-    is_under_replicated,
-    move_findings,
-    replica_findings,
-    unhealthy_partitions,
-    withdrawal_findings,
-)
 from aquifer_admin.health.roster import Roster, read_roster, roster_findings
 from aquifer_admin.health.service_watch import ServiceWatch
 from aquifer_admin.health.tiering import (
@@ -87,12 +68,12 @@ class PartitionTotals:
 class Health:
     """What was observed, and the findings, errors first. `brokers` and `partitions` are None if the cluster cannot be read."""
 
-    services: Sequence[ServiceState]
+    services: Sequence[processes.ServiceState]
     findings: list[Finding]
-    brokers: Sequence[BrokerState] | None = None
+    brokers: Sequence[processes.BrokerState] | None = None
     partitions: PartitionTotals | None = None
     tiering: TieringTotals = field(default_factory=TieringTotals)
-    unhealthy: Sequence[UnhealthyPartition] = ()
+    unhealthy: Sequence[replicas.UnhealthyPartition] = ()
     journal: CoordinatorStatus = field(default_factory=CoordinatorStatus)
     audit: Audit = field(default_factory=Audit)
     moves: Sequence[MoveInProgress] = ()
@@ -115,7 +96,7 @@ async def read_health(session: Session) -> Health:
     except AquiferError as error:
         health = Health(
             services=(),
-            findings=[*health.findings, failed_check("cluster", Role.METADATA, error)],
+            findings=[*health.findings, processes.failed_check("cluster", Role.METADATA, error)],
             read_replica=health.read_replica,
             has_nodes=health.has_nodes,
             roster=health.roster,
@@ -124,21 +105,21 @@ async def read_health(session: Session) -> Health:
     probed = {
         f"coordinator at {row.address}"
         for row in health.journal.coordinators
-        if row.state is State.UNREACHABLE
+        if row.state is processes.State.UNREACHABLE
     }
     reported = (finding for finding in health.roster.findings if finding.subject not in probed)
     health.findings = errors_first(
-        [*service_findings(health.services), *reported, *health.findings]
+        [*processes.service_findings(health.services), *reported, *health.findings]
     )
     return health
 
 
-def _own_services(watch: ServiceWatch, health: Health) -> Sequence[ServiceState]:
+def _own_services(watch: ServiceWatch, health: Health) -> Sequence[processes.ServiceState]:
     """Returns the services as this kind of cluster needs them. A read replica has only a metadata service."""
     states = health.roster.without_stopped(watch.states)
     if health.read_replica is not None:
         return [service for service in states if service.role is Role.METADATA]
-    return states if health.has_nodes else without_nodes(states)
+    return states if health.has_nodes else processes.without_nodes(states)
 
 
 async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
@@ -164,7 +145,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
         try:
             return await watch.unless_silent(Role.STORAGE, read_audit(session), _AUDIT_GRACE_S)
         except AquiferError as error:
-            return Audit(findings=[failed_check("audit", Role.STORAGE, error)])
+            return Audit(findings=[processes.failed_check("audit", Role.STORAGE, error)])
 
     of_nodes, (clusters, of_kafka), managed = await asyncio.gather(
         audit_nodes(),
@@ -193,7 +174,7 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
             *health.findings,
             *apache_findings(clusters.apache, snapshot),
             *tiering_findings(due),
-            *hidden_replica_findings(snapshot),
+            *replicas.hidden_replica_findings(snapshot),
             *audit_hidden(snapshot).findings,
             *default_findings(snapshot.defaults, snapshot.topics),
             *(await _conversions(session, snapshot) if is_trusted else ()),
@@ -208,7 +189,7 @@ async def _check_roster(watch: ServiceWatch, health: Health) -> None:
         roster = await read_roster(watch.session.metadata, watch.states)
         health.roster = replace(roster, findings=await roster_findings(roster))
     except AquiferError as error:
-        health.findings.append(failed_check("replicas", Role.METADATA, error))
+        health.findings.append(processes.failed_check("replicas", Role.METADATA, error))
 
 
 async def _check_read_replica(
@@ -216,8 +197,10 @@ async def _check_read_replica(
 ) -> None:
     """Checks a read replica's database and brokers. Those check the source's services."""
     session = watch.session
-    health.brokers = await in_parallel(broker_row(session, broker) for broker in snapshot.brokers)
-    health.unhealthy = unhealthy_partitions(snapshot)
+    health.brokers = await in_parallel(
+        processes.broker_row(session, broker) for broker in snapshot.brokers
+    )
+    health.unhealthy = replicas.unhealthy_partitions(snapshot)
     health.partitions = _totals([NodeView(session, snapshot)])
     serving = {service.address for service in watch.states if service.is_serving}
     health.findings = errors_first(
@@ -225,9 +208,9 @@ async def _check_read_replica(
             *health.findings,
             *await database_findings(session, snapshot),
             *([] if health.brokers else [_NO_BROKER]),
-            *broker_findings(health.brokers),
+            *processes.broker_findings(health.brokers),
             *await clock_findings(session, serving),
-            *replica_findings(health.unhealthy),
+            *replicas.replica_findings(health.unhealthy),
             *await sign_in_findings(session, health.brokers),
             *replica.findings,
             *await read_findings(session, health.brokers),
@@ -243,7 +226,7 @@ async def _apache(session: Session, snapshot: Snapshot, *, audits: bool) -> tupl
             clusters = await read_clusters(session, snapshot=snapshot)
         audit = await audit_apache(session, snapshot, clusters.apache) if audits else Audit()
     except AquiferError as error:
-        audit = Audit(findings=[failed_check("Apache Kafka", Role.METADATA, error)])
+        audit = Audit(findings=[processes.failed_check("Apache Kafka", Role.METADATA, error)])
     return clusters, audit
 
 
@@ -251,7 +234,7 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
     """Checks the broker nodes. Returns the managers' partitions, unless the managers cannot be asked."""
     session, services = watch.session, _own_services(watch, health)
     serving = {service.address for service in services if service.is_serving}
-    has_managers = all(service.state is not State.NOT_NEEDED for service in services)
+    has_managers = all(service.state is not processes.State.NOT_NEEDED for service in services)
     with despite_outdated_database():
         (
             brokers,
@@ -261,7 +244,7 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
             health.moves,
             wal,
         ) = await asyncio.gather(
-            in_parallel(broker_row(session, broker) for broker in snapshot.brokers),
+            in_parallel(processes.broker_row(session, broker) for broker in snapshot.brokers),
             clock_findings(session, serving),
             _tiering(session, snapshot, has_managers=has_managers),
             coordinator_status(watch, snapshot),
@@ -274,17 +257,17 @@ async def _observe(watch: ServiceWatch, snapshot: Snapshot, health: Health) -> L
             sign_in_findings(session, brokers),
         )
     health.brokers, health.throttle = brokers, throttle_of(snapshot)
-    health.unhealthy = unhealthy_partitions(snapshot)
+    health.unhealthy = replicas.unhealthy_partitions(snapshot)
     if not brokers and has_broker_nodes(snapshot):
         health.findings.append(_NO_BROKER)
     health.findings += chain(
-        broker_findings(brokers),
-        withdrawal_findings(snapshot),
+        processes.broker_findings(brokers),
+        replicas.withdrawal_findings(snapshot),
         clocks,
         tiering,
         health.journal.findings,
-        replica_findings(health.unhealthy),
-        move_findings(health.moves),
+        replicas.replica_findings(health.unhealthy),
+        replicas.move_findings(health.moves),
         wal,
         producers,
         consumers,
@@ -297,14 +280,14 @@ async def _conversions(session: Session, snapshot: Snapshot) -> list[Finding]:
     try:
         return await read_stuck_conversions(session.metadata, snapshot)
     except AquiferError as error:
-        return [failed_check("conversions", Role.METADATA, error)]
+        return [processes.failed_check("conversions", Role.METADATA, error)]
 
 
 async def _links(session: Session) -> list[Finding]:
     try:
         return [finding for link in await read_links(session.metadata) for finding in link.findings]
     except AquiferError as error:
-        return [failed_check("links", Role.METADATA, error)]
+        return [processes.failed_check("links", Role.METADATA, error)]
 
 
 async def _tiering(
@@ -313,7 +296,7 @@ async def _tiering(
     try:
         listing = await read_briefly(session) if has_managers else Listing([], 0)
     except AquiferError as error:
-        return None, [failed_check("partitions", Role.MANAGER, error)]
+        return None, [processes.failed_check("partitions", Role.MANAGER, error)]
     return listing, tiering_findings(listing.rows, reached_by_id(snapshot))
 
 
@@ -325,6 +308,8 @@ def _totals(views: Sequence[ClusterView]) -> PartitionTotals:
         topics=len(topics),
         expiration_paused_topics=sum(is_expiration_paused(topic) for _, topic in topics),
         partitions=sum(len(topic.partitions) for _, topic in topics),
-        leaderless_partitions=sum(count_leaderless(view.snapshot) for view in owned),
-        under_replicated_partitions=sum(map(is_under_replicated, chain.from_iterable(with_isr))),
+        leaderless_partitions=sum(replicas.count_leaderless(view.snapshot) for view in owned),
+        under_replicated_partitions=sum(
+            map(replicas.is_under_replicated, chain.from_iterable(with_isr))
+        ),
     )

@@ -6,15 +6,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
 
+from aquifer_client import kafka_security
 from aquifer_client._kafka.brokers import Address
 from aquifer_client._kafka.login import portable
-from aquifer_client.kafka_security import (
-    JAVA_NAMES,
-    check_spelling,
-    librdkafka_security,
-    security_arguments,
-    unused_prefixes,
-)
 from aquifer_client.kafka_tls import stores
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.text.redaction import quotable
@@ -63,7 +57,9 @@ class ClientSettings:
         saved = without_membership(_named_once(read_properties(file))) if file else {}
         written = saved | given
         providers = ConfigProviders(written)
-        unused = unused_prefixes(providers.resolve(_PROTOCOL, written.get(_PROTOCOL, "SASL_SSL")))
+        unused = kafka_security.unused_prefixes(
+            providers.resolve(_PROTOCOL, written.get(_PROTOCOL, "SASL_SSL"))
+        )
         if bootstrap is not None:
             written.pop(_BOOTSTRAP, None)
         merged = {
@@ -100,7 +96,7 @@ class Security:
             if tls.certificate_file and given.isdisjoint((stores.KEYSTORE, stores.CHAIN)):
                 self._properties[stores.KEYSTORE] = str(tls.certificate_file)
                 self._properties[stores.KEY_FILE] = str(tls.key_file)
-        self.aiokafka: dict[str, Any] = security_arguments(self._properties)
+        self.aiokafka: dict[str, Any] = kafka_security.security_arguments(self._properties)
 
     def portable(self) -> dict[str, str]:
         """The same settings for another machine, without any file."""
@@ -108,7 +104,7 @@ class Security:
 
     def librdkafka(self) -> dict[str, Any]:
         """The same settings under librdkafka's names."""
-        return librdkafka_security(self._properties)
+        return kafka_security.librdkafka_security(self._properties)
 
 
 def security_of(properties: Mapping[str, str]) -> dict[str, str]:
@@ -147,5 +143,5 @@ def _property(text: str) -> tuple[str, str]:
 def _named_once(properties: Mapping[str, str]) -> dict[str, str]:
     """Gives a property one name, so that either overrides the other."""
     for key in properties:
-        check_spelling(key)
-    return {JAVA_NAMES.get(key, key): value for key, value in properties.items()}
+        kafka_security.check_spelling(key)
+    return {kafka_security.JAVA_NAMES.get(key, key): value for key, value in properties.items()}

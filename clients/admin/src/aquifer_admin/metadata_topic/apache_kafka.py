@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from aquifer_core.errors import RemoteResourceNotFoundError
 
+from aquifer_admin.metadata_topic import safety, service
 from aquifer_admin.metadata_topic.highest import peaks_of_gone
 from aquifer_admin.metadata_topic.moving import (
     Move,
@@ -14,18 +15,6 @@ from aquifer_admin.metadata_topic.moving import (
     merged,
     partition_key,
     plan,
-)
-from aquifer_admin.metadata_topic.safety import (
-    COPYING_IS_ON,
-    read_local_starts,
-    unsafe_to_import,
-    unsafe_to_switch,
-)
-from aquifer_admin.metadata_topic.service import (
-    deleted_segments,
-    higher_peaks,
-    known_segments,
-    write_moves,
 )
 from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_admin.output.progress import Progress
@@ -84,17 +73,17 @@ async def import_segments(
     )
     read = await _read(kafka, topic, progress)
     wanted = read.segments
-    present = await known_segments(metadata, set(map(partition_key, wanted.values())))
+    present = await service.known_segments(metadata, set(map(partition_key, wanted.values())))
     unknown = [segment for key, segment in wanted.items() if key not in present]
-    present |= await deleted_segments(metadata, unknown)
-    unsafe = unsafe_to_import(
+    present |= await service.deleted_segments(metadata, unknown)
+    unsafe = safety.unsafe_to_import(
         {key: segment for key, segment in wanted.items() if key not in present}, log_starts
     )
     existing = {(partition.topic_id, partition.partition) for partition in partitions}
     gone = [peak for peak in peaks_of_gone(wanted, read.finished) if peak.key[:2] in existing]
-    peaks = await higher_peaks(metadata, gone)
+    peaks = await service.higher_peaks(metadata, gone)
     planned = plan({key: wanted[key] for key in wanted if key not in unsafe}, present, peaks)
-    refused = await write_moves(metadata, planned, progress, storage) if write else {}
+    refused = await service.write_moves(metadata, planned, progress, storage) if write else {}
     return Imported(moves=planned, refused=refused | {key[2]: text for key, text in unsafe.items()})
 
 
@@ -113,13 +102,13 @@ async def export_segments(
     existing = await in_thread(kafka.user_partitions, topic)
     # Before the segments are read, so that these are final for a topic whose copying is off.
     is_copying = await in_thread(kafka.tiered_topics, {partition.topic for partition in existing})
-    wanted = await known_segments(metadata, existing)
+    wanted = await service.known_segments(metadata, existing)
     try:
         present = (await _read(kafka, topic, progress)).segments
     except RemoteResourceNotFoundError:
         present = {}
     gone = [segment for key, segment in present.items() if key not in wanted]
-    wanted |= await deleted_segments(metadata, gone)
+    wanted |= await service.deleted_segments(metadata, gone)
     planned = plan(wanted, present)
     if write:
         records = [
@@ -127,10 +116,10 @@ async def export_segments(
         ]
         await in_thread(kafka.write, records, progress("writing records", len(records)))
     paused = [partition for partition in existing if is_copying.get(partition.topic) is False]
-    local_starts = await read_local_starts(kafka.properties, paused, kafka.timeout_s)
+    local_starts = await safety.read_local_starts(kafka.properties, paused, kafka.timeout_s)
     log_starts = await in_thread(kafka.log_starts, paused)
-    gaps = unsafe_to_switch(merged(wanted, present), log_starts, local_starts or {})
-    unsafe = [(name, COPYING_IS_ON) for name, is_on in is_copying.items() if is_on]
+    gaps = safety.unsafe_to_switch(merged(wanted, present), log_starts, local_starts or {})
+    unsafe = [(name, safety.COPYING_IS_ON) for name, is_on in is_copying.items() if is_on]
     unsafe += [(where.topic, text) for where, text in gaps.items()]
     return Exported(moves=planned, unsafe=unsafe, compared_local_logs=local_starts is not None)
 

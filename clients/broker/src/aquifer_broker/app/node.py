@@ -9,24 +9,13 @@ from pathlib import Path
 from typing import Final
 
 import structlog
+from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE, LINK_FEATURE
 from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
 from aquifer_core.cluster_metadata.identity import USED_STORE
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
-from aquifer_core.cluster_metadata.topology import (
-    COMPACTION_FEATURE,
-    CONVERSION_FEATURE,
-    DECLARED_FACTOR_FEATURE,
-    LEADER_RECOVERY_FEATURE,
-    MISSED_COORDINATOR,
-    REPLICATION_FEATURE,
-    STATELESS_FEATURE,
-    VERIFIED_CONVERSION_FEATURE,
-    YIELDING_FEATURE,
-    BrokerInfo,
-)
 from aquifer_core.cluster_metadata.transactions import CHECKED_MARKERS_FEATURE, TRANSACTIONS_FEATURE
 from aquifer_core.errors import AquiferError, InvalidConfigurationError, UnavailableError
 from aquifer_core.formats.log_dir.segment_files import META_PROPERTIES_NAME
@@ -300,7 +289,7 @@ class BrokerNode:
             components.withdrawal.announce = lease.set_withdrawn
             await starting.enter_async_context(components.withdrawal.loop)
         if components.votes is not None:
-            components.votes.announce = partial(lease.announce, MISSED_COORDINATOR)
+            components.votes.announce = partial(lease.announce, topology.MISSED_COORDINATOR)
             await starting.enter_async_context(components.votes.loop)
         if identity := ClusterIdentity.current():
             client = components.services.peers
@@ -440,29 +429,33 @@ class BrokerNode:
             starting, dispatch_when_serving, self.config, self._security, dynamic
         )
 
-    async def _describe(self, components: Components) -> BrokerInfo:
+    async def _describe(self, components: Components) -> topology.BrokerInfo:
         logs = components.services.logs
-        return BrokerInfo(
+        return topology.BrokerInfo(
             broker_id=self.config.node_id,
             incarnation=self._incarnation,
             features=(
-                REPLICATION_FEATURE,
+                topology.REPLICATION_FEATURE,
                 TRANSACTIONS_FEATURE,
-                LEADER_RECOVERY_FEATURE,
+                topology.LEADER_RECOVERY_FEATURE,
                 CHECKED_MARKERS_FEATURE,
                 TOPIC_IDS_FEATURE,
-                YIELDING_FEATURE,
+                topology.YIELDING_FEATURE,
                 THROTTLE_FEATURE,
                 DEPARTURE_FEATURE,
-                COMPACTION_FEATURE,
+                topology.COMPACTION_FEATURE,
                 SHARDS_FEATURE,
                 DECLARED_STARTS_FEATURE,
-                DECLARED_FACTOR_FEATURE,
+                topology.DECLARED_FACTOR_FEATURE,
                 LINK_FEATURE,
                 HIDDEN_TOPICS_FEATURE,
                 *((METADATA_TOPIC_FEATURE,) if components.metadata_topic else ()),
                 *(
-                    (COORDINATED_FEATURE, CONVERSION_FEATURE, VERIFIED_CONVERSION_FEATURE)
+                    (
+                        COORDINATED_FEATURE,
+                        topology.CONVERSION_FEATURE,
+                        topology.VERIFIED_CONVERSION_FEATURE,
+                    )
                     if components.services.wal_writers
                     else ()
                 ),
@@ -473,7 +466,7 @@ class BrokerNode:
                     if self.config.security.authorizes and not self.config.allow_everyone_if_no_acl
                     else ()
                 ),
-                *((STATELESS_FEATURE,) if self.config.is_stateless else ()),
+                *((topology.STATELESS_FEATURE,) if self.config.is_stateless else ()),
             ),
             previous_broker_epoch=logs.previous_broker_epoch(),
             topic_defaults=self.config.static_topic_defaults(),

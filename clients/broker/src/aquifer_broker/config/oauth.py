@@ -11,16 +11,10 @@ from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import InvalidConfigurationError
 
 from aquifer_broker.config.jaas import TRUST_OPTIONS
-from aquifer_broker.config.keys.oauth_keys import (
-    HANDLER_KEY,
-    HANDLERS,
-    JWKS_URL,
-    LOGIN_KEYS,
-    OAUTH_DEFINITIONS,
-)
+from aquifer_broker.config.keys import oauth_keys
 from aquifer_broker.config.settings import fields_from, missing_setting
 
-_LOGIN_KEY: Final = re.compile(rf"(listener\.name\.[a-z0-9_.-]+?\.)?({LOGIN_KEYS})")
+_LOGIN_KEY: Final = re.compile(rf"(listener\.name\.[a-z0-9_.-]+?\.)?({oauth_keys.LOGIN_KEYS})")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,17 +67,17 @@ def parse_oauth(
         definition.name: definition.parse(properties[key], key)
         if (key := given(definition.name)) in properties
         else definition.default
-        for definition in OAUTH_DEFINITIONS
+        for definition in oauth_keys.OAUTH_DEFINITIONS
     }
-    key = f"{prefix}oauthbearer.{HANDLER_KEY}"
-    if (handler := properties.get(key, "").strip()) not in ("", *HANDLERS):
-        raise refusal(key, handler, f"the broker runs no Java code; use {HANDLERS[0]}")
-    if not values[JWKS_URL]:
-        raise _missing(JWKS_URL, "set it to the `jwks_uri` of the identity provider")
-    if not _is_usable(values[JWKS_URL]):
+    key = f"{prefix}oauthbearer.{oauth_keys.HANDLER_KEY}"
+    if (handler := properties.get(key, "").strip()) not in ("", *oauth_keys.HANDLERS):
+        raise refusal(key, handler, f"the broker runs no Java code; use {oauth_keys.HANDLERS[0]}")
+    if not values[oauth_keys.JWKS_URL]:
+        raise _missing(oauth_keys.JWKS_URL, "set it to the `jwks_uri` of the identity provider")
+    if not _is_usable(values[oauth_keys.JWKS_URL]):
         raise refusal(
-            given(JWKS_URL),
-            values[JWKS_URL],
+            given(oauth_keys.JWKS_URL),
+            values[oauth_keys.JWKS_URL],
             "expected https://HOST/PATH without a user name, or file:///PATH",
         )
     for claim in ("issuer", "audience"):
@@ -93,7 +87,9 @@ def parse_oauth(
             raise _missing(key, f"set it to the {claim} of the tokens, or set {waiver}=true")
     trust = tuple((name, jaas[name]) for name in TRUST_OPTIONS if name in jaas)
     return OAuthSettings(
-        keys=KeySource(url=values[JWKS_URL], trust=trust, **fields_from(KeySource, values)),
+        keys=KeySource(
+            url=values[oauth_keys.JWKS_URL], trust=trust, **fields_from(KeySource, values)
+        ),
         **fields_from(OAuthSettings, values),
     )
 

@@ -24,15 +24,8 @@ from kio.serial import entity_reader
 from kio.serial.errors import SerialError
 from kio.serial.readers import read_int16
 
+from aquifer_broker.protocol import writer
 from aquifer_broker.protocol.versions import SUPPORTED, ApiKey
-from aquifer_broker.protocol.writer import (
-    Encoded,
-    Output,
-    array_encoder,
-    element_encoder,
-    joined_array,
-    message_writer,
-)
 
 _COSTLY: Final = frozenset(
     {
@@ -182,30 +175,30 @@ def encode(
 
 def encode_array(
     api_key: ApiKey, version: int, path: tuple[str, ...], items: Iterable[Mapping[str, Any]]
-) -> Encoded:
+) -> writer.Encoded:
     """Writes a nested array of a response ahead of the rest; `path` has the field names that lead to it."""
-    return array_encoder(_response_schema(api_key, version), path)(items)
+    return writer.array_encoder(_response_schema(api_key, version), path)(items)
 
 
 def array_element_encoder(
     api_key: ApiKey, version: int, path: tuple[str, ...]
 ) -> Callable[[Mapping[str, Any]], bytes]:
     """Returns a function that writes one element of a nested array of a response, for `join_array`."""
-    return element_encoder(_response_schema(api_key, version), path)
+    return writer.element_encoder(_response_schema(api_key, version), path)
 
 
-def join_array(api_key: ApiKey, version: int, elements: Sequence[bytes]) -> Encoded:
+def join_array(api_key: ApiKey, version: int, elements: Sequence[bytes]) -> writer.Encoded:
     """Makes an array of a response from elements that were written ahead."""
-    return joined_array(_response_schema(api_key, version), elements)
+    return writer.joined_array(_response_schema(api_key, version), elements)
 
 
 def _frame(
     schema: Any, header: Mapping[str, Any], body: Mapping[str, Any], bound: Bound | None = None
 ) -> list[bytes | bytearray | memoryview]:
-    out = Output(bound)
+    out = writer.Output(bound)
     first = out.tail
-    message_writer(schema.__header_schema__)(out, header)
-    message_writer(schema)(out, body)
+    writer.message_writer(schema.__header_schema__)(out, header)
+    writer.message_writer(schema)(out, body)
     size_bytes = sum(map(len, out.buffers))
     if bound is not None:
         bound.check(size_bytes)

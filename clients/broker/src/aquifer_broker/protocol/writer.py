@@ -14,13 +14,7 @@ from aquifer_core.bounds.bound import Bound
 from aquifer_core.formats._message_shape import without_none
 from aquifer_core.ids import KafkaUuid
 
-from aquifer_broker.protocol.entities import (
-    LAST_TIMESTAMP_MS,
-    Sparse,
-    blank_fields,
-    check_known,
-    millis,
-)
+from aquifer_broker.protocol import entities
 
 _REFERENCE_FROM_BYTES: Final = 4096
 _TAIL_BYTES: Final = 1024 * 1024
@@ -96,16 +90,16 @@ def message_writer(schema: type[Any]) -> Writer:  # noqa: C901
     known = {field.name for field in dataclasses.fields(schema)}
     untagged, tagged = _fields(schema)
     steps, numbers = _steps(schema, untagged)
-    blank = blank_fields(schema)
+    blank = entities.blank_fields(schema)
     tagged_names = {name for name, _, _ in tagged.values()}
 
     # In one function, because it runs for every element of every message.
     def write_message(out: Output, values: Mapping[str, Any]) -> None:  # noqa: C901
-        if type(values) is Sparse:
+        if type(values) is entities.Sparse:
             values = blank | values
         if not known.issuperset(values):
             for name in values.keys() - known:
-                check_known(schema, name)
+                entities.check_known(schema, name)
                 known.add(name)
         if numbers:
             values = {**numbers, **values}
@@ -220,7 +214,7 @@ def _default(field: "dataclasses.Field[Any]", write: Writer) -> bytes | None:
     elif value is dataclasses.MISSING:
         return None
     elif isinstance(value, datetime.timedelta):
-        value = millis(value)
+        value = entities.millis(value)
     elif dataclasses.is_dataclass(value):
         value = {inner.name: getattr(value, inner.name) for inner in dataclasses.fields(value)}
     return _encoded(write, value)
@@ -263,7 +257,7 @@ def _time(kafka_type: str, *, nullable: bool) -> Writer:
     )
     if nullable:
         return lambda out, ms: write(
-            out, ms if ms is not None and 0 <= ms <= LAST_TIMESTAMP_MS else -1
+            out, ms if ms is not None and 0 <= ms <= entities.LAST_TIMESTAMP_MS else -1
         )
     return lambda out, ms: write(out, round(ms))
 

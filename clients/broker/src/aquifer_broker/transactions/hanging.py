@@ -13,14 +13,8 @@ from aquifer_broker.log.changed_logs import ChangedLogs
 from aquifer_broker.replication.hosted_partitions import HostedPartitions
 from aquifer_broker.replication.partition import Partition
 from aquifer_broker.replication.replica import Replica
+from aquifer_broker.transactions import lost_markers
 from aquifer_broker.transactions.last_ended import Ended, LastEnded, producers_that_missed
-from aquifer_broker.transactions.lost_markers import (
-    Fate,
-    abort_command,
-    decided_by,
-    fate_of,
-    missed_at,
-)
 from aquifer_broker.transactions.markers import MarkerWriter
 
 logger = structlog.get_logger(__name__)
@@ -120,7 +114,9 @@ class HangingTransactions:
                 "hanging_transaction",
                 partition=str(transaction.partition),
                 producer_id=transaction.producer_id,
-                remedy=abort_command(suspects[transaction].log, transaction.start_offset),
+                remedy=lost_markers.abort_command(
+                    suspects[transaction].log, transaction.start_offset
+                ),
             )
         self.found = abandoned
 
@@ -134,10 +130,10 @@ class HangingTransactions:
             # No position is recorded in a coordinated partition. One that is there belongs to an earlier log.
             if isinstance(partition, Replica):
                 last = LastEnded(state.last_ended).get(transaction.partition)
-            fate = fate_of(
+            fate = lost_markers.fate_of(
                 partition.log, transaction.producer_id, current_epoch=state.batch_epoch, last=last
             )
-            if transaction.partition in state.partitions and fate is Fate.CURRENT:
+            if transaction.partition in state.partitions and fate is lost_markers.Fate.CURRENT:
                 abandoned.discard(transaction)
         return abandoned
 
@@ -162,9 +158,9 @@ class HangingTransactions:
             if decision := state.recovered_decision:
                 # Its record is as old as the manifest, so a marker that was missed may have arrived since.
                 if transaction.partition in state.partitions:
-                    last = decided_by(decision, log, last)
+                    last = lost_markers.decided_by(decision, log, last)
             elif missed := record.missed(transaction.partition):
-                last = missed_at(transaction.start_offset, missed, log, last)
+                last = lost_markers.missed_at(transaction.start_offset, missed, log, last)
             if await self._restore(abandoned[transaction], transaction, last):
                 known.add(transaction)
         return known

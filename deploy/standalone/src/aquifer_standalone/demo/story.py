@@ -8,21 +8,9 @@ from typing import Final
 from confluent_kafka import Consumer, TopicPartition
 
 from aquifer_standalone.backends import Backends, Store
+from aquifer_standalone.demo import steps
 from aquifer_standalone.demo.dataset import MIB, Line, default_bytes, load_lines, timestamp_ms
 from aquifer_standalone.demo.failover import kill_leader, show_metadata_topic
-from aquifer_standalone.demo.steps import (
-    CLIENT_S,
-    compare,
-    console,
-    consume_all,
-    create_topic,
-    data_folder,
-    plan_sizes,
-    produce_lines,
-    say_where_bytes_came_from,
-    show_copying,
-    show_local_retention,
-)
 from aquifer_standalone.demo.tiers import ManagerTierWatch, TierWatch
 from aquifer_standalone.demo.trace_view import cold_fetch_trace, trace_tree
 from aquifer_standalone.stack import Stack, StackSettings
@@ -55,7 +43,7 @@ async def run_demo(
     """
     lines = await asyncio.to_thread(load_lines, source)
     wanted_bytes = default_bytes(lines) if megabytes is None else megabytes * MIB
-    with data_folder(data_dir) as folder:
+    with steps.data_folder(data_dir) as folder:
         async with TraceCollector() as collector:
             started = time.monotonic()
             settings = StackSettings(
@@ -70,8 +58,10 @@ async def run_demo(
             async with Stack(settings) as stack:
                 settings.backends.record(folder)
                 count = len(stack.supervisor.status())
-                console.rule("[bold]Aquifer: a Kafka log out to object storage and back")
-                console.print(f"{count} processes ready in {time.monotonic() - started:.1f} s")
+                steps.console.rule("[bold]Aquifer: a Kafka log out to object storage and back")
+                steps.console.print(
+                    f"{count} processes ready in {time.monotonic() - started:.1f} s"
+                )
                 if metadata_topic:
                     await show_metadata_topic(stack)
                 async with ManagerTierWatch.open(stack, TOPIC, PARTITIONS) as tiers:
@@ -82,29 +72,29 @@ async def _story(
     stack: Stack, tiers: TierWatch, collector: TraceCollector, lines: list[Line], wanted_bytes: int
 ) -> int:
     base_ms = time.time_ns() // 1_000_000
-    min_bytes, segment_bytes = plan_sizes(wanted_bytes, PARTITIONS)
+    min_bytes, segment_bytes = steps.plan_sizes(wanted_bytes, PARTITIONS)
     await asyncio.to_thread(
-        create_topic,
+        steps.create_topic,
         stack.bootstrap,
         TOPIC,
         PARTITIONS,
         replicas=_BROKERS,
         segment_bytes=segment_bytes,
     )
-    produced = await produce_lines(
+    produced = await steps.produce_lines(
         stack.bootstrap, TOPIC, lines, partitions=PARTITIONS, base_ms=base_ms, min_bytes=min_bytes
     )
-    await show_copying(tiers, produced)
-    await show_local_retention(stack.bootstrap, TOPIC, tiers)
+    await steps.show_copying(tiers, produced)
+    await steps.show_local_retention(stack.bootstrap, TOPIC, tiers)
     bootstrap = await kill_leader(stack, TOPIC, tiers)
     cold_start = {state.partition: state.local_log_start_offset for state in await tiers.read()}
-    consumed = await consume_all(bootstrap, TOPIC, produced, cold_start)
-    same = compare(produced, consumed)
-    say_where_bytes_came_from(consumed)
+    consumed = await steps.consume_all(bootstrap, TOPIC, produced, cold_start)
+    same = steps.compare(produced, consumed)
+    steps.say_where_bytes_came_from(consumed)
     lookup_ok = await asyncio.to_thread(_lookup, bootstrap, base_ms, cold_start)
-    console.print(trace_tree(await cold_fetch_trace(collector)))
+    steps.console.print(trace_tree(await cold_fetch_trace(collector)))
     ok = same and lookup_ok
-    console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")
+    steps.console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")
     return 0 if ok else 1
 
 
@@ -116,11 +106,11 @@ def _lookup(bootstrap: str, base_ms: int, cold_start: dict[int, int]) -> bool:
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "demo-lookup"})
     try:
         asked = [TopicPartition(TOPIC, number, at_ms)]
-        answer = consumer.offsets_for_times(asked, timeout=CLIENT_S)[0]
+        answer = consumer.offsets_for_times(asked, timeout=steps.CLIENT_S)[0]
     finally:
         consumer.close()
     right = answer.offset == expected
-    console.print(
+    steps.console.print(
         f"offset of timestamp {at_ms} in the cold part of partition {number}: {answer.offset:,}"
         + (" [green]right" if right else f" [red]WRONG, expected {expected:,}")
     )

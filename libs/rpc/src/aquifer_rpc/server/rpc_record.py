@@ -20,15 +20,8 @@ from opentelemetry import context as otel_context
 from opentelemetry import metrics, trace
 from opentelemetry.trace import SpanKind
 
+from aquifer_rpc import request_context
 from aquifer_rpc.errors import STATUS_DETAILS_KEY, to_status
-from aquifer_rpc.request_context import (
-    REQUEST_ID,
-    REQUEST_ID_KEY,
-    current_trace_id,
-    incoming_request_id,
-    incoming_trace,
-    text_metadata,
-)
 from aquifer_rpc.server.replica_limits import replica_pause_s
 from aquifer_rpc.telemetry import semconv
 from aquifer_rpc.telemetry.log_levels import LOG_LEVELS
@@ -88,21 +81,21 @@ class RpcRecord:
     """One RPC from its start to its outcome; a context manager around the handler."""
 
     def __init__(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> None:
-        metadata = text_metadata(context.invocation_metadata())
+        metadata = request_context.text_metadata(context.invocation_metadata())
         self._method = method
         self._names = _names(method)
         self._peer = context.peer()
         self.code = StatusCode.OK
         self._reason: ErrorReason | None = None
         self._error: BaseException | None = None
-        self.request_id = incoming_request_id(metadata)
+        self.request_id = request_context.incoming_request_id(metadata)
         self.claims_read_replica = READ_REPLICA_HEADER in metadata
-        context.set_trailing_metadata(((REQUEST_ID_KEY, self.request_id),))
-        REQUEST_ID.set(self.request_id)
+        context.set_trailing_metadata(((request_context.REQUEST_ID_KEY, self.request_id),))
+        request_context.REQUEST_ID.set(self.request_id)
         structlog.contextvars.bind_contextvars(request_id=self.request_id)
         self._span = _TRACER.start_span(
             self._names.span,
-            context=incoming_trace(metadata),
+            context=request_context.incoming_trace(metadata),
             kind=SpanKind.SERVER,
             attributes={
                 **self._names.attributes,
@@ -144,7 +137,10 @@ class RpcRecord:
         self.code = _code(status.code)
         self._reason = error.reason if isinstance(error, AquiferError) else ErrorReason.INTERNAL
         details = status.SerializeToString()
-        trailers = ((REQUEST_ID_KEY, self.request_id), (STATUS_DETAILS_KEY, details))
+        trailers = (
+            (request_context.REQUEST_ID_KEY, self.request_id),
+            (STATUS_DETAILS_KEY, details),
+        )
         try:
             await context.abort(self.code, status.message, trailers)
         except grpc.aio.InternalError as failure:
@@ -171,7 +167,7 @@ class RpcRecord:
             "duration_ms": round(duration_s * 1000, 3),
             "peer": self._peer,
             "request_id": self.request_id,
-            "trace_id": current_trace_id(),
+            "trace_id": request_context.current_trace_id(),
         }
         if self._reason is not None:
             fields["reason"] = self._reason.value

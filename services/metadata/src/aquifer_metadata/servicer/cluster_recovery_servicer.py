@@ -22,16 +22,7 @@ from aquifer_rpc.convert import segment_metadata_from_pb, tip_from_pb, uuid_from
 from aquifer_rpc.convert.health import gap_from_pb
 from aquifer_rpc.convert.journal import chunk_from_pb, log_from_pb
 
-from aquifer_metadata.domain.recovery.ports import (
-    JournalPart,
-    KeptStartCopies,
-    LogReport,
-    RebuiltSegments,
-    RecoveryStore,
-    RestoredLog,
-    RestoreOptions,
-    RestoreResult,
-)
+from aquifer_metadata.domain.recovery import ports
 
 _MAX_IN_BULK: Final = 1000
 _PAGE_TOPICS: Final = 5000
@@ -42,7 +33,10 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     """Serves `ClusterRecoveryService`."""
 
     def __init__(
-        self, store: RecoveryStore, segments: RebuiltSegments, kept_starts: KeptStartCopies
+        self,
+        store: ports.RecoveryStore,
+        segments: ports.RebuiltSegments,
+        kept_starts: ports.KeptStartCopies,
     ) -> None:
         self._store = store
         self._segments = segments
@@ -118,7 +112,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
         first, data = await join_manifest(parts())
         if first is None:
             raise InvalidRequestError("the request stream is empty; send the options first")
-        options = RestoreOptions(
+        options = ports.RestoreOptions(
             dry_run=first.dry_run,
             sequence=first.sequence,
             stored_sequence=first.stored_sequence,
@@ -148,11 +142,11 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
             raise InvalidRequestError(f"shards are numbered from 0 to {MAX_SHARDS - 1}")
         head = request.head
         await self._store.restore_journal(
-            JournalPart(
+            ports.JournalPart(
                 version=request.version,
                 wal_epoch=request.wal_epoch,
                 logs=[
-                    RestoredLog(
+                    ports.RestoredLog(
                         log_from_pb(log.log),
                         log.topic,
                         log.rewind_offset,
@@ -175,7 +169,7 @@ class ClusterRecoveryServicer(ClusterRecoveryServiceServicer):
     async def ReportLocalLogs(
         self, request: pb.ReportLocalLogsRequest, context: object
     ) -> pb.ReportLocalLogsResponse:
-        report = LogReport(
+        report = ports.LogReport(
             broker_id=request.broker_id,
             cluster_id=request.cluster_id,
             logs=list(map(_local_log, request.logs)),
@@ -204,7 +198,7 @@ def _check_count(count: int, what: str) -> None:
         )
 
 
-def _page(result: RestoreResult, start: int) -> pb.RestoreClusterResponse:
+def _page(result: ports.RestoreResult, start: int) -> pb.RestoreClusterResponse:
     end = start + _PAGE_TOPICS
     page = replace(
         result,

@@ -18,6 +18,7 @@ from aquifer_core.cluster_metadata.access import (
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from aquifer_core.text.escaping import shortened
 
+from aquifer_admin.access import selection
 from aquifer_admin.access.acls import create_acls, delete_acls, read_acls
 from aquifer_admin.access.explanation import (
     Explanation,
@@ -27,20 +28,6 @@ from aquifer_admin.access.explanation import (
     check_supported,
     explain,
     read_authorizer,
-)
-from aquifer_admin.access.selection import (
-    CLUSTER,
-    Resource,
-    Selection,
-    check_effective,
-    check_operation,
-    check_principal,
-    check_topic,
-    doubts_about,
-    java_host,
-    operation_of,
-    principal_of,
-    word,
 )
 from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.output.documents import Document
@@ -174,7 +161,7 @@ async def create(
     )
     acls = replace(given, producer=producer, consumer=consumer, idempotent=idempotent).exact()
     for acl in acls:
-        check_effective(acl)
+        selection.check_effective(acl)
     async with connect(session, admin_settings(session)) as kafka:
         stored = set(await read_acls(kafka))
         await check_supported(kafka, acls)
@@ -184,7 +171,7 @@ async def create(
     new = _rows(acl for acl in acls if acl not in stored)
     existing = [acl for acl in acls if acl in stored]
     report = change_report("created", "ACL", _COLUMNS, new, dry_run=dry_run)
-    doubts = dict.fromkeys(doubt for acl in acls for doubt in doubts_about(acl))
+    doubts = dict.fromkeys(doubt for acl in acls for doubt in selection.doubts_about(acl))
     return with_notices(_with_others(report, "existing", "Already there", existing), list(doubts))
 
 
@@ -276,20 +263,20 @@ async def explain_operation(
 
 
 def _question(
-    principal: str, operation: str, resources: Sequence[Resource], host: str | None
+    principal: str, operation: str, resources: Sequence[selection.Resource], host: str | None
 ) -> Question:
     if len(resources) != 1:
         raise UsageError("give one --topic, --group or --transactional-id, or --cluster")
     question = Question(
-        principal=principal_of(principal),
-        operation=operation_of(operation),
+        principal=selection.principal_of(principal),
+        operation=selection.operation_of(operation),
         resource=resources[0],
         host=host,
     )
-    check_principal(question.principal)
+    selection.check_principal(question.principal)
     if resources[0][0] == ResourceType.TOPIC:
-        check_topic(resources[0][1])
-    check_operation(resources[0][0], question.operation)
+        selection.check_topic(resources[0][1])
+    selection.check_operation(resources[0][0], question.operation)
     try:
         if host is not None:
             ipaddress.ip_address(host)
@@ -300,16 +287,18 @@ def _question(
 
 def _explanation_report(question: Question, found: Explanation) -> Report:
     kind, name = question.resource
-    operation = word(Operation, question.operation)
+    operation = selection.word(Operation, question.operation)
     verdict = {True: "Allowed", False: "Denied", None: "Unknown"}[found.allowed]
     resource = (
-        "the cluster" if kind == ResourceType.CLUSTER else f"{word(ResourceType, kind)} {name!r}"
+        "the cluster"
+        if kind == ResourceType.CLUSTER
+        else f"{selection.word(ResourceType, kind)} {name!r}"
     )
     origin = f" from {question.host}" if question.host else ""
     ground = _GROUNDS[found.ground]
     granted = {acl.operation for acl in found.deciding}
     if granted and granted.isdisjoint((question.operation, Operation.ALL)):
-        ground += f" Allowing {word(Operation, min(granted))} implies {operation}."
+        ground += f" Allowing {selection.word(Operation, min(granted))} implies {operation}."
     lists = {
         "deciding": ("Decided by", found.deciding),
         "overridden": ("Overridden", found.overridden),
@@ -318,7 +307,7 @@ def _explanation_report(question: Question, found: Explanation) -> Report:
     document: Document = {
         "principal": question.principal,
         "operation": operation,
-        "resource_type": word(ResourceType, kind),
+        "resource_type": selection.word(ResourceType, kind),
         "resource_name": name,
         "host": question.host,
         "allowed": found.allowed,
@@ -336,31 +325,31 @@ def _explanation_report(question: Question, found: Explanation) -> Report:
 
 def _resources(
     topics: _Names, groups: _Names, transactional_ids: _Names, *, cluster: bool
-) -> list[Resource]:
+) -> list[selection.Resource]:
     named = {
         ResourceType.TOPIC: topics,
         ResourceType.GROUP: groups,
         ResourceType.TRANSACTIONAL_ID: transactional_ids,
     }
     found = [(kind, name) for kind, names in named.items() for name in names or ()]
-    return found + [CLUSTER] * cluster
+    return found + [selection.CLUSTER] * cluster
 
 
 def _selection(
     principals: _Names,
-    resources: Sequence[Resource],
+    resources: Sequence[selection.Resource],
     operations: _Names,
     hosts: _Names,
     *,
     allow: bool,
     deny: bool,
     prefixed: bool,
-) -> Selection:
+) -> selection.Selection:
     at_most_one({"--allow": allow, "--deny": deny})
-    return Selection(
-        principals=list(map(principal_of, principals or ())),
+    return selection.Selection(
+        principals=list(map(selection.principal_of, principals or ())),
         resources=resources,
-        operations=list(map(operation_of, operations or ())),
+        operations=list(map(selection.operation_of, operations or ())),
         hosts=hosts or (),
         permission=Permission.ALLOW if allow else Permission.DENY if deny else None,
         prefixed=prefixed,
@@ -368,7 +357,7 @@ def _selection(
 
 
 def _respelled(acl: Acl) -> Acl:
-    return acl._replace(host=java_host(acl.host))
+    return acl._replace(host=selection.java_host(acl.host))
 
 
 def _with_others(report: Report, key: str, title: str, acls: Sequence[Acl]) -> Report:
@@ -382,11 +371,11 @@ def _rows(acls: Iterable[Acl]) -> list[Document]:
     return [
         {
             "principal": acl.principal,
-            "permission": word(Permission, acl.permission_type),
-            "operation": word(Operation, acl.operation),
-            "resource_type": word(ResourceType, acl.resource_type),
+            "permission": selection.word(Permission, acl.permission_type),
+            "operation": selection.word(Operation, acl.operation),
+            "resource_type": selection.word(ResourceType, acl.resource_type),
             "resource_name": acl.resource_name,
-            "pattern_type": word(PatternType, acl.pattern_type),
+            "pattern_type": selection.word(PatternType, acl.pattern_type),
             "host": acl.host,
         }
         for acl in acls

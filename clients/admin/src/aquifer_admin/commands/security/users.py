@@ -9,15 +9,7 @@ import typer
 from aquifer_core.bounds.access import ACCESS_NAME, SCRAM_ITERATIONS
 from aquifer_core.cluster_metadata.access import MIN_SCRAM_ITERATIONS, SCRAM_HASHES
 
-from aquifer_admin.access.users import (
-    DEFAULT_MECHANISM,
-    Credential,
-    delete_credentials,
-    plan_credentials,
-    read_credentials,
-    select_credentials,
-    set_password,
-)
+from aquifer_admin.access import users
 from aquifer_admin.kafka.cluster import connect
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.errors import UsageError
@@ -47,8 +39,8 @@ async def list_users(
 ) -> Report:
     """List the stored SCRAM credentials. Users in the brokers' own files are not among them."""
     async with connect(session, admin_settings(session)) as cluster:
-        stored = await read_credentials(cluster)
-    rows = _rows(select_credentials(stored, names) if names else stored)
+        stored = await users.read_credentials(cluster)
+    rows = _rows(users.select_credentials(stored, names) if names else stored)
     return Report(document={"credentials": rows}, body=table("Users", _COLUMNS, rows))
 
 
@@ -68,7 +60,7 @@ async def create(
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help=f"{' or '.join(SCRAM_HASHES)}; repeatable. Default: those that the user has, or {DEFAULT_MECHANISM}.",
+            help=f"{' or '.join(SCRAM_HASHES)}; repeatable. Default: those that the user has, or {users.DEFAULT_MECHANISM}.",
         ),
     ] = None,
     iterations: Annotated[
@@ -89,10 +81,10 @@ async def create(
     settings = admin_settings(session)
     password = None if password_file is None else read_password(password_file)
     async with connect(session, settings) as cluster:
-        stored = await read_credentials(cluster)
-        plan = plan_credentials(name, stored, mechanisms, iterations, replace=replace)
+        stored = await users.read_credentials(cluster)
+        plan = users.plan_credentials(name, stored, mechanisms, iterations, replace=replace)
         if not dry_run:
-            await set_password(cluster, plan, password or read_password(None))
+            await users.set_password(cluster, plan, password or read_password(None))
     own = {credential.mechanism for credential in stored if credential.user == name}
     rows = [asdict(credential) | {"replaces": credential.mechanism in own} for credential in plan]
     columns = (*_COLUMNS, Column(key="replaces", header="REPLACES"))
@@ -117,8 +109,8 @@ async def delete(
     """Delete the SCRAM credentials of users, but not their ACLs or quotas."""
     mechanisms = _mechanisms(mechanism)
     async with connect(session, admin_settings(session)) as cluster:
-        found = select_credentials(await read_credentials(cluster), names, mechanisms)
-        work = partial(delete_credentials, cluster, found)
+        found = users.select_credentials(await users.read_credentials(cluster), names, mechanisms)
+        work = partial(users.delete_credentials, cluster, found)
         report = await delete_shown(
             work, "credential", _COLUMNS, _rows(found), dry_run=dry_run, yes=yes
         )
@@ -148,5 +140,5 @@ def _mechanisms(given: list[str] | None) -> list[str]:
     return found
 
 
-def _rows(credentials: Iterable[Credential]) -> list[Document]:
+def _rows(credentials: Iterable[users.Credential]) -> list[Document]:
     return list(map(asdict, credentials))

@@ -11,14 +11,7 @@ from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.formats.indexes import offset_index, time_index
 from aquifer_core.formats.indexes.offset_index import OFFSET_INDEX_ENTRY_BYTES, OffsetIndex
 from aquifer_core.formats.indexes.time_index import TIME_INDEX_ENTRY_BYTES, TimeIndex
-from aquifer_core.formats.log_dir.segment_files import (
-    DELETED_SUFFIX,
-    LOG_SUFFIX,
-    OFFSET_INDEX_SUFFIX,
-    TIME_INDEX_SUFFIX,
-    TRANSACTION_INDEX_SUFFIX,
-    segment_file_name,
-)
+from aquifer_core.formats.log_dir import segment_files
 
 from aquifer_broker.log.atomic_file import fsync_path
 from aquifer_broker.log.config import LogConfig
@@ -76,20 +69,20 @@ class LogSegment:
         """
 
         def path(suffix: str) -> Path:
-            return directory / segment_file_name(base_offset, suffix)
+            return directory / segment_files.segment_file_name(base_offset, suffix)
 
         if create:
-            path(TRANSACTION_INDEX_SUFFIX).unlink(missing_ok=True)
+            path(segment_files.TRANSACTION_INDEX_SUFFIX).unlink(missing_ok=True)
         self.base_offset = base_offset
         # Start with the steps that keep no file open, so that a failure leaks no descriptor.
         self.offset_index_file = IndexFile(
-            path(OFFSET_INDEX_SUFFIX), OFFSET_INDEX_ENTRY_BYTES, create=create
+            path(segment_files.OFFSET_INDEX_SUFFIX), OFFSET_INDEX_ENTRY_BYTES, create=create
         )
         self.time_index_file = IndexFile(
-            path(TIME_INDEX_SUFFIX), TIME_INDEX_ENTRY_BYTES, create=create
+            path(segment_files.TIME_INDEX_SUFFIX), TIME_INDEX_ENTRY_BYTES, create=create
         )
-        self.log_file = LogFile(path(LOG_SUFFIX), create=create)
-        self.transaction_index = TransactionIndexFile(path(TRANSACTION_INDEX_SUFFIX))
+        self.log_file = LogFile(path(segment_files.LOG_SUFFIX), create=create)
+        self.transaction_index = TransactionIndexFile(path(segment_files.TRANSACTION_INDEX_SUFFIX))
         self.max_timestamp_ms = -1
         self.offset_of_max_timestamp = base_offset
         self.first_timestamp_ms: int | None = None
@@ -333,7 +326,7 @@ class LogSegment:
         self.save_indexes()
         moved = []
         for owner in self.parts():
-            new = owner.path.with_name(owner.path.name + DELETED_SUFFIX)
+            new = owner.path.with_name(owner.path.name + segment_files.DELETED_SUFFIX)
             if owner.path.exists():
                 owner.path.rename(new)
                 moved.append(new)

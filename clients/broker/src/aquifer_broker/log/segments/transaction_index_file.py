@@ -4,13 +4,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from aquifer_core.formats.indexes.transaction_index import (
-    TRANSACTION_INDEX_ENTRY_BYTES,
-    AbortedTransaction,
-    decode_entries,
-    encode_entry,
-    sanity_check,
-)
+from aquifer_core.formats.indexes import transaction_index
 
 
 class TransactionIndexFile:
@@ -20,17 +14,19 @@ class TransactionIndexFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._entries: list[AbortedTransaction] | None = None if path.exists() else []
+        self._entries: list[transaction_index.AbortedTransaction] | None = (
+            None if path.exists() else []
+        )
 
     @property
-    def entries(self) -> Sequence[AbortedTransaction]:
+    def entries(self) -> Sequence[transaction_index.AbortedTransaction]:
         """All entries, read from the file on first use.
 
         Raises:
             CorruptIndexError: The file is malformed.
         """
         if self._entries is None:
-            self._entries = list(decode_entries(self.path.read_bytes()))
+            self._entries = list(transaction_index.decode_entries(self.path.read_bytes()))
         return self._entries
 
     @property
@@ -38,11 +34,11 @@ class TransactionIndexFile:
         """Whether no transaction was aborted in the segment."""
         return not self.entries
 
-    def append(self, transaction: AbortedTransaction) -> None:
+    def append(self, transaction: transaction_index.AbortedTransaction) -> None:
         """Adds an entry and writes it, without fsync."""
         entries = list(self.entries)
         with self.path.open("ab") as file:
-            file.write(encode_entry(transaction))
+            file.write(transaction_index.encode_entry(transaction))
         self._entries = [*entries, transaction]
 
     def truncate(self, offset: int) -> None:
@@ -51,7 +47,7 @@ class TransactionIndexFile:
         if len(kept) == len(self.entries):
             return
         if kept:
-            os.truncate(self.path, len(kept) * TRANSACTION_INDEX_ENTRY_BYTES)
+            os.truncate(self.path, len(kept) * transaction_index.TRANSACTION_INDEX_ENTRY_BYTES)
         else:
             self.path.unlink()
         self._entries = kept
@@ -63,7 +59,7 @@ class TransactionIndexFile:
             CorruptIndexError: An entry cannot be read or ends below the base offset.
         """
         if self.path.exists():
-            sanity_check(self.path.read_bytes(), base_offset)
+            transaction_index.sanity_check(self.path.read_bytes(), base_offset)
 
     def reset(self) -> None:
         """Removes the file, so that recovery can write it again."""

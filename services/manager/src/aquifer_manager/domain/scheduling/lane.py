@@ -17,13 +17,8 @@ from aquifer_core.remote_log.local_log import LogChange
 from aquifer_core.runtime.backoff import Backoff
 from aquifer_core.runtime.checked_clock import expiry_time_ms
 
+from aquifer_manager.domain.scheduling import errors
 from aquifer_manager.domain.scheduling.entry import TaskEntry
-from aquifer_manager.domain.scheduling.errors import (
-    explained,
-    foreign_error,
-    is_really_cancelled,
-    no_such_task,
-)
 from aquifer_manager.domain.scheduling.tasks import (
     Idle,
     TaskHealth,
@@ -179,7 +174,7 @@ class TaskLane:
         """
         entry = self._entries.get(key)
         if entry is None or entry.removed:
-            raise no_such_task(key)
+            raise errors.no_such_task(key)
         waiter: asyncio.Future[TaskOutcome] = asyncio.get_running_loop().create_future()
         entry.waiters.append(waiter)
         self.due_now(key)
@@ -324,11 +319,11 @@ class TaskLane:
         except (KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:
-            if is_really_cancelled(error):
+            if errors.is_really_cancelled(error):
                 self._ended(entry, 0.0)
                 raise
             limit_s = self.settings.run_timeout_s if deadline.expired() else None
-            self._failed(entry, explained(self.name, entry.key, error, limit_s), waiters)
+            self._failed(entry, errors.explained(self.name, entry.key, error, limit_s), waiters)
         else:
             self._succeeded(entry, outcome, waiters)
 
@@ -375,7 +370,7 @@ class TaskLane:
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_exception(
-                    error if isinstance(error, Exception) else foreign_error(error)
+                    error if isinstance(error, Exception) else errors.foreign_error(error)
                 )
 
     def _ended(self, entry: TaskEntry, delay_s: float, idle: Idle | None = None) -> None:
@@ -441,4 +436,4 @@ class TaskLane:
                 del self._of_partition[tip]
         for waiter in entry.waiting_for_turn + entry.waiters:
             if not waiter.done():
-                waiter.set_exception(no_such_task(entry.key))
+                waiter.set_exception(errors.no_such_task(entry.key))

@@ -18,6 +18,7 @@ from azure.identity import DefaultAzureCredential
 from azure.storage.blob import BlobBlock, BlobServiceClient
 from requests import Response, Session
 
+from aquifer_storage.adapters.cloud import errors
 from aquifer_storage.adapters.cloud.azure_surcharges import azure_surcharges
 from aquifer_storage.adapters.cloud.batch_parts import matching_parts
 from aquifer_storage.adapters.cloud.client import (
@@ -26,14 +27,6 @@ from aquifer_storage.adapters.cloud.client import (
     CloudClient,
     ObjectHead,
     ObjectsPage,
-)
-from aquifer_storage.adapters.cloud.errors import (
-    CREDENTIALS,
-    AnswerError,
-    MissingBucketError,
-    refused,
-    translated,
-    unavailable,
 )
 from aquifer_storage.adapters.cloud.options import AzureOptions
 from aquifer_storage.adapters.cloud.session import configure_session, token_session
@@ -137,7 +130,7 @@ class AzureClient(CloudClient):
         """Creates the container if configured to."""
         try:
             super().check()
-        except MissingBucketError:
+        except errors.MissingBucketError:
             if not self._may_create:
                 raise
             with suppress(ResourceExistsError):  # another process was faster
@@ -147,13 +140,15 @@ class AzureClient(CloudClient):
     def translated(self, error: Exception, operation: str, key: str) -> AquiferError:
         what = f"{operation} of {key or 'the container'}"
         if isinstance(error, ClientAuthenticationError):
-            return refused(f"{CREDENTIALS}; {what}: {error}")
+            return errors.refused(f"{errors.CREDENTIALS}; {what}: {error}")
         if not isinstance(error, AzureError):
-            return translated(error, what)
+            return errors.translated(error, what)
         if (response := getattr(error, "response", None)) is None:
-            return unavailable(f"{what}: the object store is unreachable: {error}")
+            return errors.unavailable(f"{what}: the object store is unreachable: {error}")
         code = response.headers.get("x-ms-error-code", "")
-        return translated(AnswerError(response.status_code, code, error.message), what)
+        return errors.translated(
+            errors.AnswerError(response.status_code, code, error.message), what
+        )
 
     def close(self) -> None:
         self._session.close()

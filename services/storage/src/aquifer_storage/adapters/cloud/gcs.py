@@ -20,6 +20,7 @@ from google.cloud.storage import Client
 from google.oauth2.service_account import Credentials as ServiceAccountCredentials
 from requests import Response
 
+from aquifer_storage.adapters.cloud import errors
 from aquifer_storage.adapters.cloud.client import (
     ABSENT,
     CONTENT_TYPE,
@@ -27,14 +28,6 @@ from aquifer_storage.adapters.cloud.client import (
     CloudClient,
     ObjectHead,
     ObjectsPage,
-)
-from aquifer_storage.adapters.cloud.errors import (
-    CREDENTIALS,
-    AnswerError,
-    MissingBucketError,
-    refused,
-    translated,
-    unavailable,
 )
 from aquifer_storage.adapters.cloud.gcs_batch import BATCH_TYPE, deletions, gone
 from aquifer_storage.adapters.cloud.gcs_surcharges import gcs_surcharges
@@ -120,7 +113,7 @@ class GcsClient(CloudClient):
             timeout=self._timeout,
         )
         if response.status_code != 200:
-            raise AnswerError(response.status_code, "", response.text)
+            raise errors.AnswerError(response.status_code, "", response.text)
         _confirm(part_key, response.json().get("crc32c"), checksum)
 
     def join(self, key: str, part_keys: Sequence[str]) -> None:
@@ -151,7 +144,7 @@ class GcsClient(CloudClient):
             timeout=self._timeout,
         )
         if response.status_code != 200:
-            raise AnswerError(response.status_code, "", response.text)
+            raise errors.AnswerError(response.status_code, "", response.text)
         numbers = gone(response.headers.get("Content-Type", ""), response.content)
         return [key for number, key in enumerate(keys) if number in numbers]
 
@@ -181,14 +174,14 @@ class GcsClient(CloudClient):
         """A 404 that does not name the object counts as "not found" only if the bucket can be listed."""
         what = f"{operation} of {key or 'the bucket'}"
         converted = _translated(error, what)
-        if not isinstance(converted, MissingBucketError) or operation == "list_objects":
+        if not isinstance(converted, errors.MissingBucketError) or operation == "list_objects":
             return converted
         try:
             self.list_page(self._probe_key, None, 1)
         except Exception as other:
             return _translated(other, what)
         if operation in ("put_object", "upload_part"):
-            return unavailable(f"{what}: the store has lost the session of the upload")
+            return errors.unavailable(f"{what}: the store has lost the session of the upload")
         return RemoteResourceNotFoundError(f"{what}: the object does not exist")
 
     def close(self) -> None:
@@ -222,12 +215,14 @@ class GcsClient(CloudClient):
 
 def _translated(error: Exception, what: str) -> AquiferError:
     if isinstance(error, GoogleAPICallError) and error.response is not None:
-        return translated(AnswerError(error.response.status_code, "", error.response.text), what)
+        return errors.translated(
+            errors.AnswerError(error.response.status_code, "", error.response.text), what
+        )
     if isinstance(error, GoogleAuthError):
         if isinstance(error, TransportError) or error.retryable:
-            return unavailable(f"{what}: no access token was received: {error}")
-        return refused(f"{CREDENTIALS}; {what}: {error}")
-    return translated(error, what)
+            return errors.unavailable(f"{what}: no access token was received: {error}")
+        return errors.refused(f"{errors.CREDENTIALS}; {what}: {error}")
+    return errors.translated(error, what)
 
 
 def _credentials(options: GcsOptions) -> Any:
@@ -260,7 +255,7 @@ def _file_credentials(path: Path) -> Any:
 
 def _confirm(key: str, stored: str | None, sent: str) -> None:
     if stored != sent:
-        raise unavailable(f"the store has {key} with CRC-32C {stored}, not {sent}")
+        raise errors.unavailable(f"the store has {key} with CRC-32C {stored}, not {sent}")
 
 
 def _crc32c(data: Buffer) -> str:

@@ -9,6 +9,7 @@ from aquifer_core.ids import KafkaUuid
 
 from aquifer_storage.domain.manifest.model import BundlePart
 from aquifer_storage.domain.ports import StoredChunk
+from aquifer_storage.domain.transform import zstd_codec
 from aquifer_storage.domain.transform.cipher import (
     TAG_BYTES,
     ContentKind,
@@ -16,13 +17,6 @@ from aquifer_storage.domain.transform.cipher import (
     SegmentCipher,
 )
 from aquifer_storage.domain.transform.envelope import Envelope
-from aquifer_storage.domain.transform.zstd_codec import (
-    DEFAULT_LEVEL,
-    NO_CODEC,
-    ZSTD,
-    compress,
-    decompress,
-)
 from aquifer_storage.domain.write.chunker import Chunk
 
 _PART_NUMBERS = {part: number for number, part in enumerate(BundlePart)}
@@ -41,13 +35,13 @@ class SegmentTransform:
     segment_id: KafkaUuid
     cipher: SegmentCipher | None = None
     envelope: Envelope | None = None
-    codec: str = NO_CODEC
-    level: int = DEFAULT_LEVEL
+    codec: str = zstd_codec.NO_CODEC
+    level: int = zstd_codec.DEFAULT_LEVEL
 
     @property
     def is_identity(self) -> bool:
         """Whether all copies of a log are byte-identical when stored."""
-        return self.cipher is None and self.codec == NO_CODEC
+        return self.cipher is None and self.codec == zstd_codec.NO_CODEC
 
     @property
     def overhead_bytes(self) -> int:
@@ -60,8 +54,8 @@ class SegmentTransform:
         A chunk of which most was compressed by its producer is not compressed again.
         """
         pieces, is_compressed = chunk.pieces, False
-        if self.codec == ZSTD and 2 * chunk.compressed_bytes <= chunk.size_bytes:
-            compressed = compress(pieces, self.level)
+        if self.codec == zstd_codec.ZSTD and 2 * chunk.compressed_bytes <= chunk.size_bytes:
+            compressed = zstd_codec.compress(pieces, self.level)
             if compressed is not None:
                 pieces, is_compressed = list(compressed), True
         if self.cipher is None:
@@ -90,7 +84,7 @@ class SegmentTransform:
             )
             opened = self.cipher.open(position, data)
         if opened is not None and data_id.is_compressed:
-            opened = decompress(opened, entry.data_length_bytes)
+            opened = zstd_codec.decompress(opened, entry.data_length_bytes)
         if opened is None:
             raise corrupt_chunk(self.segment_id, number, entry, "its bytes cannot be decoded")
         return opened

@@ -14,6 +14,7 @@ from aquifer_core.state import RemotePartitionDeleteState
 from sqlalchemy import delete, select, text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import known_topics
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.older_processes import may_hide_topics
@@ -22,14 +23,6 @@ from aquifer_metadata.adapters.postgres.journal.release import keep_leader_epoch
 from aquifer_metadata.adapters.postgres.remote_log.deletions import (
     date_finished_deletions,
     mark_topic,
-)
-from aquifer_metadata.adapters.postgres.tables import (
-    group_offset,
-    partition_bounds,
-    remote_log_partition,
-    share_state,
-    topic,
-    topic_partition,
 )
 
 DATABASE_NOW_MS: Final = "(extract(epoch FROM now()) * 1000)::bigint"
@@ -104,9 +97,9 @@ async def begin_epochs(connection: AsyncConnection, topic_ids: Collection[uuid.U
 async def remove_names(changes: ClusterTransaction, names: Mapping[uuid.UUID, str]) -> None:
     """Removes what clients see of topics, which are given as names by id."""
     for statement in (
-        delete(topic).where(has_id_of(topic.c.topic_id, names)),
-        delete(group_offset).where(has_text_of(group_offset.c.topic, names.values())),
-        delete(share_state).where(has_id_of(share_state.c.topic_id, names)),
+        delete(tables.topic).where(has_id_of(tables.topic.c.topic_id, names)),
+        delete(tables.group_offset).where(has_text_of(tables.group_offset.c.topic, names.values())),
+        delete(tables.share_state).where(has_id_of(tables.share_state.c.topic_id, names)),
     ):
         await changes.connection.execute(statement)
     changes.deleted_topic_ids.update(names)
@@ -123,7 +116,7 @@ async def remove_partitions(
     """Removes the partitions of deleted topics, and marks their remote partitions for deletion."""
     if not names:
         return
-    connection, remote_id = changes.connection, remote_log_partition.c.topic_id
+    connection, remote_id = changes.connection, tables.remote_log_partition.c.topic_id
     remote = await connection.scalars(
         select(remote_id).where(has_id_of(remote_id, names)).distinct()
     )
@@ -140,7 +133,7 @@ async def remove_partitions(
     await date_finished_deletions(connection, marked, now_ms=now_ms)
     await keep_leader_epochs(connection, tiered)
     await known_topics.note_deleted(connection, names)
-    for table in (partition_bounds, topic_partition):
+    for table in (tables.partition_bounds, tables.topic_partition):
         await connection.execute(delete(table).where(has_id_of(table.c.topic_id, names)))
     changes.deleted_topic_ids.update(names)
 

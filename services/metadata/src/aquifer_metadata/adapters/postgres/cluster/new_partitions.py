@@ -20,12 +20,7 @@ from aquifer_core.ids import KafkaUuid
 from sqlalchemy import func, select
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster.rows import (
-    IS_COORDINATED,
-    load_broker_defaults,
-    load_brokers,
-    load_drained_brokers,
-)
+from aquifer_metadata.adapters.postgres.cluster import rows
 from aquifer_metadata.adapters.postgres.journal.shard_choice import ShardChooser
 from aquifer_metadata.adapters.postgres.tables import topic_partition
 from aquifer_metadata.domain import stateless
@@ -82,7 +77,7 @@ class PartitionFactory:
             }
             brokers = await self.brokers(connection)
             self._counts = default_counts(
-                brokers, await load_broker_defaults(connection), overrides
+                brokers, await rows.load_broker_defaults(connection), overrides
             )
         return self._counts
 
@@ -185,7 +180,7 @@ class PartitionFactory:
     ) -> tuple[PartitionInfo, ...]:
         if self._homes is None:
             leader = topic_partition.c.leader
-            counts = select(leader, func.count()).where(IS_COORDINATED).group_by(leader)
+            counts = select(leader, func.count()).where(rows.IS_COORDINATED).group_by(leader)
             self._homes = Counter({row[0]: row[1] for row in await connection.execute(counts)})
         made = homes.created(
             numbers, await self.brokers(connection), present=topic.partitions, load=self._homes
@@ -232,7 +227,7 @@ class PartitionFactory:
                 await connection.scalar(select(func.count()).select_from(topic_partition)) or 0
             )
         if self._drained is None:
-            self._drained = await load_drained_brokers(connection)
+            self._drained = await rows.load_drained_brokers(connection)
         return placement.spread(
             [broker for broker in brokers if broker.alive],
             first_partition=first_partition,
@@ -246,7 +241,7 @@ class PartitionFactory:
     async def brokers(self, connection: AsyncConnection) -> tuple[BrokerInfo, ...]:
         """All registered brokers, read once."""
         if self._brokers is None:
-            self._brokers = await load_brokers(connection)
+            self._brokers = await rows.load_brokers(connection)
         return self._brokers
 
     def _out_of_range(self, count: int, minimum: int) -> str:

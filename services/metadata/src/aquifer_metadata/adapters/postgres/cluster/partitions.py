@@ -26,21 +26,9 @@ from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
+from aquifer_metadata.adapters.postgres.cluster import rows
 from aquifer_metadata.adapters.postgres.cluster.bounds import raise_ends
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
-from aquifer_metadata.adapters.postgres.cluster.rows import (
-    PartitionKey,
-    StoredPartition,
-    has_homes,
-    has_id_of,
-    live_broker_epochs,
-    load_brokers,
-    load_election_configs,
-    load_partitions,
-    names_one_of,
-    to_uuid,
-    update_partitions,
-)
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
 from aquifer_metadata.adapters.postgres.coordination.group_rewind import ResumedLog, rewind_groups
 from aquifer_metadata.adapters.postgres.engine.change_signal import CLUSTER, ChangeSignal
@@ -77,14 +65,14 @@ async def apply_transition(
     """
     connection = changes.connection
     affected = select(topic_partition.c.topic_id).where(condition)
-    configs = await load_election_configs(
+    configs = await rows.load_election_configs(
         connection, hosted_topic.c.topic_id.in_(affected.correlate(None))
     )
-    if not (replicated := [key for key in configs if not has_homes(configs[key])]):
+    if not (replicated := [key for key in configs if not rows.has_homes(configs[key])]):
         return
-    live = await live_broker_epochs(connection)
-    matching = await load_partitions(
-        connection, condition, has_id_of(topic_partition.c.topic_id, replicated)
+    live = await rows.live_broker_epochs(connection)
+    matching = await rows.load_partitions(
+        connection, condition, rows.has_id_of(topic_partition.c.topic_id, replicated)
     )
     routed = await _routing_of(changes, matching, brokers_before)
     changed, slices = {}, TransactionSlices(connection)
@@ -108,7 +96,7 @@ class SqlPartitionStore:
 
     async def change_isrs(self, requests: Sequence[IsrChange]) -> list[PartitionResult]:
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
-            live = await live_broker_epochs(changes.connection)
+            live = await rows.live_broker_epochs(changes.connection)
             # Refuse a leader that has not heard of its topic's conversion: it would adopt the returned state, and lead again.
             loaded = await _by_id(changes.connection, requests)
             current = [
@@ -134,7 +122,7 @@ class SqlPartitionStore:
         """Records the reports, and rewinds group offsets in the transaction that ends a leader's recovery, so exactly once and before any write."""
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
-            live = await live_broker_epochs(changes.connection)
+            live = await rows.live_broker_epochs(changes.connection)
             if live.get(broker_id) != broker_epoch:
                 raise PreconditionError(
                     f"broker {broker_id} is not registered with epoch {broker_epoch}",
@@ -144,7 +132,7 @@ class SqlPartitionStore:
             resumed: list[ResumedLog] = []
             ends: list[ResumedLog] = []
 
-            def reported(report: ReplicaReport, stored: StoredPartition) -> PartitionInfo:
+            def reported(report: ReplicaReport, stored: rows.StoredPartition) -> PartitionInfo:
                 before = stored.state
                 if stored.coordinated:
                     return homes.reported(before, broker_id, report)
@@ -176,7 +164,7 @@ class SqlPartitionStore:
     ) -> tuple[list[PartitionResult], int]:
         elect = leadership.elected_by_type if per_partition else leadership.elected
 
-        def elected(stored: StoredPartition, live: Mapping[int, BrokerInfo]) -> PartitionInfo:
+        def elected(stored: rows.StoredPartition, live: Mapping[int, BrokerInfo]) -> PartitionInfo:
             if stored.coordinated:
                 return homes.elected(stored.state)
             after = elect(stored.state, live, unclean=unclean)
@@ -193,7 +181,7 @@ class SqlPartitionStore:
             return after
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
-            brokers = await load_brokers(changes.connection)
+            brokers = await rows.load_brokers(changes.connection)
             live = {broker.broker_id: broker for broker in brokers if broker.alive}
             by_name = await _by_name(
                 changes.connection, partitions if partitions or per_partition else None
@@ -216,11 +204,11 @@ class SqlPartitionStore:
         target_of = dict(targets)
 
         async def work(changes: ClusterTransaction) -> list[PartitionResult]:
-            brokers = await load_brokers(changes.connection)
+            brokers = await rows.load_brokers(changes.connection)
             known = frozenset(broker.broker_id for broker in brokers)
             live = frozenset(broker.broker_id for broker in brokers if broker.alive)
 
-            def move(name: TopicPartition, stored: StoredPartition) -> PartitionInfo:
+            def move(name: TopicPartition, stored: rows.StoredPartition) -> PartitionInfo:
                 target = target_of[name]
                 if stored.coordinated:
                     return homes.reassigned(stored.state, target)
@@ -261,10 +249,10 @@ class SqlPartitionStore:
 
 async def _apply_each(
     changes: ClusterTransaction,
-    requests: Iterable[tuple[_Request, StoredPartition | None]],
-    rule: Callable[[_Request, StoredPartition], PartitionInfo],
+    requests: Iterable[tuple[_Request, rows.StoredPartition | None]],
+    rule: Callable[[_Request, rows.StoredPartition], PartitionInfo],
 ) -> list[PartitionResult]:
-    changed: dict[PartitionKey, PartitionInfo] = {}
+    changed: dict[rows.PartitionKey, PartitionInfo] = {}
     results, requests = [], list(requests)
     routed = await _routing_of(changes, [stored for _, stored in requests if stored])
     slices = TransactionSlices(changes.connection)
@@ -289,12 +277,12 @@ async def _apply_each(
 
 async def _routing_of(
     changes: ClusterTransaction,
-    partitions: Iterable[StoredPartition],
+    partitions: Iterable[rows.StoredPartition],
     brokers_before: Sequence[BrokerInfo] | None = None,
-) -> Callable[[StoredPartition, PartitionInfo], PartitionInfo]:
+) -> Callable[[rows.StoredPartition, PartitionInfo], PartitionInfo]:
     """Returns a function that applies `Routing` to the next state of a replicated partition, and leaves others alone."""
     is_needed = any(not partition.coordinated for partition in partitions)
-    brokers = await load_brokers(changes.connection) if is_needed else ()
+    brokers = await rows.load_brokers(changes.connection) if is_needed else ()
     routing = Routing(brokers if brokers_before is None else brokers_before, brokers)
     return lambda stored, after: (
         after
@@ -304,20 +292,20 @@ async def _routing_of(
 
 
 async def _store(
-    changes: ClusterTransaction, changed: Mapping[PartitionKey, PartitionInfo]
+    changes: ClusterTransaction, changed: Mapping[rows.PartitionKey, PartitionInfo]
 ) -> None:
-    await update_partitions(changes.connection, changed.items())
+    await rows.update_partitions(changes.connection, changed.items())
     changes.note_partitions(changed)
 
 
 async def _by_id(
     connection: AsyncConnection, requests: Sequence[IsrChange | ReplicaReport | HiddenPartition]
-) -> list[StoredPartition | None]:
-    keys = [(to_uuid(request.topic_id), request.partition) for request in requests]
+) -> list[rows.StoredPartition | None]:
+    keys = [(rows.to_uuid(request.topic_id), request.partition) for request in requests]
     numbers = literal(list({number for _, number in keys}), ARRAY(Integer))
-    stored = await load_partitions(
+    stored = await rows.load_partitions(
         connection,
-        has_id_of(topic_partition.c.topic_id, {topic_id for topic_id, _ in keys}),
+        rows.has_id_of(topic_partition.c.topic_id, {topic_id for topic_id, _ in keys}),
         topic_partition.c.partition == any_(numbers),
     )
     by_key = {partition.key: partition for partition in stored}
@@ -326,14 +314,14 @@ async def _by_id(
 
 async def _by_name(
     connection: AsyncConnection, names: Sequence[TopicPartition] | None
-) -> dict[TopicPartition, StoredPartition]:
+) -> dict[TopicPartition, rows.StoredPartition]:
     """Returns the named partitions that exist, or all that clients see if `names` is None."""
     is_named: ColumnElement[bool] = ~hosted_topic.c.is_hidden
     if names is not None:
-        is_named &= names_one_of(hosted_topic.c.name, topic_partition.c.partition, names)
+        is_named &= rows.names_one_of(hosted_topic.c.name, topic_partition.c.partition, names)
     found = {
         TopicPartition(topic=stored.topic, partition=stored.state.partition): stored
-        for stored in await load_partitions(connection, is_named)
+        for stored in await rows.load_partitions(connection, is_named)
     }
     if hidden := [name for name in names or () if isinstance(name, HiddenPartition)]:
         loaded = zip(hidden, await _by_id(connection, hidden), strict=True)

@@ -206,6 +206,7 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     async def ping(self) -> None:
         """Makes one round trip; raises the usual errors."""
+
         await self.rows(text("SELECT 1"))
 
     async def probe(self) -> None:
@@ -215,6 +216,7 @@ class Database(AbstractAsyncContextManager["Database"]):
 
     async def notify(self, channel: str, payload: str) -> None:
         """Sends a notification, outside any transaction."""
+
         values = {"channel": channel, "payload": payload}
         await self.read(lambda connection: _NOTIFY.rows(connection, values))
 

@@ -18,6 +18,7 @@ from sqlalchemy import exists, func, select, text, update
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from aquifer_metadata.adapters.postgres import tables
 from aquifer_metadata.adapters.postgres.cluster import change_log
 from aquifer_metadata.adapters.postgres.cluster.change_log import ClusterTransaction
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
@@ -36,13 +37,6 @@ from aquifer_metadata.adapters.postgres.recovery.manifest_cache import ManifestC
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
-from aquifer_metadata.adapters.postgres.tables import (
-    broker,
-    cluster,
-    cluster_recovery,
-    recovery_report,
-    topic_partition,
-)
 from aquifer_metadata.domain.recovery.ports import (
     Export,
     JournalPart,
@@ -144,7 +138,9 @@ class SqlRecoveryStore:
         async def snapshot(connection: AsyncConnection) -> Sequence[str] | None:
             overtaken = (await load_state(connection)).manifest_sequence != state.manifest_sequence
             # There are no brokers in a new database, nor during a recovery.
-            had_brokers = exists(broker.select()) | (cluster.c.removed_broker_epoch > 0)
+            had_brokers = exists(tables.broker.select()) | (
+                tables.cluster.c.removed_broker_epoch > 0
+            )
             if overtaken or not await connection.scalar(select(had_brokers)):
                 return None
             await self._cache.refresh(connection)
@@ -161,8 +157,8 @@ class SqlRecoveryStore:
         if encoded.used_percent >= 100:
             return Export(sequence, used_percent=encoded.used_percent)
         await self.database.execute(
-            update(cluster_recovery)
-            .where(cluster_recovery.c.manifest_sequence == sequence)
+            update(tables.cluster_recovery)
+            .where(tables.cluster_recovery.c.manifest_sequence == sequence)
             .values(manifest_digest=f"{sequence}:{encoded.digest}")
         )
         data, settled_version = b"".join(encoded.members), self._cache.settled_version
@@ -212,8 +208,8 @@ class SqlRecoveryStore:
                     await mark_outdated(changes, state)
                     return problem
             first_start = select(
-                exists().where(recovery_report.c.broker_id == report.broker_id)
-                & ~exists().where(broker.c.broker_id == report.broker_id)
+                exists().where(tables.recovery_report.c.broker_id == report.broker_id)
+                & ~exists().where(tables.broker.c.broker_id == report.broker_id)
             )
             recovered = bool(await connection.scalar(first_start))
             return ReportResult(
@@ -236,7 +232,7 @@ class SqlRecoveryStore:
         connection = changes.connection
         if state.cluster_id_unknown and report.cluster_id:
             changes.cluster_id, state.cluster_id_unknown = report.cluster_id, False
-            await connection.execute(update(cluster).values(cluster_id=report.cluster_id))
+            await connection.execute(update(tables.cluster).values(cluster_id=report.cluster_id))
         _check_cluster_id(changes, report)
         if report.broker_id < 0:
             return
@@ -251,7 +247,7 @@ class SqlRecoveryStore:
             "strays": [asdict(stray) for stray in report.strays],
         }
         await connection.execute(
-            insert(recovery_report)
+            insert(tables.recovery_report)
             .values(broker_id=report.broker_id, **values)
             .on_conflict_do_update(index_elements=["broker_id"], set_=values)
         )
@@ -277,7 +273,7 @@ def _check_cluster_id(changes: ClusterTransaction, report: LogReport) -> None:
 
 async def _newer_log(connection: AsyncConnection, report: LogReport) -> str:
     """Describes a log that is newer than the database, if any. On disks without a database position, nothing else reveals a rollback."""
-    columns = topic_partition.c
+    columns = tables.topic_partition.c
     # A partition without an ISR takes its next epoch from its replicas' logs.
     query = select(columns.topic_id, columns.partition, columns.leader_epoch).where(
         columns.replicas.contains([report.broker_id]), func.cardinality(columns.isr) > 0

@@ -16,12 +16,7 @@ from aquifer_core.state import RemotePartitionDeleteState
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
-from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    METADATA_COLUMN_NAMES,
-    METADATA_COLUMNS,
-    partition_key,
-    segment_from_row,
-)
+from aquifer_metadata.adapters.postgres.remote_log import rows
 
 _FORGOTTEN = int(RemotePartitionDeleteState.DELETE_PARTITION_FINISHED)
 
@@ -39,7 +34,7 @@ _OF_QUESTION = FLOOR.format(
 )
 # Each subquery returns at most one row, so the plan is one probe per index and lookup.
 LOOKUP: Final = DriverStatement(f"""
-SELECT p.delete_state, {METADATA_COLUMNS}
+SELECT p.delete_state, {rows.METADATA_COLUMNS}
 FROM unnest(%(topic_ids)s::uuid[], %(partitions)s::int[], %(leader_epochs)s::int[], %(offsets)s::bigint[])
   WITH ORDINALITY AS q (topic_id, partition, leader_epoch, log_offset, number)
 LEFT JOIN LATERAL (
@@ -84,8 +79,8 @@ class RemoteLogLookups:
         )
         if delete_state == _FORGOTTEN:
             raise partition_gone(tip)
-        row = dict(zip(METADATA_COLUMN_NAMES, columns, strict=True))
-        return None if row["segment_id"] is None else segment_from_row(tip, row)
+        row = dict(zip(rows.METADATA_COLUMN_NAMES, columns, strict=True))
+        return None if row["segment_id"] is None else rows.segment_from_row(tip, row)
 
     async def _query(self, requests: Sequence[LookupRequest]) -> Sequence[Sequence[Any]]:
         values = lookup_values(requests)
@@ -95,7 +90,7 @@ class RemoteLogLookups:
 def lookup_values(requests: Sequence[LookupRequest]) -> Mapping[str, Any]:
     """Parameters of `LOOKUP`."""
     return {
-        "topic_ids": [partition_key(request.tip).topic_id for request in requests],
+        "topic_ids": [rows.partition_key(request.tip).topic_id for request in requests],
         "partitions": [request.tip.partition for request in requests],
         "leader_epochs": [request.leader_epoch for request in requests],
         "offsets": [request.offset for request in requests],

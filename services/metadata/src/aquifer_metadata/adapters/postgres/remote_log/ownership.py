@@ -7,12 +7,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from aquifer_core.cluster_metadata.metadata_topic import (
-    STATE_CACHE_S,
-    STATE_CONFIG,
-    TopicState,
-    wrong_backend,
-)
+from aquifer_core.cluster_metadata import metadata_topic
 from aquifer_core.ids import TopicIdPartition
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
@@ -23,8 +18,8 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key
 
 _MANY_CHECKS: Final = 20
 STATE_IN_USE: Final = text(f"""
-SELECT configs ->> '{STATE_CONFIG}' FROM topic
-WHERE configs ? '{STATE_CONFIG}' AND configs ->> '{STATE_CONFIG}' <> '{TopicState.RETIRED}'
+SELECT configs ->> '{metadata_topic.STATE_CONFIG}' FROM topic
+WHERE configs ? '{metadata_topic.STATE_CONFIG}' AND configs ->> '{metadata_topic.STATE_CONFIG}' <> '{metadata_topic.TopicState.RETIRED}'
 """)
 # Apache Kafka clusters may share the database. They have no topic rows and record no partition deletions.
 _IS_OURS: Final = text(f"""
@@ -53,7 +48,7 @@ class SqlSegmentOwnership:
         if state is not None:
             self.invalidate()
         elif started_s > self._invalidated_s:
-            self._no_topic_until_s = started_s + STATE_CACHE_S
+            self._no_topic_until_s = started_s + metadata_topic.STATE_CACHE_S
         return state
 
     async def refresh_if_used(self) -> None:
@@ -67,7 +62,7 @@ class SqlSegmentOwnership:
         if time.monotonic() < self._no_topic_until_s:
             return
         state = await self.refresh()
-        if state is None or (state == TopicState.EXPORTING and not write):
+        if state is None or (state == metadata_topic.TopicState.EXPORTING and not write):
             return
 
         async def is_ours(connection: AsyncConnection) -> bool:
@@ -75,7 +70,7 @@ class SqlSegmentOwnership:
             return bool(await connection.scalar(_IS_OURS, {"ids": ids}))
 
         if await self._database.read(is_ours):
-            raise wrong_backend(
+            raise metadata_topic.wrong_backend(
                 f"this needs segment metadata in PostgreSQL, but the cluster uses the metadata topic ({state});"
                 " see remote.log.metadata.manager.class.name, or move it with `aquifer metadata import --bootstrap-server HOST:PORT`"
             )

@@ -21,18 +21,12 @@ from aquifer_metadata.adapters.postgres.cluster.older_processes import older_pro
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
+from aquifer_metadata.adapters.postgres.remote_log import write_steps
 from aquifer_metadata.adapters.postgres.remote_log.ownership import STATE_IN_USE
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
     partition_key,
     segment_values,
-)
-from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
-    apply_update,
-    find_overlapping,
-    find_segment,
-    retire_replaced,
-    take_partition,
 )
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, TOPIC_PAUSED
 
@@ -92,7 +86,7 @@ class SqlReplacements:
 
         async def work(connection: AsyncConnection) -> int:
             partition = await _take(connection, replacement)
-            if (known := await find_segment(connection, output.segment_id)) is not None:
+            if (known := await write_steps.find_segment(connection, output.segment_id)) is not None:
                 lifecycle.check_same_segment(known, replacement.at(known.generation).output)
                 return known.generation
             await _check(connection, replacement)
@@ -114,7 +108,7 @@ class SqlReplacements:
             if await connection.scalar(_WAS_FINISHED, segment_values(output)):
                 return
             partition = await _take(connection, replacement)
-            begun = await find_segment(connection, output.segment_id)
+            begun = await write_steps.find_segment(connection, output.segment_id)
             if begun is not None and begun.state is _FINISHED:
                 return  # by a repetition that had the lock first
             if begun is None or begun.state is not _STARTED:
@@ -124,10 +118,10 @@ class SqlReplacements:
             await _check(connection, replace(replacement, output=begun))
             done = replace(begun, state=_FINISHED, custom_metadata=output.custom_metadata)
             change = {"from_state": int(_STARTED), "version": partition["version"]}
-            await apply_update(
+            await write_steps.apply_update(
                 connection, _STARTED, _FINISHED, {**segment_values(done), **origin, **change}
             )
-            await retire_replaced(connection, done, origin, keep_ms=keep_inputs_ms)
+            await write_steps.retire_replaced(connection, done, origin, keep_ms=keep_inputs_ms)
 
         await self._database.write(work)
         self._signal.changed(partition_signal(output.topic_id_partition))
@@ -144,12 +138,14 @@ class SqlReplacements:
 async def _take(connection: AsyncConnection, replacement: Replacement) -> Columns:
     tip = replacement.output.topic_id_partition
     await connection.execute(_LOCK_TOPIC, partition_key(tip).values)
-    return await take_partition(connection, tip, replacement.leader_epoch)
+    return await write_steps.take_partition(connection, tip, replacement.leader_epoch)
 
 
 async def _check(connection: AsyncConnection, replacement: Replacement) -> None:
     output, tip = replacement.output, replacement.output.topic_id_partition
-    check_inputs(output, replacement.input_ids, await find_overlapping(connection, output))
+    check_inputs(
+        output, replacement.input_ids, await write_steps.find_overlapping(connection, output)
+    )
     if obstacle := await _obstacle(connection, tip, replacement.compacts):
         raise PreconditionError(
             f"no segment of {tip} can be replaced: {obstacle}",

@@ -21,7 +21,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.change_signal import ChangeSignal, partition_signal
 from aquifer_metadata.adapters.postgres.engine.database import Database, Work
-from aquifer_metadata.adapters.postgres.remote_log import bulk_deletion, fast_writes
+from aquifer_metadata.adapters.postgres.remote_log import bulk_deletion, fast_writes, write_steps
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
 from aquifer_metadata.adapters.postgres.remote_log.rows import (
     Columns,
@@ -30,13 +30,6 @@ from aquifer_metadata.adapters.postgres.remote_log.rows import (
     segment_from_row,
     segment_uuid,
     segment_values,
-)
-from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
-    apply_update,
-    find_segment,
-    retire_replaced,
-    take_partition,
-    tip_of,
 )
 
 _State = RemoteLogSegmentState
@@ -72,7 +65,7 @@ class RemoteLogWrites:
         values = segment_values(metadata) | self._origin(leader_epoch) | {"reason": "copy started"}
 
         async def work(connection: AsyncConnection) -> bool:
-            partition = await take_partition(connection, tip, leader_epoch)
+            partition = await write_steps.take_partition(connection, tip, leader_epoch)
             lifecycle.check_partition_accepts_segments(tip, _delete_state(partition))
             added = await connection.scalar(
                 statements.ADD, values | {"version": partition["version"]}
@@ -96,9 +89,9 @@ class RemoteLogWrites:
         origin = self._origin(leader_epoch) | {"reason": update.reason}
 
         async def work(connection: AsyncConnection) -> bool:
-            partition = await take_partition(connection, tip, leader_epoch)
+            partition = await write_steps.take_partition(connection, tip, leader_epoch)
             forgotten = _delete_state(partition) is _FORGOTTEN
-            before = None if forgotten else await find_segment(connection, segment_id)
+            before = None if forgotten else await write_steps.find_segment(connection, segment_id)
             if before is None:
                 last = await _last_state(connection, segment_id, tip)
                 # Its row may not be purged yet.
@@ -118,9 +111,9 @@ class RemoteLogWrites:
                 | origin
                 | {"from_state": int(before.state), "version": partition["version"]}
             )
-            await apply_update(connection, before.state, after.state, values)
+            await write_steps.apply_update(connection, before.state, after.state, values)
             if before.state is _State.COPY_SEGMENT_STARTED:
-                await retire_replaced(connection, after, origin, keep_ms=0)
+                await write_steps.retire_replaced(connection, after, origin, keep_ms=0)
             return True
 
         await self._write(tip, work)
@@ -155,7 +148,7 @@ class RemoteLogWrites:
         }
 
         async def work(connection: AsyncConnection) -> bool:
-            partition = await take_partition(connection, tip, None)
+            partition = await write_steps.take_partition(connection, tip, None)
             before = await _deletion_before(connection, partition, values)
             lifecycle.check_partition_delete_transition(tip, before, metadata.state)
             if before is metadata.state:
@@ -180,7 +173,7 @@ class RemoteLogWrites:
         }
 
         async def work(connection: AsyncConnection) -> bool:
-            partition = await take_partition(connection, tip, leader_epoch)
+            partition = await write_steps.take_partition(connection, tip, leader_epoch)
             current = partition["earliest_log_offset"]
             forgotten = _delete_state(partition) is _FORGOTTEN
             if forgotten or not moves_log_start(current, offset, replaces):
@@ -270,7 +263,7 @@ async def _check_known(connection: AsyncConnection, added: RemoteLogSegmentMetad
     if row is not None:
         tip = added.topic_id_partition
         lifecycle.check_same_segment(
-            segment_from_row(tip_of(row, tip) or _foreign(row), row), added
+            segment_from_row(write_steps.tip_of(row, tip) or _foreign(row), row), added
         )
         return
     last = (await connection.execute(statements.LAST_EVENT, values)).mappings().one()
@@ -284,7 +277,7 @@ async def _last_state(
 ) -> RemoteLogSegmentState | None:
     values = {"segment_id": segment_uuid(segment_id)}
     row = (await connection.execute(statements.LAST_EVENT, values)).mappings().one_or_none()
-    if row is None or tip_of(row, tip) is None:
+    if row is None or write_steps.tip_of(row, tip) is None:
         return None
     return RemoteLogSegmentState(row["to_state"])
 

@@ -15,15 +15,7 @@ from sqlalchemy import Row, text
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
 from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.fates import (
-    CONFIRMED,
-    FATE_COLUMNS,
-    FATE_JOINS,
-    Fates,
-    Key,
-    is_being_confirmed,
-    key_of,
-)
+from aquifer_metadata.adapters.postgres.remote_log import fates
 from aquifer_metadata.domain.kept_start import KeptStart
 from aquifer_metadata.domain.trash import DeletedSegment, TrashPolicy, keep_ms
 
@@ -54,8 +46,8 @@ SELECT p.*, (
     FROM remote_log_segment x WHERE {_OWN} AND state = {_FINISHED} AND x.start_offset < p.confirmed_offset) AS size_bytes,
   {uncompacted_for_ms("p.configs", f"{_OWN} AND state = {_FINISHED}")} AS uncompacted_for_ms
 FROM (
-  SELECT {FATE_COLUMNS} FROM (SELECT topic_id, partition FROM remote_log_partition WHERE {{chosen}}) q {FATE_JOINS}
-  WHERE (topic_id, partition) > (:topic_id, :partition) AND (:name <> '' OR {CONFIRMED} > 0 OR k.steps IS NOT NULL)
+  SELECT {fates.FATE_COLUMNS} FROM (SELECT topic_id, partition FROM remote_log_partition WHERE {{chosen}}) q {fates.FATE_JOINS}
+  WHERE (topic_id, partition) > (:topic_id, :partition) AND (:name <> '' OR {fates.CONFIRMED} > 0 OR k.steps IS NOT NULL)
   ORDER BY topic_id, partition LIMIT {_PAGE}) p
 ORDER BY topic_id, partition
 """
@@ -70,10 +62,10 @@ class SqlKeptStarts:
     def __init__(self, database: Database, policy: TrashPolicy, clock: Clock) -> None:
         self._database = database
         self._policy = policy
-        self._fates = Fates(database, policy, clock)
+        self._fates = fates.Fates(database, policy, clock)
 
     async def kept_start(self, partition: TopicIdPartition, log_start_offset: int) -> int:
-        rows = await self._fates.record([key_of(partition)])
+        rows = await self._fates.record([fates.key_of(partition)])
         if not rows or not rows[0].is_tiered:
             return 0
         kept = self._fates.current(rows[0])
@@ -81,9 +73,9 @@ class SqlKeptStarts:
         return min(kept.offset, log_start_offset) if is_owed else log_start_offset
 
     async def raise_to(self, offsets: Mapping[TopicIdPartition, int]) -> None:
-        wanted = {key_of(partition): offset for partition, offset in offsets.items()}
+        wanted = {fates.key_of(partition): offset for partition, offset in offsets.items()}
 
-        def raised(key: Key, row: Row[Any]) -> KeptStart:
+        def raised(key: fates.Key, row: Row[Any]) -> KeptStart:
             kept = self._fates.current(row)
             return kept.raised_to(min(wanted[key], kept.known_log_start))
 
@@ -101,7 +93,7 @@ class SqlKeptStarts:
 
     def _records(self, row: Row[Any]) -> KeptRecords:
         kept = self._fates.current(row)
-        start = kept.known_log_start if is_being_confirmed(row) else row.confirmed_offset
+        start = kept.known_log_start if fates.is_being_confirmed(row) else row.confirmed_offset
         owed_ms = kept.owed_ms(row.now_ms, 0, kept.known_log_start)
         # The leader's log start may be ahead, so without a step these are the terms of a deletion now.
         segment = DeletedSegment(
