@@ -300,7 +300,7 @@ class _Cluster:
     def load_of(self, topic: TopicExtents, rate: WriteRate) -> _Load:
         settings = _settings(topic, rate)
         changes = {} if topic.kind is Kind.TIERED else settings.changes_to_tier()
-        zones = self._zones(topic)
+        zones = self._assumptions.zones or max(1, self._brokers(topic).zones)
         replicas, crossings = self._placement(topic, zones)
         if (topic.cluster, zones) not in self._shares:
             self._shares[topic.cluster, zones] = self._storage_shares(topic.cluster, zones)
@@ -399,9 +399,6 @@ class _Cluster:
         if topic.cluster and topic.has_settings:
             return self._by_cluster[topic.cluster]
         return _ASSUMED_BROKERS
-
-    def _zones(self, topic: TopicExtents) -> int:
-        return self._assumptions.zones or max(1, self._brokers(topic).zones)
 
     def _storage_shares(self, cluster: ClusterView | None, zones: int) -> dict[int, float]:
         """The `crossing_share` of each live broker. The id -1 stands for all if they need not or cannot be told apart."""

@@ -9,7 +9,7 @@ from aquifer.metadata.v1 import read_replica_service_pb2 as pb
 from aquifer_core.cluster_metadata.read_replica import SourceTopic, SourceTopics
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.errors import AquiferError
-from aquifer_core.ids import KafkaUuid, TopicIdPartition
+from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
@@ -144,7 +144,7 @@ class SourceTopicsFollower:
         total = pb.ReplicaLag(tiered_until_ms=-1)
         topics = {name: pb.ReplicaLag(topic=name, tiered_until_ms=-1) for name in self._view.topics}
         for tip, tiered in zip(tips, await self._source.ranges(tips), strict=True):
-            end = ends.get(_key(tip))
+            end = ends.get((str(tip.topic_id), tip.partition))
             for lag in (total, topics[tip.topic]):
                 lag.partitions += 1
                 lag.unknown_partitions += end is None
@@ -157,10 +157,6 @@ class SourceTopicsFollower:
         return pb.ReadReplicaReport(
             total=total, topics=furthest[:_REPORTED_TOPICS], pattern=self._pattern.pattern
         )
-
-
-def _key(tip: TopicIdPartition) -> tuple[str, int]:
-    return str(tip.topic_id), tip.partition
 
 
 def _in_steps(topics: Sequence[SourceTopic]) -> Iterator[list[SourceTopic]]:

@@ -125,7 +125,8 @@ class TieringComponents:
         settings = config.read(TieringSettings)
         self.log_usages.reconfigure(config.read(DisklessSettings))
         if self._announcer is not None and self._reading is not None:
-            self._announcer.limit_copies(_limit(settings.copy_bytes_per_s))
+            bytes_per_s = settings.copy_bytes_per_s
+            self._announcer.limit_copies(None if bytes_per_s == LONG_MAX else bytes_per_s)
             self._reading.reconfigure(config)
 
     async def __aenter__(self) -> "TieringComponents":
@@ -264,7 +265,3 @@ class TieringComponents:
         self._logs.on_rolled(changes.mark)
         self._logs.on_rolled(announcer.rolled)
         self._logs.on_config_changed(lambda _: announcer.changed())
-
-
-def _limit(bytes_per_s: int) -> int | None:
-    return None if bytes_per_s == LONG_MAX else bytes_per_s

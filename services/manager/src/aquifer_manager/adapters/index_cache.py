@@ -81,7 +81,7 @@ class DiskIndexCache:
             self._sizes.move_to_end(name)
             if (data := await asyncio.to_thread(self._read, name)) is not None:
                 return data
-            self._forget(name)
+            self.total_bytes -= self._sizes.pop(name, 0)
         load = self._loads.get(name)
         if load is None:
             load = asyncio.create_task(self._load(name, metadata, index_type), name=f"load {name}")
@@ -127,9 +127,6 @@ class DiskIndexCache:
             names.append(name)
         if names:
             await asyncio.to_thread(self._unlink, names)
-
-    def _forget(self, name: str) -> None:
-        self.total_bytes -= self._sizes.pop(name, 0)
 
     def _scan(self) -> list[tuple[str, int]]:
         """Lists existing files, least recently used first, and deletes partial ones."""

@@ -156,7 +156,8 @@ class HeartbeatGroup:
         member = self._updated(before, request)
         if is_join or member != before:
             growth_bytes = self._footprint.check(member, before.member_id)
-            reserve(MEMORY_PER_BYTE * growth_bytes + self._newly_subscribed_bytes(member))
+            newly_subscribed_bytes = self._topics_bytes(self._topics_of(member) - self._subscribed)
+            reserve(MEMORY_PER_BYTE * growth_bytes + newly_subscribed_bytes)
             self._replace(before, member)
         else:
             # The group keeps its object, and the copy remembers the state.
@@ -302,9 +303,6 @@ class HeartbeatGroup:
             self._forget(before)
         self.add(member)
         self._is_outdated = True
-
-    def _newly_subscribed_bytes(self, member: Member) -> int:
-        return self._topics_bytes(self._topics_of(member) - self._subscribed)
 
     def _topics_bytes(self, names: Collection[str]) -> int:
         topics = filter(None, map(self._topics.get, names))

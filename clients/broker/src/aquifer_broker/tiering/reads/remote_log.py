@@ -289,9 +289,8 @@ async def _read_after_gap(request: RemoteReadRequest, empty: RecordBatch | None)
     )
     if not read.available_bytes:
         return _without_records(request, empty)
-    return RemoteRead(
-        records=_as_bytes(read.records), aborted_transactions=read.aborted_transactions
-    )
+    records = memoryview(read.records) if isinstance(read.records, bytearray) else read.records
+    return RemoteRead(records=records, aborted_transactions=read.aborted_transactions)
 
 
 def _aborted(log: Log, start: int, read: ReadRecords) -> Sequence[AbortedTransaction]:
@@ -319,7 +318,3 @@ def _chain(pieces: Sequence[bytes | memoryview]) -> bytes | memoryview | BufferC
     if not pieces:
         return b""
     return pieces[0] if len(pieces) == 1 else BufferChain(pieces)
-
-
-def _as_bytes(records: bytes | bytearray | memoryview) -> bytes | memoryview:
-    return memoryview(records) if isinstance(records, bytearray) else records

@@ -104,7 +104,7 @@ def decode_producers(data: Buffer) -> list[StoredProducer]:
     Raises:
         CorruptIndexError: Version, checksum or size is wrong.
     """
-    entries = _decode_entries(data)
+    entries = [ProducerSnapshotEntry(*values) for values in ROW.iter_unpack(rows_of(data))]
     producers: list[StoredProducer] = []
     earlier: list[StoredBatch] = []
     committed: bool | None = None
@@ -151,10 +151,6 @@ def encode_fields(producers: Iterable[ProducerFields]) -> bytes:
             packed.append(pack(producer_id, epoch, -1, -1, 0, own_ms, kind, -1))
         packed.append(pack(*own))
     return snapshot_of(packed)
-
-
-def _decode_entries(data: Buffer) -> list[ProducerSnapshotEntry]:
-    return [ProducerSnapshotEntry(*values) for values in ROW.iter_unpack(rows_of(data))]
 
 
 def encode_snapshot(entries: Iterable[ProducerSnapshotEntry]) -> bytes:

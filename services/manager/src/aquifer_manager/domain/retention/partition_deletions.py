@@ -67,7 +67,10 @@ class PartitionDeletions:
             RemoteStorageUnavailableError: metadata does not respond; the next poll finds the same.
         """
         async with closing(self.metadata.list_partition_deletions()) as listing:
-            tasks = [_task(deletion.topic_id_partition) async for deletion in listing]
+            tasks = [
+                TaskKey(deletion.topic_id_partition, TaskType.PARTITION_DELETION)
+                async for deletion in listing
+            ]
         # Every manager finds the same deletions. In the same order, they would repeat each other's requests.
         random.shuffle(tasks)
         for task in tasks:
@@ -86,7 +89,3 @@ class PartitionDeletions:
             await self.metadata.put_remote_partition_delete_metadata(step)
         except InvalidStateTransitionError:
             logger.debug("partition_deletion_is_further", topic=tip.topic, partition=tip.partition)
-
-
-def _task(tip: TopicIdPartition) -> TaskKey:
-    return TaskKey(tip, TaskType.PARTITION_DELETION)

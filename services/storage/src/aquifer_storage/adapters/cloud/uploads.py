@@ -5,7 +5,7 @@ abort it. Google's parts are objects in that folder. Azure's are uncommitted blo
 """
 
 import hashlib
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Final, Protocol, TypeVar
 from uuid import uuid4
@@ -73,7 +73,7 @@ class CloudUpload:
     async def abort(self) -> None:
         await self._store.delete([self._folder + _MARKER])
         keys = [info.key async for info in self._store.list_objects(self._folder)]
-        await _delete_together(self._store, keys)
+        await gather_all(self._store.delete([key]) for key in keys)
 
     async def _join(self) -> bool:
         part_keys = [self._part_keys[number] for number in sorted(self._part_keys)]
@@ -128,7 +128,3 @@ class CloudUploads:
 
     def _folder_of(self, key: str) -> str:
         return f"{self._root}{hashlib.sha256(key.encode()).hexdigest()}/"
-
-
-async def _delete_together(store: ObjectStore, keys: Sequence[str]) -> None:
-    await gather_all(store.delete([key]) for key in keys)

@@ -116,7 +116,8 @@ class SegmentWriter:
             copied = await self.manifests.find(metadata) if needs_lookup else None
             if copied is None:
                 return await self._copy(metadata, data, owner)
-            await _drain(data.log_segment)
+            async for _ in data.log_segment.chunks():
+                pass
             logger.info("segment_was_copied_before", segment_id=str(metadata.segment_id))
         return _copy_result(copied)
 
@@ -332,11 +333,6 @@ def _check_size(metadata: RemoteLogSegmentMetadata, source: LogSource) -> None:
             f" {metadata.segment_size_bytes} bytes, but its log has {source.size_bytes}",
             reason=ErrorReason.INVALID_SEGMENT,
         )
-
-
-async def _drain(source: LogSource) -> None:
-    async for _ in source.chunks():
-        pass
 
 
 def _copy_result(copied: StoredManifest, table: RemoteLogIndex | None = None) -> CopyResult:
