@@ -247,8 +247,7 @@ class GrpcRemoteLogMetadataManager(RemoteLogMetadataManager):
     async def _summarize(
         self, partitions: Sequence[tuple[TopicIdPartition, int | None]]
     ) -> list[PartitionSummary | None]:
-        request = summaries_request(partitions)
-        answer = await call_unary(self._stub.SummarizePartitions, request)
+        answer = await call_unary(self._stub.SummarizePartitions, summaries_request(partitions))
         return summaries_from_pb(answer, len(partitions))
 
     async def replacement_obstacle(

@@ -105,8 +105,7 @@ def _describe_waiting(producer: pb.ProducerBehind, broker_id: int) -> Finding:
         remedy += f" If the store's requests are free, set {_USUAL}={FREE_PUTS_PER_S} on the brokers instead."
     if producer.broker_setting:
         remedy += f" {producer.broker_setting} limits the broker to {producer.puts_per_second:g} uploads a second."
-    subject = f"producer {producer.client_id}"
-    return FindingCode.PRODUCER_BEHIND.found(subject, cause, remedy)
+    return FindingCode.PRODUCER_BEHIND.found(f"producer {producer.client_id}", cause, remedy)
 
 
 def _client_remedy(producer: pb.ProducerBehind) -> str:

@@ -43,8 +43,7 @@ def produce_span(request: trace.Span) -> trace.Span:
     """Starts the span of a request's diskless batches, if the request is sampled."""
     if not request.is_recording():
         return trace.INVALID_SPAN
-    name = semconv.DISKLESS_PRODUCE_SPAN.name
-    return TRACER.start_span(name, trace.set_span_in_context(request))
+    return TRACER.start_span(semconv.DISKLESS_PRODUCE_SPAN.name, trace.set_span_in_context(request))
 
 
 @contextmanager

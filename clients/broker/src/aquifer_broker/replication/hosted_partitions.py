@@ -314,8 +314,7 @@ class HostedPartitions:
 
     def host_read_only(self, log: RemoteOnlyLog) -> ReadOnlyPartition | None:
         """Adds an inactive partition of a read replica, until `discard_followed`; None if its topic is gone."""
-        tip = log.topic_id_partition
-        if (info := self._current(tip, LIVE)) is None:
+        if (info := self._current(log.topic_id_partition, LIVE)) is None:
             return None
         return self._add(ReadOnlyPartition(log, info, self._context))
 
@@ -581,8 +580,7 @@ class HostedPartitions:
         self, topic_id_partition: TopicIdPartition, info: PartitionInfo, config: LogConfig
     ) -> bool:
         """As `_host`, for a coordinated partition. It stays until `discard_followed`, wherever its home moves."""
-        key = _key_of(topic_id_partition, config)
-        if (hosted := self._hosted.get(key)) is None:
+        if (hosted := self._hosted.get(_key_of(topic_id_partition, config))) is None:
             log = await self._logs.create_tail(topic_id_partition, config)
             if (current := self._current(topic_id_partition, config.presence)) is None:
                 return False

@@ -85,8 +85,7 @@ async def run_kafka_demo(data_dir: Path | None, megabytes: int, version: str) ->
                 console.rule(f"[bold]Apache Kafka {version} on Aquifer")
                 console.print(f"{count} processes ready in {time.monotonic() - started:.1f} s")
                 produced = await _story(stack, stack.kafka, lines, megabytes * MIB)
-                trace = await plugin_fetch_trace(collector)
-                console.print(trace_tree(trace))
+                console.print(trace_tree(await plugin_fetch_trace(collector)))
                 ok = produced is not None and await _move(stack, stack.kafka, produced)
     console.rule("[bold green]everything came back as it was" if ok else "[bold red]FAILED")
     return 0 if ok else 1

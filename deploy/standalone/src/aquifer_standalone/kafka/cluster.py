@@ -161,8 +161,7 @@ class KafkaCluster:
 
     async def _format(self, broker_id: int, properties: Path) -> None:
         """Format empty log directories, once."""
-        folders = self.log_dirs(broker_id)
-        if all((folder / "meta.properties").exists() for folder in folders):
+        if all((folder / "meta.properties").exists() for folder in self.log_dirs(broker_id)):
             return
         kind = "--standalone" if broker_id == 1 else "--no-initial-controllers"
         argv = self.settings.installation.argv(

@@ -162,5 +162,4 @@ class EmbeddedPostgres:
                 "SELECT 1 FROM pg_database WHERE datname = %s", (name,)
             )
             if await known.fetchone() is None:
-                statement = sql.SQL("CREATE DATABASE {}").format(sql.Identifier(name))
-                await connection.execute(statement)
+                await connection.execute(sql.SQL("CREATE DATABASE {}").format(sql.Identifier(name)))

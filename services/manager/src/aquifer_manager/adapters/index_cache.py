@@ -75,8 +75,7 @@ class DiskIndexCache:
         return len(self._sizes)
 
     async def index(self, metadata: RemoteLogSegmentMetadata, index_type: IndexType) -> bytes:
-        suffix = _SUFFIXES[index_type]
-        name = f"{metadata.start_offset:020d}_{metadata.segment_id.id}{suffix}"
+        name = f"{metadata.start_offset:020d}_{metadata.segment_id.id}{_SUFFIXES[index_type]}"
         if name in self._sizes:
             self._sizes.move_to_end(name)
             if (data := await asyncio.to_thread(self._read, name)) is not None:

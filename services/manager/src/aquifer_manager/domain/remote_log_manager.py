@@ -89,8 +89,7 @@ class RemoteLogManager:
 
     def register_broker(self, broker_id: int, incarnation: str, address: str) -> int:
         """Registers a broker; idempotent for one incarnation. Returns the length of its lease in ms."""
-        changed = self._registry.register(broker_id, incarnation, address)
-        self._reschedule(changed)
+        self._reschedule(self._registry.register(broker_id, incarnation, address))
         logger.info("broker_registered", broker_id=broker_id, address=address)
         return self._registry.lease_ms
 
@@ -160,8 +159,7 @@ class RemoteLogManager:
             RemoteStorageUnavailableError: the deletion could not be recorded in metadata; the tasks are stopped anyway.
         """
         partitions = list(dict.fromkeys(partitions))
-        changed = self._registry.stop(broker_id, partitions)
-        self._reschedule(changed)
+        self._reschedule(self._registry.stop(broker_id, partitions))
         if delete_remote:
             await self._deletions.begin(broker_id, partitions)
         logger.info(

@@ -138,8 +138,7 @@ def _prepare_restart(
 ) -> None:
     snapshot = snapshot_path(state.directory, producers.map_end_offset)
     write_atomically(snapshot, producers.to_snapshot())
-    checkpoint = state.directory / LEADER_EPOCH_CHECKPOINT_NAME
-    write_atomically(checkpoint, format_leader_epochs(epochs))
+    write_atomically(state.directory / LEADER_EPOCH_CHECKPOINT_NAME, format_leader_epochs(epochs))
 
 
 def _remove_now(state: LogState, segment: LogSegment) -> None:

@@ -49,8 +49,7 @@ def encode_record(
 ) -> bytes:
     """One record, with length and CRC-32C in front."""
     flags = 0 if metadata.txn_index_empty else _MAY_HAVE_TRANSACTIONS
-    raw_id = metadata.segment_id.id.raw
-    body = _BODY.pack(raw_id, first_offset, last_offset, index_end, flags)
+    body = _BODY.pack(metadata.segment_id.id.raw, first_offset, last_offset, index_end, flags)
     body += convert.segment_metadata_to_pb(metadata).SerializeToString()
     return _FRAME.pack(_FRAME.size - _LENGTH_BYTES + len(body), crc32c(body)) + body
 

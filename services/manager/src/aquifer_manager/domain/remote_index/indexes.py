@@ -113,8 +113,7 @@ class RemoteIndexes:
         partition = self._partition(tip)
         self._watch(partition)
         if not partition.is_maintained:
-            start = lineage[0].start_offset
-            self._want(partition, lineage, start, local_log_start_offset - 1)
+            self._want(partition, lineage, lineage[0].start_offset, local_log_start_offset - 1)
 
     def copied(self, metadata: RemoteLogSegmentMetadata, index: bytes | None) -> None:
         """Records a committed copy, with its remote log index if available."""

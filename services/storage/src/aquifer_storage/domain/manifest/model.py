@@ -110,8 +110,7 @@ class Manifest:
             return None
         if self.bundle is not None:
             return self._chunks(self.bundle[index.position : index.position + index.size_bytes])
-        location = RemoteLogIndexLocation(position=index.position, size_bytes=index.size_bytes)
-        return location.encode()
+        return RemoteLogIndexLocation(position=index.position, size_bytes=index.size_bytes).encode()
 
     def _chunks(self, table: bytes) -> bytes | None:
         try:

@@ -443,8 +443,7 @@ async def _grown(
         added = await factory.of_grown(changes.connection, existing, new)
     except AquiferError as error:
         return TopicResult.failed(new.name, error)
-    topic_id = to_uuid(existing.topic_id)
-    may_repeat = await known_topics.has_given_id(changes.connection, topic_id)
+    may_repeat = await known_topics.has_given_id(changes.connection, to_uuid(existing.topic_id))
     if may_repeat and not is_coordinated(existing.configs):
         added = await known_topics.above_deleted(changes.connection, added)
     if not validate_only:
