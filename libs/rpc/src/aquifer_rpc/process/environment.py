@@ -118,9 +118,7 @@ def _parts(annotation: Any) -> list[Any]:
     if hasattr(annotation, "__origin__") and annotation.__origin__ is Annotated:
         return _parts(get_args(annotation)[0])
     arguments = get_args(annotation)
-    if arguments and type(None) in arguments:
-        return [part for argument in arguments for part in _parts(argument)]
-    if type(annotation).__name__ == "UnionType":
+    if type(None) in arguments or type(annotation).__name__ == "UnionType":
         return [part for argument in arguments for part in _parts(argument)]
     return [annotation]
 
