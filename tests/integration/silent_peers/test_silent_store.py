@@ -58,7 +58,7 @@ async def test_a_read_outlasts_a_pool_of_forgotten_connections(store, proxy):
     assert await asyncio.wait_for(store.get("key0"), 60) == b"value"
 
 
-@pytest.mark.parametrize("write", ["create", "create_promptly"])
+@pytest.mark.parametrize("write", ["put", "create"])
 async def test_a_silent_address_is_passed_over_and_then_tried_last(store, addresses, write):
     async with TcpProxy(0) as silent, asyncio.timeout(60):
         await silent.vanish()

@@ -1,6 +1,6 @@
 """Converts segments to and from streamed messages."""
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import AsyncExitStack, aclosing
 from typing import Final, Protocol, TypeAlias
 
@@ -10,6 +10,8 @@ from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
 from aquifer_rpc import convert
 from aquifer_rpc.large_messages import MAX_DATA_BYTES, WireChunk, encode_chunk_or
+
+_WHOLE_BYTES: Final = 64 << 10
 
 CopyMessage: TypeAlias = pb.CopyLogSegmentDataRequest | WireChunk
 
@@ -62,6 +64,28 @@ async def copy_messages(
                 yield _chunk(pb.SEGMENT_PART_SEGMENT, position, piece)
                 position += len(piece)
     yield pb.CopyLogSegmentDataRequest(finish=pb.CopyFinish())
+
+
+async def read_if_small(
+    data: LogSegmentData, messages: AsyncIterator[CopyMessage]
+) -> list[CopyMessage]:
+    """Reads the messages of a copy that would fit into one. It stops early if the log is longer than it has declared."""
+    read: list[CopyMessage] = []
+    room = _WHOLE_BYTES
+    if data.log_segment.size_bytes + sum(len(part) for _, part in small_parts(data)) <= room:
+        async for message in messages:
+            read.append(message)
+            if isinstance(message, WireChunk) and (room := room - len(message.data)) < 0:
+                break
+    return read
+
+
+def whole_copy(messages: Sequence[CopyMessage]) -> pb.CopyLogSegmentDataRequest:
+    """Joins messages into one."""
+    request = pb.CopyLogSegmentDataRequest()
+    for message in messages:
+        request.whole.messages.add().ParseFromString(encode_copy_message(message))
+    return request
 
 
 def small_parts(data: LogSegmentData) -> list[tuple[pb.SegmentPart.ValueType, bytes]]:

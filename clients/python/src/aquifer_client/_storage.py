@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceStub
+from aquifer_core.errors import InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import RemoteStorageManager
 from aquifer_core.segment import (
@@ -26,7 +28,14 @@ from aquifer_rpc.large_messages import WirePiece, decode_piece
 from google.protobuf.message import Message
 
 from aquifer_client._connected import Connection, configured
-from aquifer_client._segment_parts import checked_pieces, copy_messages, encode_copy_message
+from aquifer_client._segment_parts import (
+    CopyMessage,
+    checked_pieces,
+    copy_messages,
+    encode_copy_message,
+    read_if_small,
+    whole_copy,
+)
 
 if TYPE_CHECKING:
     from aquifer.storage.v1.remote_storage_service_pb2_grpc import RemoteStorageServiceAsyncStub
@@ -79,15 +88,27 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
         self, metadata: RemoteLogSegmentMetadata, data: LogSegmentData
     ) -> CopyResult:
         """See `RemoteStorageManager`. Bytes are read from the source no faster than the service takes them."""
-        copies = configured(self._copies)
+        deadline_s = self._connection.config.stream_deadline_s
+        upload = partial(
+            call_upload,
+            configured(self._copies),
+            deadline_s=deadline_s,
+            affinity=_affinity(metadata),
+        )
         async with aclosing(copy_messages(metadata, data)) as messages:
-            answer = await call_upload(
-                copies,
-                messages,
-                deadline_s=self._connection.config.stream_deadline_s,
-                affinity=_affinity(metadata),
-            )
-        return storage_convert.copy_result_from_pb(answer)
+
+            async def after(first: Sequence[CopyMessage]) -> AsyncIterator[CopyMessage]:
+                for message in first:
+                    yield message
+                async for message in messages:
+                    yield message
+
+            if read := await read_if_small(data, messages):
+                with suppress(InvalidRequestError):  # The service may be of an earlier release.
+                    return storage_convert.copy_result_from_pb(
+                        await upload(after([whole_copy(read)]))
+                    )
+            return storage_convert.copy_result_from_pb(await upload(after(read)))
 
     async def fetch_log_segment(
         self,

@@ -1,12 +1,11 @@
 """Writes that a producer waits for: a late one is sent again, on any store."""
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
 from aquifer_storage.adapters.s3.hedging import MIN_DELAY_S, Hedger, ResponseTimer
-from aquifer_storage.domain.ports import ObjectStore, PromptStore, Written
+from aquifer_storage.domain.ports import ObjectStore, Written
 from aquifer_storage.domain.store_speed import Samples
 
 _SMALLEST_CLASS_BYTES: Final = 512 << 10
@@ -39,15 +38,13 @@ class HedgedWrites:
 
     def __init__(self, objects: ObjectStore, ratio: float) -> None:
         """`ratio` is the fraction of writes that may be sent again; 0 disables that."""
-        self._create: Callable[[str, bytes], Awaitable[Written]] = (
-            objects.create_promptly if isinstance(objects, PromptStore) else objects.create
-        )
+        self._objects = objects
         self._hedgers: defaultdict[int, Hedger] = defaultdict(partial(_WriteHedger, ratio))
 
     async def create(self, key: str, data: bytes) -> Written:
         async def write(timer: ResponseTimer) -> Written:
             with timer:
-                return await self._create(key, data)
+                return await self._objects.create(key, data)
 
         return await self._hedgers[(len(data) // _SMALLEST_CLASS_BYTES).bit_length()].run(write)
 

@@ -161,14 +161,6 @@ class PromptWriter(Protocol):
 
 
 @runtime_checkable
-class PromptStore(Protocol):
-    """A store with a cheaper way to write the small objects of a `PromptWriter`."""
-
-    async def create_promptly(self, key: str, data: bytes) -> Written:
-        """Like `ObjectStore.create`, but `Written.NOT` may mean that an earlier attempt of this call has written the object."""
-
-
-@runtime_checkable
 class BulkStore(Protocol):
     """A store that deletes up to `bulk_keys` objects with one request."""
 

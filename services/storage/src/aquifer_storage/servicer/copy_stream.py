@@ -51,6 +51,9 @@ class CopyStream:
     async def begin(self) -> RemoteLogSegmentMetadata:
         """Read the spec."""
         first = await self._next()
+        if not isinstance(first, WireChunk) and first.whole.messages:
+            self._early.extend(map(_decoded, first.whole.messages))
+            first = await self._next()
         if isinstance(first, WireChunk) or first.WhichOneof("message") != "spec":
             raise InvalidRequestError("the first message of a copy must be its spec")
         metadata = convert.segment_metadata_from_pb(first.spec.metadata, "spec.metadata")
@@ -64,7 +67,7 @@ class CopyStream:
 
         Other copies reserve little, and receive nothing outside the budget.
         """
-        if self.small_bytes <= _EARLY_BYTES:
+        if self.small_bytes <= _EARLY_BYTES or self._early:
             return
         size_bytes = 0
         while size_bytes < _EARLY_BYTES and len(self._early) < _EARLY_MESSAGES:
@@ -119,13 +122,16 @@ class CopyStream:
 
     async def _received(self) -> CopyMessage:
         try:
-            message = await anext(self._requests)
+            return _decoded(await anext(self._requests))
         except StopAsyncIteration:
             raise InvalidRequestError("the stream ended without a finish message") from None
-        if isinstance(message, WireChunk) or message.WhichOneof("message") != "chunk":
-            return message
-        chunk = message.chunk  # with fields of a later version
-        return WireChunk(chunk.part, chunk.position, chunk.data, chunk.crc32c)
+
+
+def _decoded(message: CopyMessage) -> CopyMessage:
+    if isinstance(message, WireChunk) or message.WhichOneof("message") != "chunk":
+        return message
+    chunk = message.chunk  # within a whole copy, or with fields of a later version
+    return WireChunk(chunk.part, chunk.position, chunk.data, chunk.crc32c)
 
 
 def _checked_sizes(spec: pb.CopySpec) -> dict[pb.SegmentPart.ValueType, int]:

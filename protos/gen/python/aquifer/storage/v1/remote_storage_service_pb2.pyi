@@ -197,6 +197,30 @@ class CopyFinish(_message.Message):
 Global___CopyFinish: _TypeAlias = CopyFinish  # noqa: Y015
 
 @_typing.final
+class WholeCopy(_message.Message):
+    """All messages of a copy in one, because each costs more than a small segment's bytes do."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def messages(self) -> _containers.RepeatedCompositeFieldContainer[Global___CopyLogSegmentDataRequest]:
+        """In their order."""
+
+    def __init__(
+        self,
+        *,
+        messages: _abc.Iterable[Global___CopyLogSegmentDataRequest] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["messages", b"messages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WholeCopy: _TypeAlias = WholeCopy  # noqa: Y015
+
+@_typing.final
 class CopyLogSegmentDataRequest(_message.Message):
     """A message of a copy."""
 
@@ -205,6 +229,7 @@ class CopyLogSegmentDataRequest(_message.Message):
     SPEC_FIELD_NUMBER: _builtins.int
     CHUNK_FIELD_NUMBER: _builtins.int
     FINISH_FIELD_NUMBER: _builtins.int
+    WHOLE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def spec(self) -> Global___CopySpec:
         """First message."""
@@ -217,18 +242,23 @@ class CopyLogSegmentDataRequest(_message.Message):
     def finish(self) -> Global___CopyFinish:
         """Last message."""
 
+    @_builtins.property
+    def whole(self) -> Global___WholeCopy:
+        """The only message of a small copy. A release before 0.7.0 refuses it, and has then stored nothing."""
+
     def __init__(
         self,
         *,
         spec: Global___CopySpec | None = ...,
         chunk: Global___CopyChunk | None = ...,
         finish: Global___CopyFinish | None = ...,
+        whole: Global___WholeCopy | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "finish", b"finish", "message", b"message", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "finish", b"finish", "message", b"message", "spec", b"spec", "whole", b"whole"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "finish", b"finish", "message", b"message", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "finish", b"finish", "message", b"message", "spec", b"spec", "whole", b"whole"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["spec", "chunk", "finish"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["spec", "chunk", "finish", "whole"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

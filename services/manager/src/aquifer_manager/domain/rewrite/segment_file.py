@@ -10,6 +10,8 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction, e
 from aquifer_core.segment import LogSegmentData
 
 _PIECE_BYTES: Final = 1 << 20
+_SMALL_BYTES: Final = 64 << 10
+"""A scratch file of this size is still in memory."""
 
 
 class SegmentFile:
@@ -54,6 +56,10 @@ class SegmentFile:
         )
 
     async def chunks(self) -> AsyncIterator[bytes | memoryview]:
+        if self.size_bytes < _SMALL_BYTES:
+            self._file.seek(0)
+            yield self._file.read()
+            return
         await asyncio.to_thread(self._file.seek, 0)
         while piece := await asyncio.to_thread(self._file.read, _PIECE_BYTES):
             yield piece

@@ -1,12 +1,15 @@
 """Objects in a bucket of an S3 store."""
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Final, TypeVar
 
 import structlog
+from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.errors import RemoteResourceNotFoundError, RemoteStorageUnavailableError
 from aquifer_core.formats.batches.checksum import Buffer
 from aquifer_core.ports import Clock
+from minio.credentials.credentials import Credentials
 from minio.datatypes import Object
 
 from aquifer_storage.adapters.http_store import HttpObjectStore
@@ -49,12 +52,26 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         self._options = options
         self._knows_conditions = True
         self._direct = DirectRequests(options)
+        self._writes = TaskOwner()
 
     async def put(self, key: str, data: Buffer) -> Written:
         return await self._put(key, data, None)
 
     async def create(self, key: str, data: Buffer, *, sha256: str | None = None) -> Written:
-        """Write an object unless it exists. Without conditional writes, check first."""
+        """Write an object unless it exists. A small one is first tried with a direct request."""
+        if len(data) > _DIRECT_BYTES:
+            return await self._create(key, data, sha256)
+        # As with a thread, a cancelled caller must not clean up before the write has ended.
+        direct = self._writes.start(self._try_directly(key, bytes(data)))
+        try:
+            written = await asyncio.shield(direct)
+        except asyncio.CancelledError:
+            await asyncio.gather(direct, return_exceptions=True)
+            raise
+        return await self._create(key, data, sha256) if written is None else written
+
+    async def _create(self, key: str, data: Buffer, sha256: str | None = None) -> Written:
+        """Without conditional writes, check first."""
         if self._knows_conditions:
             try:
                 return await self._put_object(
@@ -70,38 +87,38 @@ class S3ObjectStore(HttpObjectStore[S3Client]):
         self._knows_conditions = False
         return written
 
-    async def create_promptly(self, key: str, data: bytes) -> Written:
-        """Write a small object with a direct request, and in the usual way unless the store confirms that."""
-        is_plain = 0 < len(data) <= _DIRECT_BYTES and split_key(key) == key
-        if is_plain and self._knows_conditions and not self._direct.is_paused:
-            try:
-                if await self._create_directly(key, data):
-                    return Written.CONFIRMED
-            except PreconditionFailedByStoreError:
-                return Written.NOT
-            except UnusualResponseError as error:
-                logger.debug("direct_write_repeated", key=key, error=str(error))
-        return await self.create(key, data)
-
     async def close(self) -> None:
         await super().close()
         self._direct.close()
 
-    async def _create_directly(self, key: str, data: bytes) -> bool:
-        credentials, creation = self._client.credentials(), self._client.direct_creation(data)
-        is_throttled = self._limits.of("put_object").value < self._options.connections
-        if credentials is None or creation is None or is_throttled:
-            return False
+    async def _try_directly(self, key: str, data: bytes) -> Written | None:
+        """Returns None if nothing was sent. Unless the store confirms the write, it is repeated in the usual way."""
+        creation = self._client.direct_creation(data) if data and self._knows_conditions else None
+        if creation is None or not (credentials := self._direct_credentials("put_object", key)):
+            return None
         headers, confirming = creation
-        async with self._connections:
-            with self.totals.record("put_object", key, body_bytes=len(data)) as record:
-                signed = self._client.signed("PUT", key, credentials, headers, data)
-                response = await self._direct.send(*signed)
-                record.sent(len(data))
-        if any(response.header(name) != value for name, value in confirming.items()):
+        try:
+            async with self._connections:
+                with self.totals.record("put_object", key, body_bytes=len(data)) as record:
+                    signed = self._client.signed("PUT", key, credentials, headers, data)
+                    response = await self._direct.send(*signed)
+                    record.sent(len(data))
+            if all(response.header(name) == value for name, value in confirming.items()):
+                return Written.CONFIRMED
             self._direct.pause()
-            return False
-        return True
+        except PreconditionFailedByStoreError:
+            return Written.NOT
+        except UnusualResponseError as error:
+            logger.debug("direct_write_repeated", key=key, error=str(error))
+        written = await self._create(key, data)
+        return Written.YES if not written and await self._holds(key, data) else written
+
+    def _direct_credentials(self, operation: str, key: str) -> Credentials | None:
+        """Returns the credentials for a direct request, or None if it should take the usual way."""
+        is_throttled = self._limits.of(operation).value < self._options.connections
+        if is_throttled or self._direct.is_paused or split_key(key) != key:
+            return None
+        return self._client.credentials()
 
     async def replace(self, key: str, data: Buffer, *, found: bytes) -> Written:
         """Replace an object if it is unchanged, with a conditional write where supported."""

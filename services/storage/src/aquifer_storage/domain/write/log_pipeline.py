@@ -19,6 +19,9 @@ from aquifer_storage.domain.transform.chunk_transform import SegmentTransform
 from aquifer_storage.domain.write.chunker import Chunk, Chunker
 from aquifer_storage.domain.write.log_upload import LogUpload
 
+_INLINE_BYTES = 8 << 10
+"""A chunk up to this size costs less to encode than a thread does."""
+
 
 @dataclass(slots=True)
 class CopiedLog:
@@ -142,11 +145,14 @@ class LogPipeline:
             yield last
 
     async def _encode(self, number: int, chunk: Chunk) -> _EncodedChunk:
-        stored, crc = await self._threads.run(self._encode_in_thread, number, chunk)
+        if chunk.size_bytes <= _INLINE_BYTES:
+            stored, crc = self._encode_now(number, chunk)
+        else:
+            stored, crc = await self._threads.run(self._encode_now, number, chunk)
         chunk.pieces = []  # frees the original bytes, which the budget no longer covers
         return _EncodedChunk(chunk=chunk, stored=stored, crc32c=crc)
 
-    def _encode_in_thread(self, number: int, chunk: Chunk) -> tuple[StoredChunk, int]:
+    def _encode_now(self, number: int, chunk: Chunk) -> tuple[StoredChunk, int]:
         for piece in chunk.pieces:
             self._digest.update(piece)
         stored = self._transform.encode(number, chunk)
