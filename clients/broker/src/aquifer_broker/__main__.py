@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NoReturn
 
+from aquifer_core.text._arguments import Parser
 from aquifer_rpc.process.gc_tuning import collecting_at_intervals, loading
 
 with loading():
@@ -53,7 +54,9 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     keep_freed_memory()
     speaker = _NAME
     try:
-        config = load_broker_config(arguments.properties, arguments.override)
+        given = {key: vars(arguments)[key] for key in (READ_REPLICA_OF, REPLICA_TOPICS, WORKERS)}
+        flags = (f"{key}={value}" for key, value in given.items() if value is not None)
+        config = load_broker_config(arguments.properties, [*arguments.override, *flags])
         check_plugins(config)
         log = LogSettings(format=LogFormat(config.log_format), level=LogLevel(config.log_level))
         configure_logging(log, _NAME)
@@ -85,9 +88,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog=_NAME, description="Kafka-protocol broker node with tiered storage."
-    )
+    parser = Parser(prog=_NAME, description="Kafka-protocol broker node with tiered storage.")
     parser.add_argument("properties", type=Path, help="path of server.properties")
     parser.add_argument(
         "--override", action="append", default=[], metavar="KEY=VALUE", help="override a property"
@@ -102,14 +103,7 @@ def _parser() -> argparse.ArgumentParser:
         ("--topics", REPLICA_TOPICS, "REGEX", "the topics of a read replica; default: all"),
         ("--workers", WORKERS, "N", "run N stateless brokers as one unit, on consecutive ports"),
     ):
-        parser.add_argument(
-            flag,
-            action="append",
-            dest="override",
-            type=f"{key}={{}}".format,
-            metavar=metavar,
-            help=text,
-        )
+        parser.add_argument(flag, dest=key, metavar=metavar, help=text)
     parser.add_argument("--version", action="version", version=f"{_NAME} {__version__}")
     return parser
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
+from aquifer_core.text._arguments import Parser
 from aquifer_core.text.escaping import escaped_lines
 from aquifer_core.text.redaction import without_url_passwords
 from aquifer_rpc.settings import LogLevel, LogSettings
@@ -50,7 +51,7 @@ def main() -> None:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="aquifer-standalone", description=__doc__)
+    parser = Parser(prog="aquifer-standalone", description=__doc__)
     parser.add_argument(
         "--log-level", default="warning", choices=[level.value for level in LogLevel]
     )
@@ -137,7 +138,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _add_broker_commands(commands: "argparse._SubParsersAction[argparse.ArgumentParser]") -> None:
+def _add_broker_commands(commands: "argparse._SubParsersAction[Parser]") -> None:
     add = commands.add_parser("add-broker", help="start one more broker in the running cluster")
     add.add_argument("--data", type=Path, default=Path("data"), metavar="FOLDER")
     add.add_argument("--rack", type=_rack, metavar="NAME", help="its broker.rack")

@@ -20,6 +20,7 @@ from aquifer_core.errors import (
 )
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
+from typer.core import TyperCommand
 
 from aquifer_admin.cluster.lookup import serves_only_apache_kafka
 from aquifer_admin.services.blocking import waking_on_signals
@@ -139,6 +140,22 @@ _CONSENTS = ("yes", "write", "apply")
 _NODES_ONLY = "applies only to broker nodes, and this deployment has none"
 
 
+class _Command(TyperCommand):
+    """Refuses an option that is given twice with different values, unless it takes a list. Typer would keep the last one."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        single = {option.name: option for option in self.get_params(ctx) if not option.multiple}
+        parser = self.make_parser(ctx)
+        for option in (*parser._long_opt.values(), *parser._short_opt.values()):
+            option.action = option.action.replace("store", "append")
+        given, _, _ = parser.parse_args(list(args))
+        for name, values in given.items():
+            if isinstance(values, list) and name in single and len(set(values)) > 1:
+                flags = " or ".join([*single[name].opts, *single[name].secondary_opts])
+                raise typer.BadParameter(f"{flags} is given twice, and takes one value")
+        return super().parse_args(ctx, args)
+
+
 def command(
     app: typer.Typer,
     name: str,
@@ -194,7 +211,7 @@ def command(
         parameters = [*own, *_parameters(options_given)]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
         run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
-        app.command(name, hidden=hidden)(run)
+        app.command(name, hidden=hidden, cls=_Command)(run)
         return function
 
     return register
