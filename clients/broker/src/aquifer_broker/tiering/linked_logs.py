@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from heapq import nsmallest
 from typing import Final, Self
 
 import structlog
@@ -27,6 +28,8 @@ _INTERVAL_S: Final = 0.5
 _CATCH_UP_S: Final = 5.0
 _IDLE_S: Final = 60.0
 _LOADS: Final = 32
+_UNREAD_PER_PASS: Final = 8
+"""Logs that nobody reads follow at this rate, which leaves the CPU to the link when a promotion gives each a segment."""
 
 _Key = tuple[KafkaUuid, int]
 
@@ -38,13 +41,20 @@ class _Followed:
     Attributes:
         extent: The range that the log has; None at first.
         current_in: The last pass whose range the log has.
+        wanted_in: The earliest pass that will do for those who wait.
     """
 
     logs: "LinkedLogs"
     partition: LinkedPartition
     extent: SourceRange | None = None
     current_in: int = 0
+    wanted_in: int = 0
     is_loading: bool = False
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a client reads the log, or a request waits for it."""
+        return self.partition.was_read or self.current_in < self.wanted_in
 
     async def catch_up(self) -> None:
         if await self.logs.catch_up([self.partition.topic_id_partition]):
@@ -110,6 +120,8 @@ class LinkedLogs:
             key = _key(partition)
             return lambda: key in self._logs and self._logs[key].current_in >= wanted_in
 
+        for key in self._logs.keys() & map(_key, partitions):
+            self._logs[key].wanted_in = wanted_in
         self._due.update(map(_key, partitions))
         self._loop.wake()
         with suppress(TimeoutError):
@@ -124,6 +136,7 @@ class LinkedLogs:
         key = _key(partition.topic_id_partition)
         if key not in self._logs or self._logs[key].partition is not partition:
             partition.log.journal = self._logs[key] = _Followed(self, partition)
+        self._logs[key].wanted_in = self._passes + 1
         self._due.add(key)
         self._loop.wake()
 
@@ -144,7 +157,11 @@ class LinkedLogs:
         changed = await self._ranges.changed()
         self._due.update(self._logs if changed is None else changed)
         self._due &= self._logs.keys()
-        keys = [key for key in self._due if not self._logs[key].is_loading]
+        keys, unread = list[_Key](), list[_Key]()
+        for key in self._due:
+            if not (followed := self._logs[key]).is_loading:
+                (keys if followed.is_needed else unread).append(key)
+        keys += nsmallest(_UNREAD_PER_PASS, unread, key=lambda key: self._logs[key].current_in)
         chosen = [self._logs[key] for key in keys]
         self._due.difference_update(keys)
         self._passes += 1
