@@ -73,14 +73,16 @@ async def test_a_consumer_that_only_commits_holds_up_the_promotion(linked_pair, 
     pair = linked_pair
     monkeypatch.setattr(groups, "QUIET_MS", 3_600_000)
     await copied(pair)
-    await pair.theirs().commit("payer", 1)
-    await pair.target.json(f"{PROMOTE} --dry-run")
     await pair.theirs().commit("payer", 2)
+    await pair.target.json(f"{PROMOTE} --dry-run")
+    await pair.write(b"2")
+    await pair.until_blocked("", "may still commit the last records: payer")
+    await pair.theirs().commit("payer", 3)
     await assert_open(pair, "members", "just committed")
 
     monkeypatch.setattr(groups, "QUIET_MS", 100)
     await pair.target.json(PROMOTE)
-    assert await WireProducer(pair.ours().port, "").offset("payer", "t") == 2
+    assert await WireProducer(pair.ours().port, "").offset("payer", "t") == 3
 
 
 @pytest.mark.parametrize(
@@ -114,8 +116,8 @@ async def test_withheld_acls_are_listed_and_can_be_applied(linked_pair):
     await copied(pair)
 
     item = await assert_open(pair, "acls", "allow read on group * for User:billing")
-    [row] = (await target.json("aquifer link verify old"))["access"]
-    assert (row["subject"], row["expected"]) == ("User:billing", True)
+    [row] = (await target.run("aquifer link verify old --timeout 2s --json")).document["access"]
+    assert (row["subject"], row["expected"]) == ("User:billing", False)
     await target.follow(item["remedy"])
     await target.json(PROMOTE)
 

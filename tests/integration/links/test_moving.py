@@ -338,7 +338,7 @@ async def test_links_and_older_brokers_keep_apart_and_no_topic_is_taken_over(lin
     with pytest.raises(AquiferError, match="leads to this cluster"):
         await target.json(f"aquifer link create own --source {pair.bootstrap}")
     outcome = await target.run(f"aquifer link create old --source {pair.source.bootstrap}")
-    assert (outcome.code, "another topic" in outcome.out) == (1, True), outcome
+    assert (outcome.code, "its own topic" in outcome.out) == (1, True), outcome
     with pytest.raises((AquiferError, AioRpcError), match="cannot serve the topics of link"):
         await register(target.stub, 7)
 

@@ -89,12 +89,8 @@ async def test_the_fence_of_an_interrupted_promotion_goes_or_is_an_error(
     async def interrupt(*_):
         raise asyncio.CancelledError
 
-    async def fence_and_interrupt(*arguments, fence=fences.fence):
-        await fence(*arguments)
-        await interrupt()
-
     with monkeypatch.context() as patch:
-        patch.setattr(fences, "fence", fence_and_interrupt)
+        patch.setattr(fences, "await_everywhere", interrupt)
         if is_killed:
             patch.setattr(fences, "lift", interrupt)
         with suppress(asyncio.CancelledError):

@@ -145,6 +145,7 @@ async def test_with_a_secured_apache_kafka(linked_pair, kafka_installation, tmp_
         "listener.name.ssl.scram-sha-256.sasl.jaas.config": f"{SCRAM_MODULE};",
         "listener.name.ssl.ssl.client.auth": "required",
         "super.users": "User:admin;User:ANONYMOUS",
+        "auto.create.topics.enable": "false",
         "ssl.keystore.type": "PEM",
         "ssl.keystore.location": str(tmp_path / "own.pem"),
         "ssl.truststore.type": "PEM",

@@ -6,6 +6,7 @@ from aquifer_core.config._linked import LINKED
 
 from simulation import checks
 from simulation.model import excuses, statements
+from simulation.model.ledger import Fate
 from simulation.operations.records import PATIENCE_S, reset
 from simulation.operations.registry import operation
 from simulation.users.client import failure_of
@@ -35,8 +36,33 @@ async def promote(life):
     return await _promote(life)
 
 
+async def _write_last_records(life):
+    if life.is_linked:
+        await failure_of(life.write(), PATIENCE_S)
+
+
+@operation("linked", needs_link=True)
+async def catch_up(life):
+    """It decides nothing, and its success means that the copy has every record."""
+    await _write_last_records(life)
+    was_linked = life.is_linked and life.log.is_live and LINKED in life.log.configs
+    log, written = life.log, [each for each in life.log.records if each.fate is Fate.STORED]
+    outcome = await life.command("link", "catch-up", life.name, "--wait=20s")
+    if was_linked and outcome.code == 0 and "copying" in outcome.text:
+        life.claim(lambda: LINKED in log.configs, str(outcome))
+        life.claim(lambda: all(each.token in log.found for each in written), str(outcome))
+    return outcome.code == 0
+
+
+@operation("linked", needs_link=True)
+async def promote_on_word(life):
+    await _write_last_records(life)
+    return await _promote(life, "--clients-stopped", "--yes")
+
+
 @operation("linked", needs_link=True)
 async def promote_with_fence(life):
+    await _write_last_records(life)
     return await _promote(life, "--fence")
 
 

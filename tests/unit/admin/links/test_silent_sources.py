@@ -5,7 +5,7 @@ from types import SimpleNamespace as Row
 
 import pytest
 from aquifer_admin.kafka.cluster import Topic
-from aquifer_admin.links.batches import Cursor
+from aquifer_admin.links.batches import Cursor, keep_to_quotas
 from aquifer_core.errors import InvalidRequestError, UnavailableError
 from aquifer_core.formats._message_shape import readable_response
 from aquifer_core.formats.batches.records import Record, encode_batch
@@ -40,13 +40,16 @@ class Brokers:
             return Row(topics=[Row(name="t", partitions=[row])])
         row = Row(
             error_code=ErrorCode.none,
+            partition_index=0,
             records=BATCH if self._serves(address, max_wait.total_seconds()) else b"",
             preferred_read_replica=2 if self._redirects and address == LEADER else -1,
             last_stable_offset=self._stable,
             aborted_transactions=(),
         )
         return Row(
-            error_code=ErrorCode.none, throttle_time=timedelta(), responses=[Row(partitions=[row])]
+            error_code=ErrorCode.none,
+            throttle_time=timedelta(),
+            responses=[Row(topic_id=None, partitions=[row])],
         )
 
     async def at_leaders(self, keys, ask):
@@ -95,6 +98,22 @@ async def test_a_slow_read_from_a_bucket_gets_its_time_and_is_no_gap():
     assert await read_by_link(Brokers(lambda _, wait_s: wait_s >= 20), **tiered)
     with pytest.raises(UnavailableError, match="returns no batch"):
         await read_by_link(Brokers(lambda *_: False, newest=-1), **tiered)
+
+
+async def test_a_throttled_fetch_is_repeated_and_is_no_omission():
+    brokers, answers = Brokers(lambda *_: True), []
+    serve = brokers.ask
+
+    async def ask(*arguments, **fields):
+        answers.append(answer := await serve(*arguments, **fields))
+        if len(answers) < 4:
+            answer.throttle_time, answer.responses = timedelta(milliseconds=1), []
+        return answer
+
+    brokers.ask = ask
+    keep_to_quotas(brokers)
+
+    assert await read_by_verify(brokers)
 
 
 def test_unknown_fields_and_codes_are_read_and_a_false_length_is_refused():

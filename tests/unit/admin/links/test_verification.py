@@ -63,7 +63,10 @@ async def test_differences_and_lag_are_told_apart(sides):
         await copy.write(name, text, retention_ms="-1")
 
     async def compared(**options):
-        results = await compare_topics(source.cluster, copy.cluster, list(cases), **options)
+        names = list(cases)
+        results = await compare_topics(
+            source.cluster, copy.cluster, names, copying=names, **options
+        )
         return [(row.start_offset, row.end_offset, row.lag, row.difference) for row in results]
 
     assert await compared() == [
@@ -71,10 +74,11 @@ async def test_differences_and_lag_are_told_apart(sides):
         (0, 1, 2, None),
         (0, 3, 0, "the records at offset 1 differ"),
     ]
+    assert (await compared(due={("behind", 0): 3}))[1][3] == "offsets 1-2 have not arrived"
     assert (await compared(last=1))[2] == (2, 3, 0, None)
 
 
-async def test_a_copy_that_is_ahead_of_its_source_differs_until_it_is_promoted(sides):
+async def test_a_copy_may_end_later_once_it_is_promoted_but_never_start_later(sides):
     source, copy = sides
     await source.write("longer", "a=1", retention_ms="-1")
     await copy.write("longer", "a=1 b=2", retention_ms="-1")
@@ -86,7 +90,10 @@ async def test_a_copy_that_is_ahead_of_its_source_differs_until_it_is_promoted(s
         results = await compare_topics(source.cluster, copy.cluster, names, copying=copying)
         return [row.difference for row in results]
 
-    assert await differences(()) == [None, None]
+    assert await differences(()) == [
+        None,
+        "offsets 0-0 are deleted here; if that is not wanted, see `aquifer trash list`",
+    ]
     assert await differences(names) == [
         "the copy ends at offset 2, and the source already at 1",
         "the copy starts at offset 1, and the source already at 0",
@@ -133,7 +140,9 @@ async def test_a_link_reads_offsets_epochs_configs_and_batches(sides):
             partition.leader_epoch,
             3,
         )
-        assert await source.transactional_producers([partition]) == {partition: set()}
+        assert await source.producers([partition]) == {partition: {}}
+        assert await source.written_ends([partition]) == {partition: 3}
+        assert not await source.may_have_transaction()
         assert (await source.configs(["t"]))["t"].copied["retention.ms"] == "-1"
         assert [batch.base_offset for batch in iter_batches(await source.fetch(partition, 1))] == [
             1,

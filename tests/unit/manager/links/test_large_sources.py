@@ -16,6 +16,7 @@ from fixtures.broker.logs import ManualClock
 from kio.schema.errors import ErrorCode
 
 OK = ErrorCode.none
+COPIES = {"t": Row(topic_id="id", written_ms=-(10**9))}
 
 
 class LargeSource:
@@ -24,7 +25,7 @@ class LargeSource:
     def __init__(self):
         self.brokers = {1: ("broker", 9092)}
         self.topics, self.principals, self.fetched, self.acl_listings = {}, [], [], 0
-        self.named = []
+        self.named, self.has_transaction = [], True
 
     async def ask(self, _address, request, groups=(), principal_filter=None, **_):
         if request == "list_groups":
@@ -50,6 +51,9 @@ class LargeSource:
         ]
         resources = [Row(resource_type=3, resource_name="g", pattern_type=3, acls=acls)]
         return Row(error_code=OK, resources=resources, entries=(), results=())
+
+    async def may_have_transaction(self):
+        return self.has_transaction
 
     async def confirm(self, _address):
         pass
@@ -100,9 +104,7 @@ async def test_groups_of_other_topics_are_read_in_turns_and_all_before_a_promoti
 
     async def copied(*, is_last=False):
         source.fetched, context.sent = [], []
-        await groups.read(
-            source, {"t": "id"}, promoting={"t": 1} if is_last else {}, everything=False
-        )
+        await groups.read(source, COPIES, promoting={"t": 1} if is_last else {}, everything=False)
         await groups.store({"t": "id"}, (), everything=False)
         return [row.group_id for request in context.sent for row in request.offsets]
 
@@ -126,14 +128,23 @@ async def test_every_missing_offset_is_asked_for_or_holds_up_the_promotion(
     source, groups = LargeSource(), of_groups.GroupOffsets(context)
     source.topics = {f"g{number:02}": "other" for number in range(others)} | {"ours": "t"}
 
-    await groups.read(source, {"t": "id"}, promoting={"t": 2_000}, everything=False)
+    await groups.read(source, COPIES, promoting={"t": 2_000}, everything=False)
 
     complete = {
         (name, number) for name in source.topics.keys() - unasked for number in range(2_000)
     }
     assert complete - set(source.named) == {("ours", 0)}
-    named = [(item.kind, item.text.partition(": ")[2]) for item in groups.items({"t"})]
+    named = [(item.kind, item.text.partition(": ")[2]) for item in groups.items(COPIES)]
     assert named == [("groups", ", ".join(unasked))] * bool(unasked)
+
+
+async def test_without_an_open_transaction_no_missing_offset_is_asked_for(context):
+    source, groups = LargeSource(), of_groups.GroupOffsets(context)
+    source.topics, source.has_transaction = {f"g{number}": "t" for number in range(200)}, False
+
+    await groups.read(source, COPIES, promoting={"t": 2_000}, everything=False)
+
+    assert (source.named, groups.items(COPIES)) == ([], [])
 
 
 async def test_acls_fit_their_messages_and_one_change_sends_one_of_them(context):

@@ -1,8 +1,10 @@
 """Lists, creates and deletes ACLs."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
+from aquifer_client._kafka.brokers import Address
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.errors import AquiferError
 
@@ -17,9 +19,10 @@ _AT_ONCE: Final = 500
 """Fits the limits of one request on both kinds of broker."""
 
 
-async def read_acls(cluster: KafkaCluster) -> list[Acl]:
-    """Lists all ACLs, sorted."""
-    response = await cluster.ask_any("describe_acls", **_filter(_EVERY_ACL))
+async def read_acls(cluster: KafkaCluster, broker: Address | None = None) -> list[Acl]:
+    """Lists all ACLs, sorted, as one broker or any has them."""
+    ask = partial(cluster.ask, broker) if broker else cluster.ask_any
+    response = await ask("describe_acls", **_filter(_EVERY_ACL))
     check(response, "list ACLs", "describe")
     return sorted(
         _acl(resource, entry) for resource in response.resources for entry in resource.acls

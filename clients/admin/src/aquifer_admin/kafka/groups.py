@@ -1,6 +1,6 @@
 """Classic, consumer and share groups with their members, offsets and lag, as the brokers report them."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -26,6 +26,7 @@ SHARE: Final = "share"
 
 _GROUPS_AT_ONCE: Final = 200
 _OTHER_TYPE: Final = (KafkaError.GROUP_ID_NOT_FOUND, KafkaError.UNSUPPORTED_VERSION)
+_OFFSET_REQUESTS: Final = (("offset_fetch", False), ("describe_share_group_offsets", True))
 _DESCRIPTIONS: Final = (
     ("consumer", "consumer_group_describe", "group_ids"),
     ("classic", "describe_groups", "groups"),
@@ -147,6 +148,36 @@ async def read_groups(
         results |= await cluster.at_coordinators(some, partial(_read, cluster))
         if advance:
             advance(len(some))
+    return results
+
+
+async def read_offsets(cluster: KafkaCluster, group_ids: Sequence[str]) -> Results[str, Group]:
+    """Reads only the offsets of groups, which takes no right to the topics of their members. A group that does not exist has none."""
+
+    async def ask(coordinator: Address, ids: list[str]) -> Results[str, Group]:
+        found: Results[str, Group] = {key: new_group(key) for key in ids}
+        for request, is_share in _OFFSET_REQUESTS:
+            wanted = [
+                {"group_id": key, "topics": None} for key in ids if found[key] == new_group(key)
+            ]
+            if not wanted:
+                break
+            try:
+                response = await cluster.ask(coordinator, request, groups=wanted)
+            except UnsupportedError:
+                if is_share:
+                    break
+                raise
+            for row in response.groups:
+                if row.error_code not in _OTHER_TYPE and (row.error_code or row.topics):
+                    found[row.group_id] = _with_offsets(
+                        new_group(row.group_id, is_share=is_share), row
+                    )
+        return found
+
+    results: Results[str, Group] = {}
+    for at in range(0, len(group_ids), _GROUPS_AT_ONCE):
+        results |= await cluster.at_coordinators(group_ids[at : at + _GROUPS_AT_ONCE], ask)
     return results
 
 
@@ -289,7 +320,7 @@ async def _listing(cluster: KafkaCluster, broker: Address) -> dict[str, Any]:
 async def _read(cluster: KafkaCluster, coordinator: Address, ids: list[str]) -> Results[str, Group]:
     results = await _describe(cluster, coordinator, ids)
     groups = {key: result for key, result in results.items() if isinstance(result, Group)}
-    for request, is_share in (("offset_fetch", False), ("describe_share_group_offsets", True)):
+    for request, is_share in _OFFSET_REQUESTS:
         wanted = [
             {"group_id": key, "topics": None}
             for key, group in groups.items()

@@ -19,15 +19,11 @@ _POLL_S: Final = 0.5
 
 
 async def compare_acls(
-    source: KafkaCluster, target: KafkaCluster, topics: Collection[str], *, withholds: bool
+    source: KafkaCluster, target: KafkaCluster, topics: Collection[str], fenced: Collection[str]
 ) -> list[Mismatch]:
-    """Names the source's ACLs that the clients of some topics lack here.
-
-    Args:
-        withholds: The link reports that it withholds ACLs. Those that name no topic may then differ.
-    """
+    """Names the source's ACLs that the clients of some topics lack here. The `fenced` topics may have a fence there."""
     try:
-        wanted = await read_acls(source)
+        wanted = sorted(set(await read_acls(source)).difference(map(fence_of, fenced)))
     except PreconditionError:  # It has no authorizer.
         return []
     except AquiferError as error:
@@ -45,9 +41,7 @@ async def compare_acls(
         still = set(await read_acls(source)) if lacking else ()
         return [
             Mismatch(
-                subject=acl.principal,
-                difference=f"only the source has the ACL {acl_text(acl)}",
-                is_expected=withholds and acl.resource_type != ResourceType.TOPIC,
+                subject=acl.principal, difference=f"only the source has the ACL {acl_text(acl)}"
             )
             for acl in lacking
             if acl in still
@@ -56,10 +50,8 @@ async def compare_acls(
     return await _until_followed(missing, target.timeout_s)
 
 
-async def compare_quotas(
-    source: KafkaCluster, target: KafkaCluster, *, withholds: bool
-) -> list[Mismatch]:
-    """Names the source's quotas that this cluster lacks. One with another value here is an operator's, or is withheld."""
+async def compare_quotas(source: KafkaCluster, target: KafkaCluster) -> list[Mismatch]:
+    """Names the source's quotas that this cluster lacks, or has with another value."""
 
     async def differing() -> list[Mismatch]:
         side = "at the source"
@@ -74,7 +66,6 @@ async def compare_quotas(
                     f"{kind} {name or 'default'}" for kind, name in quota.entity.items()
                 ),
                 difference=f"{quota.key} is {f'{ours[key]:g}' if key in ours else 'not set'} here, and {quota.value:g} at the source",
-                is_expected=withholds or key in ours,
             )
             for quota in theirs
             if _is_copied(quota) and ours.get(key := _key(quota)) != math.ceil(quota.value)
@@ -91,17 +82,14 @@ async def _until_followed(
     deadline_s = loop.time() + timeout_s
     while True:
         found = await compare()
-        if (
-            all(row.is_expected or row.subject in ("ACLs", "quotas") for row in found)
-            or loop.time() >= deadline_s
-        ):
+        if all(row.subject in ("ACLs", "quotas") for row in found) or loop.time() >= deadline_s:
             return found
         await asyncio.sleep(_POLL_S)
 
 
 def _is_lacking(acl: Acl, present: Collection[Acl], topics: Collection[str]) -> bool:
     """An ACL for several topics may have been replaced by one for each linked topic."""
-    if acl in present or ((topic := topic_of(acl)) is not None and acl == fence_of(topic)):
+    if acl in present:
         return False
     try:
         acl.validate()
@@ -111,7 +99,7 @@ def _is_lacking(acl: Acl, present: Collection[Acl], topics: Collection[str]) -> 
         return True
     names = (
         (name for name in topics if covers(acl, name))
-        if topic is None
+        if (topic := topic_of(acl)) is None
         else {topic}.intersection(topics)
     )
     return any(

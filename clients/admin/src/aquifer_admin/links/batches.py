@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Any, Final, NamedTuple
 
 from aquifer_client._kafka.brokers import Address
+from aquifer_core._concurrency.keyed_locks import KeyedLocks
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.errors import UnavailableError
 from aquifer_core.formats.batches.record_batch import RecordBatch, iter_batches, validate_crc
@@ -17,6 +18,8 @@ from aquifer_admin.kafka.failures import refusal, whole
 _FETCH_BYTES: Final = 4 << 20
 _FIRST_WAIT_S: Final = 0.5
 _NEWEST: Final = -3
+_MAX_THROTTLED: Final = 100
+"""A batch that is larger than a quota's whole window is never served."""
 
 
 class ExpiredError(UnavailableError):
@@ -48,6 +51,29 @@ class Pace:
             now_s = asyncio.get_running_loop().time()
             self._free_s = max(self._free_s, now_s) + size_bytes / self._rate
             await asyncio.sleep(self._free_s - now_s)
+
+
+def keep_to_quotas(cluster: KafkaCluster) -> None:
+    """Makes a cluster's requests wait while it throttles them, and repeats a fetch that got only the time to wait.
+
+    A broker does not read a throttled connection, so requests take turns, and their timeouts begin after the wait.
+    """
+    ask, turns = cluster.ask, KeyedLocks[Address]()
+
+    async def ask_in_turn(address: Address, request: str, **fields: Any) -> Any:
+        async with turns.hold(address):
+            for _ in range(_MAX_THROTTLED):
+                response = await ask(address, request, **fields)
+                if not (throttle := getattr(response, "throttle_time", None)):
+                    break
+                await asyncio.sleep(throttle.total_seconds())
+                if request != "fetch" or any(
+                    row.records for topic in response.responses for row in topic.partitions
+                ):
+                    break
+            return response
+
+    cluster.ask = ask_in_turn
 
 
 class Cursor:
@@ -141,7 +167,6 @@ class Cursor:
             topics=[{"topic_id": self._topic_id, "partitions": [asked]}],
             forgotten_topics_data=(),
         )
-        await asyncio.sleep(response.throttle_time.total_seconds())
         if response.error_code:
             raise refusal(f"{name}-{number}", response.error_code)
         return next((row for topic in response.responses for row in topic.partitions), None)

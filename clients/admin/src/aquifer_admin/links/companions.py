@@ -1,27 +1,19 @@
 """Compares what a link copies beside the records: topic configs and group offsets."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
-from functools import partial
 from typing import Any, Final
 
-from aquifer_client._kafka.brokers import Address
 from aquifer_client._kafka.probes import hides_groups
 from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS, equivalent_configs
 from aquifer_core.errors import AquiferError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 
-from aquifer_admin.kafka.cluster import (
-    TOPIC_RESOURCE,
-    KafkaCluster,
-    PartitionKey,
-    Results,
-    group_subject,
-)
+from aquifer_admin.kafka.cluster import TOPIC_RESOURCE, KafkaCluster, PartitionKey, Results
 from aquifer_admin.kafka.failures import refusal
-from aquifer_admin.kafka.groups import Group, list_group_ids, read_groups
+from aquifer_admin.kafka.groups import Group, list_group_ids, new_group, read_groups, read_offsets
 
 _SET_ON_TOPIC: Final = 1
 _AT_ONCE: Final = 100
@@ -66,15 +58,8 @@ class GroupComparison:
         count: The number of the source's groups with an offset in the topics.
     """
 
-    def __init__(
-        self,
-        topics: Collection[str],
-        has_group: Callable[[str], bool],
-        promoted: Collection[str] = (),
-    ) -> None:
-        """The groups of `promoted` topics are this cluster's own, and may differ."""
+    def __init__(self, topics: Collection[str], has_group: Callable[[str], bool]) -> None:
         self.count = 0
-        self._promoted = frozenset(promoted)
         self._topics = frozenset(topics)
         self._has_group = has_group
         self._wanted: dict[str, dict[PartitionKey, int]] = {}
@@ -82,22 +67,20 @@ class GroupComparison:
 
     async def read_source(self, source: KafkaCluster, pattern: str = "") -> None:
         """Reads the offsets that the copy must reach. `pattern` is that of the link's groups."""
-        ids = await list_group_ids(source)
-        for start in range(0, len(ids), _AT_ONCE):
-            some = ids[start : start + _AT_ONCE]
-            found = await source.at_coordinators(some, partial(self._offsets, source))
-            for group_id, offsets in found.items():
-                if not self._has_group(group_id):
-                    if isinstance(offsets, dict) and offsets:
-                        text = "it has offsets at the source, and --groups leaves it out"
-                        self._unread.append(
-                            Mismatch(subject=group_id, difference=text, is_expected=True)
-                        )
-                elif isinstance(offsets, dict) and offsets:
-                    self._wanted[group_id] = offsets
-                elif not isinstance(offsets, dict | RemoteResourceNotFoundError):
-                    text = f"it cannot be read at the source: {offsets.message}"
-                    self._unread.append(Mismatch(subject=group_id, difference=text))
+        for group_id, offsets in (
+            await self._offsets(source, await list_group_ids(source))
+        ).items():
+            if not self._has_group(group_id):
+                if isinstance(offsets, dict) and offsets:
+                    text = "it has offsets at the source, and --groups leaves it out"
+                    self._unread.append(
+                        Mismatch(subject=group_id, difference=text, is_expected=True)
+                    )
+            elif isinstance(offsets, AquiferError):
+                text = f"it cannot be read at the source: {offsets.message}"
+                self._unread.append(Mismatch(subject=group_id, difference=text))
+            elif offsets:
+                self._wanted[group_id] = offsets
         self.count = len(self._wanted) + len(self._unread)
         if await hides_groups(source.ask_any, pattern):
             text = "the source may hide groups from this login; grant it Describe on the cluster"
@@ -109,7 +92,7 @@ class GroupComparison:
         deadline_s = loop.time() + target.timeout_s
         found: dict[str, Mismatch | None] = {}
         while pending:
-            ours, theirs = await read_groups(target, pending), await read_groups(source, pending)
+            ours, theirs = await read_groups(target, pending), await read_offsets(source, pending)
             for group_id in pending:
                 found[group_id] = self._mismatch(group_id, theirs[group_id], ours[group_id])
             pending = [key for key in pending if (row := found[key]) and not row.is_expected]
@@ -135,17 +118,14 @@ class GroupComparison:
                 and key not in self._wanted.get(group_id, ())
             ]
             ids, stale = sorted({group_id for group_id, _ in copied}), {}
-            found = await source.at_coordinators(ids, partial(self._offsets, source))
+            found = await self._offsets(source, ids)
             for group_id, key in copied:
-                offsets = found[group_id]
-                if isinstance(offsets, RemoteResourceNotFoundError) or (
-                    isinstance(offsets, dict) and key not in offsets
-                ):
+                if isinstance(offsets := found[group_id], AquiferError):
+                    stale[group_id] = f"it cannot be read at the source: {offsets.message}"
+                elif key not in offsets:
                     stale[group_id] = (
                         f"{key[0]}-{key[1]} has a copied offset here, and none at the source"
                     )
-                elif isinstance(offsets, AquiferError):
-                    stale[group_id] = f"it cannot be read at the source: {offsets.message}"
             if not stale or loop.time() >= deadline_s:
                 return [
                     Mismatch(subject=group_id, difference=text) for group_id, text in stale.items()
@@ -153,21 +133,18 @@ class GroupComparison:
             await asyncio.sleep(_POLL_S)
 
     async def _offsets(
-        self, source: KafkaCluster, coordinator: Address, ids: list[str]
+        self, source: KafkaCluster, ids: list[str]
     ) -> Results[str, dict[PartitionKey, int]]:
-        groups = [{"group_id": group_id, "topics": None} for group_id in ids]
-        return {
-            group.group_id: refusal(group_subject(group.group_id), group.error_code)
-            if group.error_code
-            else {
-                (topic.name, row.partition_index): row.committed_offset
-                for topic in group.topics
-                if topic.name in self._topics
-                for row in topic.partitions
-                if row.committed_offset >= 0
-            }
-            for group in (await source.ask(coordinator, "offset_fetch", groups=groups)).groups
-        }
+        """Reads the offsets in the topics, of groups of any type. A group that does not exist has none."""
+        found: Results[str, dict[PartitionKey, int]] = {}
+        for group_id, group in (await read_offsets(source, ids)).items():
+            if isinstance(group, Group):
+                found[group_id] = {
+                    key: at for key, at in group.offsets.items() if key[0] in self._topics
+                }
+            else:
+                found[group_id] = group
+        return found
 
     def _mismatch(
         self, group_id: str, theirs: Group | AquiferError, ours: Group | AquiferError
@@ -175,21 +152,23 @@ class GroupComparison:
         """The copy may have any offset between the source's first and latest ones, because consumers there go on."""
         if not isinstance(ours, Group | RemoteResourceNotFoundError):
             return Mismatch(subject=group_id, difference=f"it cannot be read here: {ours.message}")
-        copied: Mapping[PartitionKey, int] = ours.offsets if isinstance(ours, Group) else {}
-        latest = theirs.offsets if isinstance(theirs, Group) else {}
+        absent = new_group(group_id)
+        here, there = (one if isinstance(one, Group) else absent for one in (ours, theirs))
         further = None
         for key, first in sorted(self._wanted[group_id].items()):
-            offset, last = copied.get(key, -1), latest.get(key, first)
-            here = f"offset {offset}" if key in copied else "no offset"
-            text = f"{key[0]}-{key[1]} has {here} here, and {last} at the source"
-            if key[0] in self._promoted and not min(first, last) <= offset <= max(first, last):
-                further = further or Mismatch(subject=group_id, difference=text, is_expected=True)
-            elif offset < min(first, last):
-                is_active = isinstance(ours, Group) and ours.is_active
-                text += "; the group has members here" if is_active else ""
-                return Mismatch(subject=group_id, difference=text, is_expected=is_active)
-            if offset > max(first, last):
-                further = further or Mismatch(subject=group_id, difference=text, is_expected=True)
+            offset, last = here.offsets.get(key, -1), there.offsets.get(key, first)
+            text = f"{key[0]}-{key[1]} has {f'offset {offset}' if offset >= 0 else 'no offset'} here, and {last} at the source"
+            notes = {side.details[key].metadata for side in (here, there) if key in side.details}
+            if offset == first == last and len(notes) > 1:
+                text = f"{key[0]}-{key[1]} has other metadata here beside offset {offset}"
+            elif offset >= min(first, last):
+                if offset > max(first, last):
+                    further = further or Mismatch(
+                        subject=group_id, difference=text, is_expected=True
+                    )
+                continue
+            text += "; the group has members here" if here.is_active else ""
+            return Mismatch(subject=group_id, difference=text, is_expected=here.is_active)
         return further
 
 

@@ -1,27 +1,40 @@
 """Denies writes to a link's topics at the source, and allows them again.
 
-The link records a fence before it exists and until it is gone, so that one which an interruption leaves is a finding.
+The link records a fence before it exists and until it is gone. Only that tells it from the same ACL of an operator, which is never lifted.
 """
 
 from collections.abc import Collection, Sequence
+from typing import Final
 
 from aquifer_core.cluster_metadata._links import fence_of
 from aquifer_core.cluster_metadata.access import WILDCARD, PatternType, ResourceType
-from aquifer_core.errors import ErrorReason, InvalidRequestError, PreconditionError
+from aquifer_core.errors import (
+    ErrorReason,
+    InvalidRequestError,
+    PreconditionError,
+    UnavailableError,
+)
 
-from aquifer_admin.access.acls import create_acls, delete_acls, read_acls
-from aquifer_admin.kafka.cluster import KafkaCluster
+from aquifer_admin.access.acls import delete_acls, read_acls
+from aquifer_admin.cluster.lookup import in_parallel
+from aquifer_admin.kafka.cluster import KafkaCluster, Results
+from aquifer_admin.kafka.failures import whole
 from aquifer_admin.links.status import read_link
 from aquifer_admin.services.metadata import Metadata
+
+_WITHOUT_FENCE: Final = "stop the clients, and use --clients-stopped in place of --fence"
 
 
 async def unfenced(source: KafkaCluster, topics: Sequence[str]) -> list[str]:
     """Returns the topics that have no fence yet.
 
     Raises:
-        InvalidRequestError: A fence would be the first ACL of a topic.
+        InvalidRequestError: The source has no authorizer, or a fence would be the first ACL of a topic.
     """
-    acls = {acl for acl in await read_acls(source) if acl.resource_type == ResourceType.TOPIC}
+    try:
+        acls = {acl for acl in await read_acls(source) if acl.resource_type == ResourceType.TOPIC}
+    except PreconditionError as error:
+        raise InvalidRequestError(f"the source has no authorizer; {_WITHOUT_FENCE}") from error
     names = {acl.resource_name for acl in acls if acl.pattern_type == PatternType.LITERAL}
     prefixes = tuple(
         {acl.resource_name for acl in acls if acl.pattern_type == PatternType.PREFIXED}
@@ -29,18 +42,34 @@ async def unfenced(source: KafkaCluster, topics: Sequence[str]) -> list[str]:
     for topic in topics:
         if names.isdisjoint((topic, WILDCARD)) and not topic.startswith(prefixes):
             raise InvalidRequestError(
-                f"{topic!r} has no ACL at the source, so a fence could lock its readers out too; stop its producers, and omit --fence"
+                f"{topic!r} has no ACL at the source, so a fence could lock its readers out too; {_WITHOUT_FENCE}"
             )
     return [topic for topic in topics if fence_of(topic) not in acls]
 
 
-async def fence(
-    metadata: Metadata, link: str, source: KafkaCluster, topics: Collection[str]
-) -> None:
-    """Denies writes to topics."""
-    if topics:
-        await metadata.record_fences(name=link, added=topics)
-        await create_acls(source, list(map(fence_of, topics)))
+async def is_stored(metadata: Metadata, link: str, topics: Collection[str]) -> bool:
+    """Whether the bucket has the record of some fences, so that a rebuilt database still knows them as the link's."""
+    return set(topics) <= set((await read_link(metadata, link)).report.stored_fences)
+
+
+async def await_everywhere(source: KafkaCluster, topics: Collection[str]) -> None:
+    """Returns once every broker has the fences, because each learns of an ACL by itself.
+
+    Raises:
+        UnavailableError: One lacks them until the timeout.
+    """
+
+    async def check(broker_ids: list[int]) -> Results[int, None]:
+        listed = await in_parallel(read_acls(source, source.brokers[one]) for one in broker_ids)
+        return {
+            one: None
+            if set(map(fence_of, topics)) <= set(acls)
+            else UnavailableError(f"broker {one} of the source does not have the fence; check it")
+            for one, acls in zip(broker_ids, listed, strict=True)
+        }
+
+    await source.describe(())
+    whole(await source.retrying(source.brokers, check))
 
 
 async def lift(
@@ -53,7 +82,7 @@ async def lift(
 
 
 async def lift_all(metadata: Metadata, link: str, source: KafkaCluster) -> list[str]:
-    """Removes the fences of a link's topics that are not promoted, and returns the topics that had one.
+    """Removes the fences that a link has recorded, and returns the topics that had one.
 
     Raises:
         PreconditionError: A promotion is waiting.
@@ -65,8 +94,5 @@ async def lift_all(metadata: Metadata, link: str, source: KafkaCluster) -> list[
             f"a promotion of link {link!r} is waiting; if its command has ended, repeat this one in 10 s",
             reason=ErrorReason.NOT_READY,
         )
-    # Release 0.5.0 has not recorded its fences.
-    names = {*found.fenced, *(topic.name for topic in found.topics if not topic.sealed)}
-    fenced = sorted(name for name in names if fence_of(name) in present)
-    await lift(metadata, link, source, sorted({*fenced, *found.fenced}))
-    return fenced
+    await lift(metadata, link, source, found.fenced)
+    return [name for name in found.fenced if fence_of(name) in present]

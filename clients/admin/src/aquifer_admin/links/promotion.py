@@ -1,4 +1,4 @@
-"""Asks a link's manager for a promotion or for a dry run, and finds out how that has ended."""
+"""Asks a link's manager to catch up, for a dry run or for a promotion, and finds out how that has ended."""
 
 import asyncio
 import math
@@ -9,15 +9,17 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import ACCEPTABLE, Check, unfence_command
+from aquifer_core.cluster_metadata._links import ACCEPTABLE, Check, fence_of, unfence_command
 from aquifer_core.errors import (
     AquiferError,
     ConcurrentUpdateError,
     InvalidRequestError,
     PermissionDeniedError,
+    UnavailableError,
 )
 from aquifer_core.text.escaping import shell_arguments, shortened
 
+from aquifer_admin.access.acls import create_acls
 from aquifer_admin.kafka.cluster import KafkaCluster
 from aquifer_admin.kafka.failures import extended
 from aquifer_admin.links import fences
@@ -26,9 +28,9 @@ from aquifer_admin.services.metadata import Metadata
 
 PATIENCE_S: Final = 60.0
 """Without `--wait`, a promotion gives up once the lag has not fallen for this long."""
-_SETTLING_S: Final = 5.0
+_SETTLING_S: Final = 8.0
 """A dry run waits this long for the source to be quiet, because its clients may just have stopped."""
-_NEEDS_OPERATOR: Final = frozenset(ACCEPTABLE) - {Check.MEMBERS}
+_NEEDS_OPERATOR: Final = frozenset((*ACCEPTABLE, Check.PRODUCERS)) - {Check.MEMBERS}
 
 _State = pb.PromoteLinkResponse
 
@@ -96,6 +98,21 @@ class Promoter:
         self._state = _State()
         self._now_s = asyncio.get_running_loop().time
 
+    async def catch_up(self, for_s: float = 0) -> Result:
+        """Waits until the copies have what the source has now, and keeps them close to it for a time. It decides nothing."""
+        until_s = self._now_s() + for_s
+
+        def is_over(state: _State) -> bool:
+            has_hope = any(item.is_passing for item in state.review.items)
+            return state.done or (state.HasField("review") and not has_hope)
+
+        while True:
+            result = await self._review(is_over, self._wait_s, only_copies=True)
+            if self._state.done:
+                return Result(outcome="unchanged")
+            if result.blockers or self._now_s() >= until_s:
+                return result
+
     async def dry_run(self) -> Result:
         """Lets the copies catch up, and returns the checklist. With a time to wait, it waits that long for the items to close."""
         settled_s = self._now_s() + _SETTLING_S
@@ -132,15 +149,22 @@ class Promoter:
         """Has the manager compare promoted topics with their source now."""
         return await self._review(lambda state: state.HasField("review"), self._timeout_s)
 
-    async def promote(self, *, force: bool, source: KafkaCluster | None) -> Result:
+    async def promote(
+        self, *, force: bool, source: KafkaCluster | None, has_word: bool = False
+    ) -> Result:
         """Promotes the topics. Unless they are sealed, the request is withdrawn in the end, also after an error or a cancellation.
 
         Args:
             source: Given if writes to the topics are to be denied there. Those that are not promoted take writes again in the end.
+            has_word: The operator has said that the clients have stopped.
         """
         name, chosen_id = self._status.name, uuid.uuid4().hex
         request = pb.Promotion(
-            id=chosen_id, topics=self._topics, force=force, accepted=self._accepted
+            id=chosen_id,
+            topics=self._topics,
+            force=force,
+            accepted=self._accepted,
+            expects_no_writes=has_word or bool(source),
         )
         # Fences change only under this request, so that no command lifts one on which another relies.
         holding = pb.Promotion(id=chosen_id, topics=self._topics, is_holding=True)
@@ -150,7 +174,7 @@ class Promoter:
         try:
             if source:
                 await self._poll(holding, lambda _: True, self._wait_s)
-                await self._fence(source, own)
+                await self._fence(source, own, holding)
             await self._poll(
                 request, lambda state: state.done or self._is_stuck(state), self._wait_s
             )
@@ -186,20 +210,29 @@ class Promoter:
         blockers = ["the command was interrupted"] if is_interrupted else state.blockers
         return replace(_reviewed(state), blockers=list(blockers), is_interrupted=is_interrupted)
 
-    async def _fence(self, source: KafkaCluster, own: set[str]) -> None:
+    async def _fence(self, source: KafkaCluster, own: set[str], holding: pb.Promotion) -> None:
         """Denies writes at the source. `own` gets the topics whose fences are to go without a promotion, also those that an earlier command has left."""
         name, new = self._status.name, await fences.unfenced(source, self._topics)
         earlier = set((await read_link(self._metadata, name)).fenced).intersection(self._topics)
         own.update(new, earlier)
+        await self._metadata.record_fences(name=name, added=new)
+        deadline_s = self._now_s() + (self._wait_s or PATIENCE_S)
+        while not await fences.is_stored(self._metadata, name, new):
+            if self._now_s() >= deadline_s:
+                raise UnavailableError(
+                    "the bucket has not recorded the fence; see `aquifer status`"
+                )
+            await asyncio.sleep(POLL_S)
+            await self._poll(holding, lambda _: True, self._wait_s)
         try:
-            await fences.fence(self._metadata, name, source, new)
+            await create_acls(source, list(map(fence_of, new)))
         except PermissionDeniedError:
-            if len(await fences.unfenced(source, new)) == len(
-                new
-            ):  # Nor could this login lift one.
+            # Nor could this login lift one.
+            if await fences.unfenced(source, new) == new:
                 await self._metadata.record_fences(name=name, lifted=new)
                 own.clear()
             raise
+        await fences.await_everywhere(source, self._topics)
 
     def _is_stuck(self, state: _State) -> bool:
         """Whether to give up early, while the clients are stopped, because waiting cannot help."""
@@ -215,9 +248,14 @@ class Promoter:
                 f"nothing was promoted, but writes to the source may still be denied; run {unfence}",
             ) from error
 
-    async def _review(self, is_over: Callable[[_State], bool], wait_s: float | None) -> Result:
+    async def _review(
+        self, is_over: Callable[[_State], bool], wait_s: float | None, *, only_copies: bool = False
+    ) -> Result:
         request = pb.Promotion(
-            id=uuid.uuid4().hex, reviewed_topics=self._topics, accepted=self._accepted
+            id=uuid.uuid4().hex,
+            reviewed_topics=self._topics,
+            accepted=self._accepted,
+            only_copies=only_copies,
         )
         try:
             return _reviewed(await self._poll(request, is_over, wait_s))

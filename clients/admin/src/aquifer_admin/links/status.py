@@ -1,7 +1,7 @@
 """Reads links with the progress of their topics."""
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -71,6 +71,7 @@ class LinkStatus:
         key_id: The key that its login is sealed with; None if the login has no secret.
         checklist: What holds up a promotion of all its copies; None if it has none, or no manager has said lately.
         fenced: The topics that are not promoted, and may have a fence at the source.
+        not_checked: What the checklist cannot see, each with its remedy.
     """
 
     name: str
@@ -91,6 +92,7 @@ class LinkStatus:
     shared_access: bool = False
     checklist: Sequence[OpenItem] | None = None
     fenced: Sequence[str] = ()
+    not_checked: Sequence[str] = ()
 
 
 @contextmanager
@@ -110,8 +112,13 @@ async def read_links(metadata: Metadata) -> list[LinkStatus]:
     return list(map(link_status, await if_supported(metadata.list_links()) or ()))
 
 
-async def read_link(metadata: Metadata, name: str, wait_s: float = 0) -> pb.ListLinksResponse:
-    """Reads one link, and waits up to a time for its first report.
+async def read_link(
+    metadata: Metadata,
+    name: str,
+    wait_s: float = 0,
+    until: Callable[[pb.ListLinksResponse], bool] = lambda found: found.HasField("report"),
+) -> pb.ListLinksResponse:
+    """Reads one link, and waits up to a time for a condition, by default its first report.
 
     Raises:
         RemoteResourceNotFoundError: It does not exist.
@@ -123,7 +130,7 @@ async def read_link(metadata: Metadata, name: str, wait_s: float = 0) -> pb.List
     while True:
         with requiring_links():
             [found] = await metadata.list_links(name=name)
-        if found.HasField("report") or loop.time() >= deadline_s:
+        if until(found) or loop.time() >= deadline_s:
             return found
         await asyncio.sleep(POLL_S)
 
@@ -133,7 +140,7 @@ async def read_copied_offsets(
 ) -> list[tuple[str, tuple[str, int]]]:
     """Lists the group, and the topic and partition, of each offset that a link has stored."""
     names = {topic.topic_id: topic.name for topic in link.topics}
-    pages = await metadata.list_copied_offsets(name=link.link.name)
+    pages = await metadata.list_copied_offsets(name=link.link.name, with_shares=True)
     rows = (row for page in pages for row in page.offsets if row.topic_id in names)
     return [(row.group_id, (names[row.topic_id], row.partition)) for row in rows]
 
@@ -144,7 +151,7 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
     findings = list(map(finding_from_pb, found.findings))
     copies = {topic.topic_id for topic in found.topics if not topic.sealed}
     is_down = any((one.code, one.subject) == (FindingCode.LINK_DOWN, link.name) for one in findings)
-    is_checked = (
+    is_current = (
         report.has_checklist and copies and copies <= {row.topic_id for row in report.topics}
     )
     return LinkStatus(
@@ -165,9 +172,17 @@ def link_status(found: pb.ListLinksResponse) -> LinkStatus:
         findings=findings,
         shared_access=link.copies_shared_access,
         checklist=items_from_pb(report.checklist)
-        if is_checked and (report.checklist or not is_down)
+        if is_current and (report.checklist or not is_down)
         else None,
         fenced=list(found.fenced),
+        not_checked=list(report.not_checked),
+    )
+
+
+def is_checked(found: pb.ListLinksResponse) -> bool:
+    """Whether the manager has reported, and has made the checklist if the link has a topic."""
+    return found.HasField("report") and (
+        not found.topics or link_status(found).checklist is not None
     )
 
 

@@ -2,18 +2,23 @@
 
 import asyncio
 import hashlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import Final
 
+from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.errors import AquiferError
 from aquifer_core.formats.batches.record_decompression import open_batch
 from aquifer_core.formats.batches.records import Record
 
 from aquifer_admin.cluster.lookup import in_parallel
-from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster
+from aquifer_admin.kafka.cluster import EARLIEST, LATEST, KafkaCluster, PartitionKey, Topic
 from aquifer_admin.links.batches import Batch, Cursor, ExpiredError, Pace
 from aquifer_admin.output.progress import Progress, unobserved
+
+PURGED: Final = "-repartition"
+"""Ends the names of the topics whose records Kafka Streams deletes once it has read them."""
 
 _AT_ONCE: Final = 4
 
@@ -36,6 +41,16 @@ class Comparison:
     difference: str | None = None
 
 
+async def list_ends(
+    cluster: KafkaCluster, names: Collection[str], *, committed: bool
+) -> dict[PartitionKey, int]:
+    """Lists the ends of the topics' logs. It omits those that cannot be read, which `compare_topics` reports."""
+    topics = (await cluster.topics(names)).values()
+    keys = [key for topic in topics if isinstance(topic, Topic) for key in topic.partitions()]
+    listed = await cluster.offsets(keys, LATEST, committed=committed)
+    return {key: end for key, end in listed.items() if isinstance(end, int)}
+
+
 async def compare_topics(
     source: KafkaCluster,
     target: KafkaCluster,
@@ -43,10 +58,14 @@ async def compare_topics(
     *,
     last: int | None = None,
     copying: Collection[str] = (),
+    due: Mapping[PartitionKey, int] = MappingProxyType({}),
     bytes_per_second: int = 0,
     progress: Progress = unobserved,
 ) -> list[Comparison]:
-    """Compares every partition, or only the `last` offsets of each. The topics in `copying` must also have no other bounds than the source allows."""
+    """Compares every partition, or only the `last` offsets of each.
+
+    A copy must reach the offset that is `due`. The source may go on beyond that only for the topics in `copying`.
+    """
     results: list[Comparison] = []
     pace = Pace(bytes_per_second)
     pairs: list[tuple[Comparison, _Pair]] = []
@@ -74,8 +93,11 @@ async def compare_topics(
         async with slots:
             try:
                 await pair.compare(result, last)
-                if result.topic in copying and not result.difference:
-                    result.difference = await pair.compare_bounds()
+                result.difference = result.difference or await pair.compare_bounds(
+                    result,
+                    due.get((result.topic, result.partition or 0), 0),
+                    is_copying=result.topic in copying,
+                )
             except AquiferError as error:
                 result.difference = f"it cannot be read: {error.message}"
         advance(1)
@@ -114,14 +136,21 @@ class _Pair:
         finally:
             self._latest = ({}, {})
 
-    async def compare_bounds(self) -> str | None:
-        """A copy follows its source, so neither of its bounds may be ahead. Read them at the copy first."""
+    async def compare_bounds(self, result: Comparison, due: int, *, is_copying: bool) -> str | None:
+        """Looks for offsets that only one side has. Read the bounds at the copy first, because it follows its source."""
         source, copy = self._cursors
         start, end = await copy.listed(EARLIEST), await copy.listed(LATEST)
-        if end > (stable := await source.listed(LATEST)):
+        first, stable = await source.listed(EARLIEST), await source.listed(LATEST)
+        if is_copying and end > stable:
             return f"the copy ends at offset {end}, and the source already at {stable}"
-        if start > (first := await source.listed(EARLIEST)):
+        if is_copying and first < start:
             return f"the copy starts at offset {start}, and the source already at {first}"
+        if (gone := range(first, min(start, stable))) and not result.topic.endswith(PURGED):
+            return f"offsets {offsets_text(gone)} are deleted here; if that is not wanted, see `aquifer trash list`"
+        if is_copying and max(first, result.end_offset) < due:
+            return f"offsets {offsets_text(range(result.end_offset, due))} have not arrived"
+        if not is_copying and (result.lag or result.end_offset < due):
+            return "the source has offsets that were not copied before the promotion"
         return None
 
     async def _difference(self, offsets: range) -> str | None:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated, Any, Final, Self, TypeVar
 
+from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF
 from aquifer_core.config.definitions import parse_all, refusal
@@ -180,8 +181,11 @@ class BrokerConfig:
         return () if self.is_stateless else self.log_dirs
 
     def static_topic_defaults(self) -> dict[str, str]:
-        """The topic defaults that this broker's file sets, together with `creation_defaults`."""
+        """The topic defaults that this broker's file sets, together with `creation_defaults` and the settings that a link compares."""
         stated = {key: value for key, value in self.properties.items() if key in DEFAULT_PROPERTIES}
+        for key in CLIENT_SETTINGS:
+            value = self.values[key]
+            stated[key] = ",".join(value) if isinstance(value, tuple) else str(value).lower()
         return stated | {key: str(value) for key, value in self.creation_defaults().items()}
 
     def creation_defaults(self) -> dict[str, int]:

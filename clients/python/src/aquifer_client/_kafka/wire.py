@@ -67,16 +67,20 @@ _VERSIONS: Final[Mapping[str, tuple[int, ...]]] = {
     "describe_log_dirs": (4,),
     "describe_producers": (0,),
     "describe_share_group_offsets": (1, 0),
+    "describe_transactions": (0,),
     "describe_user_scram_credentials": (0,),
     "fetch": (13,),
     "find_coordinator": (4,),
+    "list_config_resources": (1,),
     "list_groups": (5, 4),
     "list_offsets": (9, 8, 7),
+    "list_transactions": (0,),
     "metadata": (12,),
     "offset_commit": (8,),
     "offset_fetch": (8,),
     "offset_for_leader_epoch": (4,),
     "share_group_describe": (1,),
+    "streams_group_describe": (0,),
 }
 """By preference. All are flexible versions, and the versions of a request have the same fields."""
 

@@ -39,8 +39,19 @@ STORAGE_CONFIGS: Final = (
 )
 """The prefixes of the topic configs that say where a cluster keeps replicas and segments. A link does not copy them."""
 
-WITHHELD: Final = "ACLs and quotas that would also affect the clients of other topics here, for"
-"""The start of a link's note."""
+LOWER_LIMITS: Final = ("group.min.session.timeout.ms",)
+CLIENT_SETTINGS: Final = (
+    *("transaction.max.timeout.ms", "transactional.id.expiration.ms", "socket.request.max.bytes"),
+    *("offsets.retention.minutes", "offset.metadata.max.bytes", "group.max.size", *LOWER_LIMITS),
+    *("group.max.session.timeout.ms", "group.consumer.max.size", "group.consumer.assignors"),
+    *("group.consumer.session.timeout.ms", "group.share.session.timeout.ms"),
+    *("group.share.max.size", "group.share.max.share.sessions"),
+    *("group.share.delivery.count.limit", "group.share.record.lock.duration.ms"),
+    *("max.connections", "max.connections.per.ip"),
+    *("auto.create.topics.enable", "delete.topic.enable"),
+)
+"""The settings of a broker that can refuse a client or drop its state, and are no default of a topic config. Brokers register them."""
+
 OTHER_WAY: Final = (
     "a source that a link cannot read moves with MirrorMaker 2 (docs/install/moving-from-kafka.md)"
 )
@@ -55,16 +66,19 @@ class Check(StrEnum):
 
     LINK = "link"
     RECORDS = "records"
+    PRODUCERS = "producers"
     TRANSACTIONS = "transactions"
+    TOPICS = "topics"
     GROUPS = "groups"
     MEMBERS = "members"
     ACLS = "acls"
     EVERYONE = "everyone"
     CONFIGS = "configs"
+    SETTINGS = "settings"
     RETENTION = "retention"
 
 
-ACCEPTABLE: Final = tuple(Check)[3:]
+ACCEPTABLE: Final = tuple(Check)[4:]
 """The kinds that `--accept` takes. Only `--force` passes the others, because they can leave records behind."""
 
 

@@ -331,6 +331,8 @@ _SERVICES: Final = {
         "SyncLink": Rule(_MANAGER),
         "FollowTopics": Rule(_MANAGER, audited=True),
         "ExtendLinkedLog": Rule(_MANAGER, audited=True),
+        "FinishLinkedSegments": Rule(_MANAGER, audited=True),
+        "ReadClientSettings": Rule(_MANAGER),
         "CopyGroupOffsets": Rule(_MANAGER),
         "CopyAccess": Rule(_MANAGER, audited=True),
         "SealLinkedTopics": Rule(_MANAGER, audited=True),

@@ -295,6 +295,7 @@ class Manager:
                 write_manifest=manifests.write_now,
                 clock=clock,
                 telemetry=self._telemetry,
+                retention=factory.overrides,
             )
             parts.scheduler.gives_way = (await self._start_links(stack, link_parts)).is_hurried
         await stack.enter_async_context(

@@ -91,7 +91,7 @@ class PartsFactory:
         self._telemetry = telemetry
         self._require_store = require_store
         self._find_kept_start = find_kept_start
-        self._overrides = RetentionOverrides(
+        self.overrides = RetentionOverrides(
             minutes=settings.retention_minutes, size_bytes=settings.retention_bytes
         )
         self._registry = Registry(lease_ms=settings.lease_ms, clock=clock)
@@ -188,7 +188,7 @@ class PartsFactory:
             successors=Successors(self._storage, self._metadata),
             clock=self._clock,
             telemetry=self._telemetry,
-            overrides=self._overrides,
+            overrides=self.overrides,
             copy_abandoned_after_ms=settings.copy_abandoned_after_ms,
         )
 
@@ -214,7 +214,7 @@ class PartsFactory:
             parts,
             self._logs,
             metadata,
-            overrides=self._overrides,
+            overrides=self.overrides,
             may_merge=settings.merge_segments,
             find_kept_start=self._find_kept_start,
         )

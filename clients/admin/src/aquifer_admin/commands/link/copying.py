@@ -16,11 +16,12 @@ from aquifer_admin.commands.link.shared import (
     SourceOption,
     app,
     checklist_table,
-    not_copied,
+    omissions,
     topics_table,
+    words,
 )
 from aquifer_admin.links.definition import LinkOptions, alter_link, create_link
-from aquifer_admin.links.status import LinkStatus, link_status, read_link, read_links
+from aquifer_admin.links.status import LinkStatus, is_checked, link_status, read_link, read_links
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import finding_documents, finding_lines
@@ -28,21 +29,21 @@ from aquifer_admin.terminal.render import Report, stacked, with_notices
 from aquifer_admin.terminal.units import bytes_per_second, duration_ms
 
 PatternOption = Annotated[
-    str | None,
+    list[str] | None,
     typer.Option(
         "--topics",
         metavar="PATTERN",
-        help="A regular expression (RE2) for whole topic names. A new link takes all topics by default.",
+        help="A regular expression (RE2) for whole topic names; repeatable. A new link takes all topics by default.",
     ),
 ]
 ExcludeOption = Annotated[
-    str | None,
+    list[str] | None,
     typer.Option(
         "--exclude", metavar="PATTERN", help="Leave out the topics that match this; '' for none."
     ),
 ]
 GroupsOption = Annotated[
-    str | None,
+    list[str] | None,
     typer.Option(
         "--groups",
         metavar="PATTERN",
@@ -68,7 +69,7 @@ DelayOption = Annotated[
     ),
 ]
 SkipOption = Annotated[
-    str | None,
+    list[str] | None,
     typer.Option(
         "--skip",
         metavar="KIND[,...]",
@@ -105,10 +106,18 @@ async def create(
     """
     await session.metadata.snapshot()  # refuses a read replica
     options = LinkOptions(
-        source, command_config, topics, exclude, groups, rate, delay_ms, _kinds(skip), shared_access
+        source,
+        command_config,
+        _either(topics),
+        _either(exclude),
+        _either(groups),
+        rate,
+        delay_ms,
+        _kinds(skip),
+        shared_access,
     )
     await create_link(session, name, options)
-    found = await read_link(session.metadata, name, session.options.timeout_s)
+    found = await read_link(session.metadata, name, session.options.timeout_s, is_checked)
     notices = (
         []
         if found.HasField("report")
@@ -134,7 +143,15 @@ async def alter(
 ) -> Report:
     """Change a link's options, or its login. Topics that it already copies stay."""
     options = LinkOptions(
-        source, command_config, topics, exclude, groups, rate, delay_ms, _kinds(skip), shared_access
+        source,
+        command_config,
+        _either(topics),
+        _either(exclude),
+        _either(groups),
+        rate,
+        delay_ms,
+        _kinds(skip),
+        shared_access,
     )
     if all(value is None for value in options):
         raise typer.BadParameter("give an option to change, such as --rate")
@@ -160,12 +177,12 @@ async def status(
     return _report([link_status(await read_link(session.metadata, name))])
 
 
-def _kinds(text: str | None) -> list[str] | None:
-    return (
-        None
-        if text is None
-        else [kind for kind in text.replace(",", " ").split() if kind != "none"]
-    )
+def _either(patterns: Sequence[str] | None) -> str | None:
+    return "|".join(patterns) if patterns else None
+
+
+def _kinds(given: Sequence[str] | None) -> list[str] | None:
+    return [kind for kind in words(given) if kind != "none"] if given else None
 
 
 def _report(links: Sequence[LinkStatus]) -> Report:
@@ -181,7 +198,7 @@ def _report(links: Sequence[LinkStatus]) -> Report:
                 f"It copies the topics that match {shortened(link.pattern)}{scope}{f', at up to {as_bytes(rate)}/s' if rate else ''}."
                 f" Its manager has read {as_bytes(link.broker_bytes)} from brokers and {as_bytes(link.bucket_bytes)} from the bucket."
             )
-        parts += (f"Not copied: {what}." for what in not_copied(link))
+        parts += omissions(link)
         parts += [] if link.checklist is None else [checklist_table(link.checklist)]
         parts += finding_lines(link.findings)
     has_error = any(finding.is_error for link in links for finding in link.findings)

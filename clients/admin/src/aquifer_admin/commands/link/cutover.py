@@ -1,4 +1,4 @@
-"""`aquifer link promote`, `unfence` and `delete`."""
+"""`aquifer link catch-up`, `promote`, `unfence` and `delete`."""
 
 import sys
 import time
@@ -16,10 +16,13 @@ from aquifer_admin.commands.link.shared import (
     LoginOption,
     SourceOption,
     TopicsArgument,
+    WaitOption,
     app,
     checklist_table,
     not_copied,
+    omissions,
     topics_table,
+    words,
 )
 from aquifer_admin.links.definition import read_or_revive
 from aquifer_admin.links.fences import lift_all, unfenced
@@ -36,7 +39,43 @@ from aquifer_admin.terminal.units import seconds
 _SAY_WAITING_S: Final = 5.0
 _FORCE: Final = "Records that have not arrived are never copied. Promote anyway?"
 _INTERRUPTED: Final = 130
+_UNPROVEN: Final = "Only three quiet seconds suggest that the producers had stopped. Use --fence, or stop the clients first and add --clients-stopped."
 _UNREAD: Final = "The source could not be read afterwards, so it is unknown whether it has later records; see `aquifer link status`."
+
+
+@command(app, "catch-up")
+async def catch_up(
+    session: Session,
+    name: LinkArgument,
+    topics: TopicsArgument = None,
+    *,
+    for_s: Annotated[
+        float | None,
+        typer.Option(
+            "--for",
+            parser=seconds,
+            metavar="DURATION",
+            help="Go on for this long, or until the topics are promoted.",
+        ),
+    ] = None,
+    wait_s: WaitOption = None,
+) -> Report:
+    """Copy without pauses until the topics have what the source has now; exit code 1 if they do not get there. It promotes nothing."""
+    timeout_s = session.options.timeout_s
+    before = link_status(await read_link(session.metadata, name, timeout_s))
+    names = chosen_topics(before, topics or ())
+    promoter = Promoter(
+        session.metadata, before, names, wait_s=wait_s, timeout_s=timeout_s, on_wait=_waiting()
+    )
+    blockers = (await promoter.catch_up(for_s or 0)).blockers
+    after = link_status(await read_link(session.metadata, name))
+    rows = [asdict(row) for row in after.topics if row.topic in names]
+    return Report(
+        document={"ok": not blockers, "link": name, "topics": rows, "blockers": list(blockers)},
+        body=stacked(topics_table(after, names)),
+        exit_code=int(bool(blockers)),
+        errors=[f"not caught up: {blocker}" for blocker in blockers],
+    )
 
 
 @command(app, "promote")
@@ -58,14 +97,21 @@ async def promote_topics(
             "--fence", help="First deny writes to the topics at the source, with one ACL each."
         ),
     ] = False,
+    clients_stopped: Annotated[
+        bool,
+        typer.Option(
+            "--clients-stopped",
+            help="In place of a fence: your word that all clients of the topics have stopped.",
+        ),
+    ] = False,
     accept: Annotated[
-        str,
+        list[str] | None,
         typer.Option(
             "--accept",
             metavar="KIND[,...]",
             help=f"Do not wait for these kinds of item: {', '.join(ACCEPTABLE)}.",
         ),
-    ] = "",
+    ] = None,
     dry_run: Annotated[
         bool,
         typer.Option(
@@ -74,22 +120,14 @@ async def promote_topics(
     ] = False,
     source: SourceOption = None,
     command_config: LoginOption = None,
-    wait_s: Annotated[
-        float | None,
-        typer.Option(
-            "--wait",
-            parser=seconds,
-            metavar="DURATION",
-            help="Give up after this long. By default, after a minute in which the lag has not fallen.",
-        ),
-    ] = None,
+    wait_s: WaitOption = None,
     yes: YesOption = False,
 ) -> Report:
     """Make topics writable here, once nothing on the checklist is open. That cannot be undone, so a terminal is asked.
 
     The topics are promoted together or not at all. Exit code 1 says what stood in the way, or that the promotion is final and what it lacks.
     """
-    accepted = accept.replace(",", " ").split()
+    accepted = words(accept or ())
     for is_wrong, text in (
         (
             (source or command_config) and not fence,
@@ -112,7 +150,11 @@ async def promote_topics(
     )
     before = link_status(found)
     names = chosen_topics(before, topics or ())
-    if found.HasField("report") and not (found.report.has_checklist or force):
+    report = found.report
+    is_current = (
+        report.watches_writers if fence or clients_stopped else report.has_checklist or force
+    )
+    if found.HasField("report") and not is_current:
         raise InvalidRequestError(
             f"the manager of link {name!r} is of an earlier release, which checks too little; finish the upgrade"
         )
@@ -148,14 +190,22 @@ async def promote_topics(
             if (ready := await promoter.await_readiness(will_fence=fence)).blockers:
                 return await _outcome(session, before, names, ready)
             now = link_status(await read_link(metadata, name))
-            notes = (f"Not copied: {what}." for what in not_copied(now))
             subject = stacked(
-                topics_table(now, names), *notes, checklist_table(ready.checklist or ())
+                topics_table(now, names), *omissions(now), checklist_table(ready.checklist or ())
             )
-            confirm(f"Promote {counted(len(names), 'topic')}? That cannot be undone.", subject)
+            question = "" if fence or clients_stopped else "Have all their clients stopped? "
+            confirm(
+                f"{question}Promote {counted(len(names), 'topic')}? That cannot be undone.", subject
+            )
+            clients_stopped = True
         with cancelling_on_signals():
-            result = await promoter.promote(force=force, source=fenced)
-    return await _outcome(session, before, names, result)
+            result = await promoter.promote(force=force, source=fenced, has_word=clients_stopped)
+    is_unproven = (
+        has_copies and result.outcome != "unchanged" and not (force or fence or clients_stopped)
+    )
+    return with_notices(
+        await _outcome(session, before, names, result), [_UNPROVEN] if is_unproven else []
+    )
 
 
 @command(app, "unfence")
@@ -166,13 +216,14 @@ async def unfence(
     source: SourceOption = None,
     command_config: LoginOption = None,
 ) -> Report:
-    """Allow writes at the source again to the topics that have a fence and are not promoted."""
+    """Allow writes at the source again to the topics that this link has fenced and not promoted."""
     link = (await read_link(session.metadata, name)).link
     settings = source_settings(link, source, command_config)
     async with connect_source(session, settings, link.source_cluster_id) as theirs:
         lifted = await lift_all(session.metadata, name, theirs)
     text = (
-        "".join(named("Lifted the fence of", lifted)) or "No topic that is being copied has a fence"
+        "".join(named("Lifted the fence of", lifted))
+        or "The link has fenced no topic that it still copies"
     )
     return Report(document={"link": name, "unfenced_topics": lifted}, body=stacked(f"{text}."))
 
@@ -202,7 +253,7 @@ async def delete(
         # The metadata service refuses for what that look finds.
         if (seen := await looking.look_at_source()).left_behind is None:
             raise PreconditionError(
-                f"the source may have records that the promoted topics lack, and cannot be read ({seen.blockers[0].partition('; ')[0]}); if it is gone for good, add --force",
+                f"the source may have records that the promoted topics lack, and cannot be read ({seen.blockers[0].partition('; ')[0]}); repeat the command, or if the source is gone for good, add --force",
                 reason=ErrorReason.NOT_READY,
             )
     if (copies := [row.topic for row in before.topics if row.state == "copying"]) and not yes:
@@ -220,7 +271,8 @@ async def delete(
         if row.state == "promoted" and row.lag
     ]
     notices = named("Only the source has these offsets", left) + named(
-        "Writes at the source may still be denied by an ACL for", before.fenced
+        "Writes at the source may still be denied by an ACL, which no other link lifts, for",
+        before.fenced,
     )
     return with_notices(report, [f"{text}." for text in notices])
 
@@ -272,7 +324,7 @@ async def _outcome(
         for what in result.left_behind or ()
     )
     notices += [_UNREAD] * (result.outcome == "promoted" and result.left_behind is None)
-    body = [topics_table(after, names), *(f"Not copied: {what}." for what in not_copied(after))]
+    body = [topics_table(after, names), *omissions(after)]
     if is_dry_run and result.checklist is not None:
         body.append(checklist_table(result.checklist))
     report = Report(
@@ -285,6 +337,7 @@ async def _outcome(
             "checklist": None if result.checklist is None else list(map(asdict, result.checklist)),
             "left_behind": None if result.left_behind is None else list(result.left_behind),
             "not_copied": not_copied(after),
+            "not_checked": list(after.not_checked),
         },
         body=stacked(*body),
         exit_code=_INTERRUPTED if result.is_interrupted else int(bool(errors)),

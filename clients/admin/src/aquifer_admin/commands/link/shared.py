@@ -13,6 +13,7 @@ from aquifer_admin.links.status import LinkStatus, OpenItem
 from aquifer_admin.output.values import as_count
 from aquifer_admin.terminal.columns import TOPIC
 from aquifer_admin.terminal.render import Column, table
+from aquifer_admin.terminal.units import seconds
 
 app = typer.Typer(
     help="Copy topics from a Kafka cluster with their offsets, and take them over.",
@@ -53,6 +54,15 @@ SourceOption = Annotated[
     str | None,
     typer.Option("--source", metavar="HOST:PORT[,...]", help="Brokers of the source cluster."),
 ]
+WaitOption = Annotated[
+    float | None,
+    typer.Option(
+        "--wait",
+        parser=seconds,
+        metavar="DURATION",
+        help="Give up after this long. By default, after a minute in which the lag has not fallen.",
+    ),
+]
 LoginOption = Annotated[
     Path | None,
     typer.Option(
@@ -66,6 +76,19 @@ LoginOption = Annotated[
 def not_copied(link: LinkStatus) -> list[str]:
     """What a link leaves at its source."""
     return [*link.skipped, *link.not_copied]
+
+
+def omissions(link: LinkStatus) -> list[str]:
+    """Says in sentences what a link does not copy, and what its checklist cannot see."""
+    return [
+        *(f"Not copied: {what}." for what in not_copied(link)),
+        *(f"Not checked: {what}." for what in link.not_checked),
+    ]
+
+
+def words(values: Sequence[str]) -> list[str]:
+    """The words of an option that may be repeated, and whose values are lists."""
+    return ",".join(values).replace(",", " ").split()
 
 
 def checklist_table(items: Sequence[OpenItem]) -> RenderableType:

@@ -1,15 +1,15 @@
 """`aquifer link verify`."""
 
-from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
-from aquifer_core.cluster_metadata._links import ACLS, GROUPS, QUOTAS, WITHHELD, LinkPatterns
-from aquifer_core.errors import AquiferError
+from aquifer_core.cluster_metadata._links import ACLS, GROUPS, QUOTAS, Check, LinkPatterns, named
+from aquifer_core.errors import AquiferError, UnavailableError
 
 from aquifer_admin.commands.link.shared import (
     LAG,
@@ -18,16 +18,24 @@ from aquifer_admin.commands.link.shared import (
     SourceOption,
     TopicsArgument,
     app,
+    checklist_table,
 )
-from aquifer_admin.kafka.cluster import connect
+from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Results, connect
 from aquifer_admin.kafka.failures import extended
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.links.access import compare_acls, compare_quotas
+from aquifer_admin.links.batches import keep_to_quotas
 from aquifer_admin.links.companions import GroupComparison, Mismatch, compare_configs
-from aquifer_admin.links.promotion import chosen_topics
+from aquifer_admin.links.promotion import Promoter, chosen_topics
 from aquifer_admin.links.source import connect_source, source_settings
-from aquifer_admin.links.status import link_status, read_copied_offsets, read_link
-from aquifer_admin.links.verification import Comparison, compare_topics
+from aquifer_admin.links.status import (
+    LinkStatus,
+    OpenItem,
+    link_status,
+    read_copied_offsets,
+    read_link,
+)
+from aquifer_admin.links.verification import PURGED, Comparison, compare_topics, list_ends
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.columns import PARTITION, TOPIC
@@ -35,6 +43,10 @@ from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.render import Column, Report, stacked, stages, table, with_notices
 from aquifer_admin.terminal.units import bytes_per_second
 
+_LACKING: Final = (Check.TOPICS, Check.CONFIGS, Check.SETTINGS)
+"""The kinds of item about what the source has and this cluster lacks, and which no comparison here covers."""
+_CATCH_UP: Final = 6
+"""The copies get this many times --timeout to catch up."""
 _DIFFERENCE: Final = Column(key="difference", header="DIFFERENCE", wraps=True, bad=bool)
 _COMPARED: Final = (
     TOPIC,
@@ -90,18 +102,16 @@ async def verify(
         ),
     ] = None,
 ) -> Report:
-    """Read both sides, and compare their records, configs, group offsets, ACLs and quotas; exit code 1 if they differ, or if something cannot be read.
+    """Read both sides, and compare their records, configs, group offsets, ACLs and quotas; exit code 1 if this cluster lacks something, or if something cannot be read.
 
-    Records that have not arrived yet are no difference, and neither is a group that has read on here. A compacted topic must have the same latest record for each key.
+    It first lets the copies catch up. Later records are no difference, and neither is a group that has read on here. A compacted topic must have the same latest record for each key.
     """
     found = await read_link(session.metadata, name)
     link, status = found.link, link_status(found)
     names = chosen_topics(status, topics or ())
     settings = source_settings(link, source, command_config)
     copying = {row.topic for row in status.topics if row.state == "copying"}
-    groups = GroupComparison(
-        names, LinkPatterns(link.topics, groups=link.groups).has_group, set(names) - copying
-    )
+    groups = GroupComparison(names, LinkPatterns(link.topics, groups=link.groups).has_group)
     async with AsyncExitStack() as stack:
         theirs = await stack.enter_async_context(
             connect_source(session, settings, link.source_cluster_id)
@@ -116,8 +126,14 @@ async def verify(
             raise typer.BadParameter(
                 "it leads to another cluster than --metadata", param_hint="--target"
             )
+        keep_to_quotas(theirs)
+        keep_to_quotas(ours)
         if GROUPS not in link.skipped:
             await groups.read_source(theirs, link.groups)
+        copies, promoted = sorted(copying.intersection(names)), set(names) - copying
+        due = await list_ends(theirs, copies, committed=True)
+        await _await_copies(session, status, ours, due)
+        due |= await list_ends(theirs, promoted, committed=False)
         with stages() as progress:
             results = await compare_topics(
                 theirs,
@@ -125,13 +141,12 @@ async def verify(
                 names,
                 last=last,
                 copying=copying,
+                due=due,
                 bytes_per_second=rate or 0,
                 progress=progress,
             )
         of_groups = await groups.compare(theirs, ours)
-        # A promoted topic's configs and access are this cluster's own.
-        copies, access = sorted(copying.intersection(names)), list[Mismatch]()
-        configs = await compare_configs(theirs, ours, copies)
+        configs, access = await compare_configs(theirs, ours, names), list[Mismatch]()
         if copies and GROUPS not in link.skipped:
             stale = await groups.find_stale(
                 theirs, partial(read_copied_offsets, session.metadata, found)
@@ -141,18 +156,48 @@ async def verify(
                 for row in stale
                 if row.subject not in {one.subject for one in of_groups if not one.is_expected}
             ]
-        withholds = any(note.startswith(WITHHELD) for note in status.not_copied)
-        if copies and ACLS not in link.skipped:
-            access += await compare_acls(theirs, ours, copies, withholds=withholds)
-        if copies and QUOTAS not in link.skipped:
-            access += await compare_quotas(theirs, ours, withholds=withholds)
-    for result in results:
-        if result.lag and result.topic not in copying and not result.difference:
-            result.difference = "the source has offsets that were not copied before the promotion"
-    report = _verdict(results, configs, of_groups, access, groups.count)
-    return with_notices(
-        report, [f"Not compared, because the link skips them: {kind}." for kind in link.skipped]
+        if ACLS not in link.skipped:
+            access += await compare_acls(theirs, ours, names, {*promoted, *status.fenced})
+        if QUOTAS not in link.skipped:
+            access += await compare_quotas(theirs, ours)
+    status = link_status(await read_link(session.metadata, name))
+    checklist = status.checklist if copying.issubset(names) else None
+    skipped = [f"{kind}, because the link skips them" for kind in link.skipped]
+    skipped += status.not_checked
+    skipped += named(
+        "what Kafka Streams has purged here of", [one for one in promoted if one.endswith(PURGED)]
     )
+    if last is not None:
+        skipped.append(f"all but the last {counted(last, 'offset')} of each partition")
+    if checklist is None:
+        skipped.append(
+            "settings and the clients' other topics, which the checklist has only for all copies of a link together"
+        )
+    items = [item for item in checklist or () if item.kind in _LACKING]
+    report = _verdict(
+        results, configs, of_groups, access, groups.count, items=items, skipped=skipped
+    )
+    return with_notices(report, [f"Not compared: {what}." for what in skipped])
+
+
+async def _await_copies(
+    session: Session, status: LinkStatus, ours: KafkaCluster, due: Mapping[PartitionKey, int]
+) -> None:
+    """Gives the link some time to copy up to the due offsets. A viewer may not hurry it, and waits for its next segments."""
+
+    async def behind(_: object = None) -> Results[str, None]:
+        ends = await list_ends(ours, {name for name, _ in due}, committed=True)
+        lacking = {key[0] for key, end in due.items() if ends.get(key, 0) < end}
+        return {name: UnavailableError("behind") if name in lacking else None for name, _ in due}
+
+    if names := sorted(name for name, error in (await behind()).items() if error):
+        timeout_s = session.options.timeout_s
+        promoter = Promoter(
+            session.metadata, status, names, wait_s=_CATCH_UP * timeout_s, timeout_s=timeout_s
+        )
+        with suppress(AquiferError):
+            await promoter.catch_up()
+        await ours.retrying(names, behind)
 
 
 def _verdict(
@@ -161,8 +206,11 @@ def _verdict(
     groups: Sequence[Mismatch],
     access: Sequence[Mismatch],
     group_count: int,
+    *,
+    items: Sequence[OpenItem],
+    skipped: Sequence[str],
 ) -> Report:
-    differing = sum(bool(row.difference) for row in results)
+    differing = len(items) + sum(bool(row.difference) for row in results)
     differing += sum(not row.is_expected for row in (*configs, *groups, *access))
     offsets = counted(sum(row.end_offset - row.start_offset for row in results), "offset")
     verdict = f"Both sides are the same in {offsets} and {counted(max(0, group_count - len(groups)), 'group')}."
@@ -189,6 +237,8 @@ def _verdict(
     if access_rows:
         columns = (Column(key="subject", header="FOR"), Column(key="expected", header="EXPECTED"))
         tables.append(table("ACLs and quotas", (*columns, _DIFFERENCE), access_rows))
+    if items:
+        tables.append(checklist_table(items))
     return Report(
         document={
             "ok": not differing,
@@ -196,6 +246,8 @@ def _verdict(
             "configs": config_rows,
             "groups": group_rows,
             "access": access_rows,
+            "checklist": list(map(asdict, items)),
+            "not_compared": list(skipped),
         },
         body=stacked(
             *tables, f"Found {counted(differing, 'difference')}." if differing else verdict

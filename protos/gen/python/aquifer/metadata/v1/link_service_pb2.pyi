@@ -301,6 +301,9 @@ class LinkReport(_message.Message):
     REVIEW_FIELD_NUMBER: _builtins.int
     MATCHES_NO_GROUP_FIELD_NUMBER: _builtins.int
     HAS_CHECKLIST_FIELD_NUMBER: _builtins.int
+    NOT_CHECKED_FIELD_NUMBER: _builtins.int
+    STORED_FENCES_FIELD_NUMBER: _builtins.int
+    WATCHES_WRITERS_FIELD_NUMBER: _builtins.int
     problem: _builtins.str
     """Why the source cannot be followed; usually empty."""
     broker_bytes: _builtins.int
@@ -315,6 +318,8 @@ class LinkReport(_message.Message):
     """The source has groups, and none of them matches the link's pattern."""
     has_checklist: _builtins.bool
     """The manager is of a release that has a checklist."""
+    watches_writers: _builtins.bool
+    """The manager is of a release that knows `Promotion.expects_no_writes`, and reports `stored_fences`."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicProgress]:
         """The linked and promoted topics, and those that cannot be linked."""
@@ -339,6 +344,14 @@ class LinkReport(_message.Message):
     def review(self) -> Global___Review:
         """What the manager has found for `promotion_id`; absent until it has read everything anew."""
 
+    @_builtins.property
+    def not_checked(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What the checklist cannot see, each with its remedy."""
+
+    @_builtins.property
+    def stored_fences(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The topics among `StoredLink.fenced` that a cluster manifest lists too."""
+
     def __init__(
         self,
         *,
@@ -355,10 +368,13 @@ class LinkReport(_message.Message):
         review: Global___Review | None = ...,
         matches_no_group: _builtins.bool = ...,
         has_checklist: _builtins.bool = ...,
+        not_checked: _abc.Iterable[_builtins.str] | None = ...,
+        stored_fences: _abc.Iterable[_builtins.str] | None = ...,
+        watches_writers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["review", b"review"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockers", b"blockers", "broker_bytes", b"broker_bytes", "bucket_bytes", b"bucket_bytes", "checklist", b"checklist", "delay_ms", b"delay_ms", "has_checklist", b"has_checklist", "matches_no_group", b"matches_no_group", "not_copied", b"not_copied", "obstacles", b"obstacles", "problem", b"problem", "promotion_id", b"promotion_id", "review", b"review", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blockers", b"blockers", "broker_bytes", b"broker_bytes", "bucket_bytes", b"bucket_bytes", "checklist", b"checklist", "delay_ms", b"delay_ms", "has_checklist", b"has_checklist", "matches_no_group", b"matches_no_group", "not_checked", b"not_checked", "not_copied", b"not_copied", "obstacles", b"obstacles", "problem", b"problem", "promotion_id", b"promotion_id", "review", b"review", "stored_fences", b"stored_fences", "topics", b"topics", "watches_writers", b"watches_writers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -375,7 +391,7 @@ class ChecklistItem(_message.Message):
     REMEDY_FIELD_NUMBER: _builtins.int
     IS_PASSING_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """`link`, `records`, `transactions`, `groups`, `members`, `acls`, `everyone`, `configs` or `retention`."""
+    """`link`, `records`, `producers`, `transactions`, `groups`, `members`, `topics`, `acls`, `everyone`, `configs`, `settings` or `retention`."""
     text: _builtins.str
     """What was found."""
     remedy: _builtins.str
@@ -522,12 +538,18 @@ class Promotion(_message.Message):
     ACCEPTED_FIELD_NUMBER: _builtins.int
     REVIEWED_TOPICS_FIELD_NUMBER: _builtins.int
     IS_HOLDING_FIELD_NUMBER: _builtins.int
+    EXPECTS_NO_WRITES_FIELD_NUMBER: _builtins.int
+    ONLY_COPIES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Chosen by the caller, and the same in each repetition."""
     force: _builtins.bool
     """Promote whatever has been copied, even without the source."""
     is_holding: _builtins.bool
     """Only keep other promotions out, and seal nothing. The caller changes fences meanwhile."""
+    expects_no_writes: _builtins.bool
+    """A fence or the operator says that nothing writes to the topics any more. A later record then holds up the promotion for good."""
+    only_copies: _builtins.bool
+    """With `reviewed_topics`: only catch up with what the source has at first, and check nothing else. Any other request replaces it."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names."""
@@ -549,10 +571,12 @@ class Promotion(_message.Message):
         accepted: _abc.Iterable[_builtins.str] | None = ...,
         reviewed_topics: _abc.Iterable[_builtins.str] | None = ...,
         is_holding: _builtins.bool = ...,
+        expects_no_writes: _builtins.bool = ...,
+        only_copies: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "force", b"force", "id", b"id", "is_holding", b"is_holding", "reviewed_topics", b"reviewed_topics", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "expects_no_writes", b"expects_no_writes", "force", b"force", "id", b"id", "is_holding", b"is_holding", "only_copies", b"only_copies", "reviewed_topics", b"reviewed_topics", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -923,16 +947,20 @@ class ListCopiedOffsetsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
+    WITH_SHARES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The link."""
+    with_shares: _builtins.bool
+    """Also list the start offsets of share groups."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
+        with_shares: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "with_shares", b"with_shares"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -947,7 +975,7 @@ class ListCopiedOffsetsResponse(_message.Message):
     OFFSETS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___CopiedOffset]:
-        """Only their groups, topic ids, partitions and offsets are set."""
+        """Their leader epochs and metadata are not set."""
 
     def __init__(
         self,
@@ -1060,6 +1088,7 @@ class SyncLinkResponse(_message.Message):
     REPORT_FIELD_NUMBER: _builtins.int
     SEALED_PROPERTIES_FIELD_NUMBER: _builtins.int
     ENFORCES_ACLS_FIELD_NUMBER: _builtins.int
+    FENCED_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """The version of the cluster metadata. `link`, `sealed_properties` and the topics are set only if it differs from the request's."""
     sealed_properties: _builtins.bytes
@@ -1086,6 +1115,10 @@ class SyncLinkResponse(_message.Message):
     def report(self) -> Global___LinkReport:
         """The stored report, if the request's version is 0."""
 
+    @_builtins.property
+    def fenced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As in `StoredLink`. It is set along with `link`."""
+
     def __init__(
         self,
         *,
@@ -1097,10 +1130,11 @@ class SyncLinkResponse(_message.Message):
         report: Global___LinkReport | None = ...,
         sealed_properties: _builtins.bytes = ...,
         enforces_acls: _builtins.bool = ...,
+        fenced: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["link", b"link", "promotion", b"promotion", "report", b"report"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["enforces_acls", b"enforces_acls", "link", b"link", "promoted", b"promoted", "promotion", b"promotion", "report", b"report", "sealed_properties", b"sealed_properties", "topics", b"topics", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["enforces_acls", b"enforces_acls", "fenced", b"fenced", "link", b"link", "promoted", b"promoted", "promotion", b"promotion", "report", b"report", "sealed_properties", b"sealed_properties", "topics", b"topics", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1306,6 +1340,203 @@ class ExtendLinkedLogResponse(_message.Message):
 Global___ExtendLinkedLogResponse: _TypeAlias = ExtendLinkedLogResponse  # noqa: Y015
 
 @_typing.final
+class FinishLinkedSegmentsRequest(_message.Message):
+    """Uploaded segments of different partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: _builtins.int
+    FINISHED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def run(self) -> Global___LinkRun:
+        """The link and its manager."""
+
+    @_builtins.property
+    def finished(self) -> _containers.RepeatedCompositeFieldContainer[_segment_pb2.RemoteLogSegmentMetadataUpdate]:
+        """The updates that finish them."""
+
+    def __init__(
+        self,
+        *,
+        run: Global___LinkRun | None = ...,
+        finished: _abc.Iterable[_segment_pb2.RemoteLogSegmentMetadataUpdate] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["run", b"run"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["finished", b"finished", "run", b"run"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinishLinkedSegmentsRequest: _TypeAlias = FinishLinkedSegmentsRequest  # noqa: Y015
+
+@_typing.final
+class FinishLinkedSegmentsResponse(_message.Message):
+    """The segments are finished."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinishLinkedSegmentsResponse: _TypeAlias = FinishLinkedSegmentsResponse  # noqa: Y015
+
+@_typing.final
+class ReadClientSettingsRequest(_message.Message):
+    """Says what is wanted beside the brokers' settings."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_IDS_FIELD_NUMBER: _builtins.int
+    LINK_FIELD_NUMBER: _builtins.int
+    link: _builtins.str
+    """The link whose topics count for `unwritable_topics`; empty for none."""
+    @_builtins.property
+    def group_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """At most 5,000."""
+
+    def __init__(
+        self,
+        *,
+        group_ids: _abc.Iterable[_builtins.str] | None = ...,
+        link: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_ids", b"group_ids", "link", b"link"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadClientSettingsRequest: _TypeAlias = ReadClientSettingsRequest  # noqa: Y015
+
+@_typing.final
+class ClientSettings(_message.Message):
+    """Settings by key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class ValuesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    VALUES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def values(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The values."""
+
+    def __init__(
+        self,
+        *,
+        values: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["values", b"values"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClientSettings: _TypeAlias = ClientSettings  # noqa: Y015
+
+@_typing.final
+class ReadClientSettingsResponse(_message.Message):
+    """The settings of this cluster."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class BrokersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        @_builtins.property
+        def value(self) -> Global___ClientSettings: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: Global___ClientSettings | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class GroupsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___ClientSettings: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___ClientSettings | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    BROKERS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    UNWRITABLE_TOPICS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def brokers(self) -> _containers.MessageMap[_builtins.int, Global___ClientSettings]:
+        """What each live broker has registered, with its dynamic configs. A release before 0.7.0 registers only defaults of topics."""
+
+    @_builtins.property
+    def groups(self) -> _containers.MessageMap[_builtins.str, Global___ClientSettings]:
+        """The configs of the named groups that have any."""
+
+    @_builtins.property
+    def unwritable_topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The linked topics for which an ACL denies everyone to write."""
+
+    def __init__(
+        self,
+        *,
+        brokers: _abc.Mapping[_builtins.int, Global___ClientSettings] | None = ...,
+        groups: _abc.Mapping[_builtins.str, Global___ClientSettings] | None = ...,
+        unwritable_topics: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brokers", b"brokers", "groups", b"groups", "unwritable_topics", b"unwritable_topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadClientSettingsResponse: _TypeAlias = ReadClientSettingsResponse  # noqa: Y015
+
+@_typing.final
 class CopiedOffset(_message.Message):
     """A group's offset at the source."""
 
@@ -1317,6 +1548,7 @@ class CopiedOffset(_message.Message):
     OFFSET_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     METADATA_FIELD_NUMBER: _builtins.int
+    IS_SHARE_FIELD_NUMBER: _builtins.int
     group_id: _builtins.str
     """The group."""
     topic_id: _builtins.str
@@ -1324,11 +1556,13 @@ class CopiedOffset(_message.Message):
     partition: _builtins.int
     """The partition."""
     offset: _builtins.int
-    """The next offset to read; -1 if the source no longer has one."""
+    """The next offset to read; -1 if the source no longer has one, and -2 if a share group knows the partition and has yet to choose its start."""
     leader_epoch: _builtins.int
     """The leader epoch of the record before it; -1 if unknown."""
     metadata: _builtins.str
     """The consumer's text."""
+    is_share: _builtins.bool
+    """It is the start offset of a share group."""
     def __init__(
         self,
         *,
@@ -1338,10 +1572,11 @@ class CopiedOffset(_message.Message):
         offset: _builtins.int = ...,
         leader_epoch: _builtins.int = ...,
         metadata: _builtins.str = ...,
+        is_share: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_id", b"group_id", "leader_epoch", b"leader_epoch", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group_id", b"group_id", "is_share", b"is_share", "leader_epoch", b"leader_epoch", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic_id", b"topic_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -90,6 +90,16 @@ class LinkServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ExtendLinkedLogRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ExtendLinkedLogResponse.FromString,
                 _registered_method=True)
+        self.FinishLinkedSegments = channel.unary_unary(
+                '/aquifer.metadata.v1.LinkService/FinishLinkedSegments',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.FinishLinkedSegmentsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.FinishLinkedSegmentsResponse.FromString,
+                _registered_method=True)
+        self.ReadClientSettings = channel.unary_unary(
+                '/aquifer.metadata.v1.LinkService/ReadClientSettings',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ReadClientSettingsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ReadClientSettingsResponse.FromString,
+                _registered_method=True)
         self.CopyGroupOffsets = channel.unary_unary(
                 '/aquifer.metadata.v1.LinkService/CopyGroupOffsets',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.CopyGroupOffsetsRequest.SerializeToString,
@@ -225,6 +235,26 @@ class LinkServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FinishLinkedSegments(self, request, context):
+        """Finishes the segments that continue several linked logs, all or none. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT`: there are more than 128, or two are of one partition.
+        * `ABORTED` (CONCURRENT_UPDATE): as for `ExtendLinkedLog`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadClientSettings(self, request, context):
+        """Reads the settings of this cluster that decide which clients it accepts, and how long it keeps their data.
+
+        Errors: those of the service.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CopyGroupOffsets(self, request, context):
         """Stores or removes the offsets of groups without members, in topics that are being copied. One that was committed here only moves
         forward. Idempotent.
@@ -328,6 +358,16 @@ def add_LinkServiceServicer_to_server(servicer, server):
                     servicer.ExtendLinkedLog,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ExtendLinkedLogRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ExtendLinkedLogResponse.SerializeToString,
+            ),
+            'FinishLinkedSegments': grpc.unary_unary_rpc_method_handler(
+                    servicer.FinishLinkedSegments,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.FinishLinkedSegmentsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.FinishLinkedSegmentsResponse.SerializeToString,
+            ),
+            'ReadClientSettings': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadClientSettings,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ReadClientSettingsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ReadClientSettingsResponse.SerializeToString,
             ),
             'CopyGroupOffsets': grpc.unary_unary_rpc_method_handler(
                     servicer.CopyGroupOffsets,
@@ -631,6 +671,60 @@ class LinkService:
             '/aquifer.metadata.v1.LinkService/ExtendLinkedLog',
             aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ExtendLinkedLogRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ExtendLinkedLogResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FinishLinkedSegments(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.LinkService/FinishLinkedSegments',
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.FinishLinkedSegmentsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.FinishLinkedSegmentsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadClientSettings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.LinkService/ReadClientSettings',
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ReadClientSettingsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_link__service__pb2.ReadClientSettingsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -98,6 +98,18 @@ class LinkServiceStub:
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): the topic is no longer being copied, or the segment does not continue the log or was rolled back.
     """
+    FinishLinkedSegments: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.FinishLinkedSegmentsRequest, _link_service_pb2.FinishLinkedSegmentsResponse]
+    """Finishes the segments that continue several linked logs, all or none. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT`: there are more than 128, or two are of one partition.
+    * `ABORTED` (CONCURRENT_UPDATE): as for `ExtendLinkedLog`.
+    """
+    ReadClientSettings: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.ReadClientSettingsRequest, _link_service_pb2.ReadClientSettingsResponse]
+    """Reads the settings of this cluster that decide which clients it accepts, and how long it keeps their data.
+
+    Errors: those of the service.
+    """
     CopyGroupOffsets: _grpc.UnaryUnaryMultiCallable[_link_service_pb2.CopyGroupOffsetsRequest, _link_service_pb2.CopyGroupOffsetsResponse]
     """Stores or removes the offsets of groups without members, in topics that are being copied. One that was committed here only moves
     forward. Idempotent.
@@ -199,6 +211,18 @@ class LinkServiceAsyncStub(LinkServiceStub):
 
     Errors:
     * `ABORTED` (CONCURRENT_UPDATE): the topic is no longer being copied, or the segment does not continue the log or was rolled back.
+    """
+    FinishLinkedSegments: _aio.UnaryUnaryMultiCallable[_link_service_pb2.FinishLinkedSegmentsRequest, _link_service_pb2.FinishLinkedSegmentsResponse]  # type: ignore[assignment]
+    """Finishes the segments that continue several linked logs, all or none. Idempotent.
+
+    Errors:
+    * `INVALID_ARGUMENT`: there are more than 128, or two are of one partition.
+    * `ABORTED` (CONCURRENT_UPDATE): as for `ExtendLinkedLog`.
+    """
+    ReadClientSettings: _aio.UnaryUnaryMultiCallable[_link_service_pb2.ReadClientSettingsRequest, _link_service_pb2.ReadClientSettingsResponse]  # type: ignore[assignment]
+    """Reads the settings of this cluster that decide which clients it accepts, and how long it keeps their data.
+
+    Errors: those of the service.
     """
     CopyGroupOffsets: _aio.UnaryUnaryMultiCallable[_link_service_pb2.CopyGroupOffsetsRequest, _link_service_pb2.CopyGroupOffsetsResponse]  # type: ignore[assignment]
     """Stores or removes the offsets of groups without members, in topics that are being copied. One that was committed here only moves
@@ -358,6 +382,30 @@ class LinkServiceServicer(metaclass=_abc_1.ABCMeta):
 
         Errors:
         * `ABORTED` (CONCURRENT_UPDATE): the topic is no longer being copied, or the segment does not continue the log or was rolled back.
+        """
+
+    @_abc_1.abstractmethod
+    def FinishLinkedSegments(
+        self,
+        request: _link_service_pb2.FinishLinkedSegmentsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_link_service_pb2.FinishLinkedSegmentsResponse, _abc.Awaitable[_link_service_pb2.FinishLinkedSegmentsResponse]]:
+        """Finishes the segments that continue several linked logs, all or none. Idempotent.
+
+        Errors:
+        * `INVALID_ARGUMENT`: there are more than 128, or two are of one partition.
+        * `ABORTED` (CONCURRENT_UPDATE): as for `ExtendLinkedLog`.
+        """
+
+    @_abc_1.abstractmethod
+    def ReadClientSettings(
+        self,
+        request: _link_service_pb2.ReadClientSettingsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_link_service_pb2.ReadClientSettingsResponse, _abc.Awaitable[_link_service_pb2.ReadClientSettingsResponse]]:
+        """Reads the settings of this cluster that decide which clients it accepts, and how long it keeps their data.
+
+        Errors: those of the service.
         """
 
     @_abc_1.abstractmethod

@@ -7,15 +7,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import (
-    ACLS,
-    QUOTAS,
-    WITHHELD,
-    fence_of,
-    named,
-    part_of,
-    topic_of,
-)
+from aquifer_core.cluster_metadata._links import ACLS, QUOTAS, named, part_of, topic_of
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.quotas import DEFAULT, QuotaKey
 from aquifer_core.errors import InvalidRequestError, PermissionDeniedError
@@ -34,6 +26,7 @@ _ACL_S: Final = 0.005
 _SECURITY_DISABLED: Final = 54
 _ANY: Final = 1
 _NAMED_ACLS: Final = 20
+_WITHHELD: Final = "ACLs and quotas that would also affect the clients of other topics here, for"
 
 
 class Access:
@@ -89,7 +82,7 @@ class Access:
                 notes.append(f"quotas: {error.message}")
         notes += await _passwords(source)
         withheld = await self._store(requests, anyway=anyway)
-        notes += named(WITHHELD, {what for part in withheld for what in part.withheld})
+        notes += named(_WITHHELD, {what for part in withheld for what in part.withheld})
         first = sorted(acl_from_pb(acl) for part in withheld for acl in part.withheld_acls)
         count = sum(part.withheld_acl_count for part in withheld)
         items += withheld_acls(context.run.name, first[:_NAMED_ACLS], count)
@@ -179,8 +172,8 @@ async def _list_acls(source: Source) -> list[Acl] | None:
 def _chosen(
     listed: Collection[Acl], is_linked: Callable[[str], bool], notes: list[str]
 ) -> list[Acl]:
-    """Chooses the ACLs to copy: all but those of single topics that the link leaves out, and fences."""
-    acls, fenced, invalid = set(), set(), set()
+    """Chooses the ACLs to copy: all but those of single topics that the link leaves out. The metadata service drops its fences."""
+    acls, invalid = set(), set()
     for entry in listed:
         if (topic := topic_of(entry)) is not None and not is_linked(topic):
             continue
@@ -189,11 +182,7 @@ def _chosen(
         except InvalidRequestError:
             invalid.add(entry.resource_name)
         else:
-            if topic is not None and entry == fence_of(topic):
-                fenced.add(topic)
-            else:
-                acls.add(entry)
-    notes += named("ACLs that deny everyone to write to", fenced)
+            acls.add(entry)
     notes += named("ACLs of a kind that this cluster lacks, for", invalid)
     return sorted(acls)
 

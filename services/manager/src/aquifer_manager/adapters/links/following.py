@@ -40,6 +40,7 @@ class Topics:
         copying: By name.
         sealed: The ids of the topics that wait to be opened.
         promoted: The sealed and the writable topics, by name.
+        at_source: The names of the source's topics, except those of its brokers.
         source_partitions: How many partitions the linked and promoted topics have at the source.
         has_news: A topic was created or changed, which the next `adopt` shows.
     """
@@ -48,6 +49,7 @@ class Topics:
         self.copying: dict[str, TopicCopy] = {}
         self.sealed: list[str] = []
         self.promoted: dict[str, pb.PromotedTopic] = {}
+        self.at_source: set[str] = set()
         self.source_partitions = 0
         self.has_news = False
         self._context = context
@@ -155,6 +157,9 @@ class Topics:
                 len(found[name].partitions) for name in known if name in found
             )
         if lists_all:
+            self.at_source = {name for name in found if not found[name].is_internal} - {
+                DEFAULT_NAME
+            }
             new, self._may_retry = self._new(found, retry=self._may_retry), False
         outdated = {
             copy.name
@@ -207,17 +212,8 @@ class Topics:
 
     def _new(self, found: Mapping[str, SourceTopic], *, retry: bool) -> list[SourceTopic]:
         """Chooses the topics to create. One that was refused is tried again only with `retry`."""
-        new = [
-            topic
-            for name, topic in sorted(found.items())
-            if not (
-                topic.is_internal
-                or name == DEFAULT_NAME
-                or name in self.copying
-                or name in self.promoted
-            )
-            and self.is_linked(name)
-        ]
+        unseen = self.at_source.difference(self.copying, self.promoted)
+        new = [found[name] for name in sorted(unseen) if self.is_linked(name)]
         room = max(0, LINK_TOPICS.most - len(self.copying) - len(self.promoted))
         names = {topic.name for topic in new[: room + 1]}
         self._refused = {name: failure for name, failure in self._refused.items() if name in names}
@@ -244,7 +240,7 @@ class Topics:
                 cause += f"; {OTHER_WAY}"
                 self._refuse(topic.name, InvalidRequestError(cause))
             elif isinstance(read := configs.get(topic.name), LinkedConfigs):
-                wanted.append(_followed(topic, read))
+                wanted.append(self._wanted(topic, read))
             else:
                 self._refuse(topic.name, read or UnavailableError("the source omits its configs"))
         for copy, topic in present:
@@ -252,7 +248,7 @@ class Topics:
                 self._refuse(copy.name, read)
                 self._followed.pop(copy.name, None)
             elif (known := read or copy.configs) is not None and (read or not copy.following.cause):
-                copy.configs, followed = known, _followed(topic, known)
+                copy.configs, followed = known, self._wanted(topic, known)
                 if copy.name in outdated:
                     followed.outdated_topic_id = copy.topic_id
                 if followed != self._followed.get(copy.name):
@@ -305,10 +301,11 @@ class Topics:
         return True
 
     async def _watch_unlisted(self, source: Source, names: Sequence[str], at_ms: int) -> None:
-        absent = await source.absent(names)
+        codes = await source.topic_errors(names)
         for name in names:
             row = self._watched[name]
-            if name in absent:  # It gets no further record, but those that it had stay missing.
+            # It gets no further record, but those that it had stay missing.
+            if codes.get(name) == "unknown_topic_or_partition":
                 row.seen_ms, row.problem = at_ms, ""
             else:
                 row.problem = (
@@ -334,14 +331,13 @@ class Topics:
             progress.lag, progress.left_behind = left_behind(topic.name, ends, offsets)
         self._watched[topic.name] = progress
 
-
-def _followed(topic: SourceTopic, configs: LinkedConfigs) -> pb.FollowedTopic:
-    epoch = max(0, *(partition.leader_epoch for partition in topic.partitions))
-    return pb.FollowedTopic(
-        name=topic.name,
-        source_topic_id=topic.topic_id,
-        partitions=len(topic.partitions),
-        leader_epoch=(epoch // _EPOCH_STEP + 1) * _EPOCH_STEP,
-        replication_factor=topic.replication_factor,
-        configs=configs.copied,
-    )
+    def _wanted(self, topic: SourceTopic, configs: LinkedConfigs) -> pb.FollowedTopic:
+        epoch = max(0, *(partition.leader_epoch for partition in topic.partitions))
+        return pb.FollowedTopic(
+            name=topic.name,
+            source_topic_id=topic.topic_id,
+            partitions=len(topic.partitions),
+            leader_epoch=(epoch // _EPOCH_STEP + 1) * _EPOCH_STEP,
+            replication_factor=topic.replication_factor,
+            configs=configs.against(self._context.overridden),
+        )

@@ -1,5 +1,6 @@
 """Finds the topics that the source hides from a link's user, and whether it needs ACLs."""
 
+import re
 from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
@@ -14,6 +15,12 @@ from aquifer_core.errors import PermissionDeniedError
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import Source
 
+_INTERNAL: Final = (
+    "__consumer_offsets",
+    "__transaction_state",
+    "__share_group_state",
+    DEFAULT_NAME,
+)
 _ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 
 
@@ -36,33 +43,21 @@ class HiddenTopics:
         """Asks for the pattern's names. The source logs each refusal, so call it rarely."""
         context = self._context
         asked = samples(context.link.topics)
-        topics = [
-            {"name": name, "topic_id": None}
-            for name in asked
-            if not context.patterns.excludes(name)
-        ]
-        response = await source.ask(
-            None,
-            "metadata",
-            topics=topics,
-            allow_auto_topic_creation=False,
-            include_topic_authorized_operations=False,
+        codes = await source.topic_errors(
+            [name for name in asked if not context.patterns.excludes(name)]
         )
-        codes = {topic.name: topic.error_code.name for topic in response.topics}
         denied = [name for name, code in codes.items() if code == "topic_authorization_failed"]
         absent = (name for name, code in codes.items() if code == "unknown_topic_or_partition")
         self._absent = [name for name in absent if asked.get(name)]
         self._denied = [name for name in denied if asked.get(name)]
         self.hides_some = len(denied) > len(self._denied)
-        self.internal = [
-            topic.name
-            for topic in response.topics
-            if topic.is_internal or topic.name == DEFAULT_NAME
-        ]
+        self.internal = [name for name in codes if name in _INTERNAL]
 
     def absent(self, seen: Collection[str]) -> list[str]:
         """The named topics that the source lacks, and that the link has not seen since."""
-        return [name for name in self._absent if name not in seen and name not in self.internal]
+        # A dot in a name of the pattern stands for any character.
+        absent = (name for name in self._absent if name not in self.internal)
+        return [name for name in absent if not any(re.fullmatch(name, one) for one in seen)]
 
     def refused(self, seen: Collection[str]) -> list[pb.TopicProgress]:
         """The report's rows for the named topics that the link's user may not describe."""
@@ -80,22 +75,12 @@ async def may_allow_everyone(source: Source, acls: Collection[Acl]) -> bool:
     Kafka shows that the config is set, but not its value. A refusal for a name without an ACL proves that it is false.
     """
     with suppress(PermissionDeniedError):  # The refusals below can still tell.
-        value = (await source.broker_config(_ALLOW_EVERYONE)).get(_ALLOW_EVERYONE, "false")
-        if value is not None:
-            return value.strip().lower() == "true"
+        values = await source.broker_configs(min(source.brokers), [_ALLOW_EVERYONE])
+        if (value := values.get(_ALLOW_EVERYONE, "false").strip().lower()) != "set":
+            return value == "true"
     guarded = {acl.resource_type for acl in acls if covers(acl, SAMPLE)}
     if ResourceType.TOPIC not in guarded:
-        topics = [{"name": SAMPLE, "topic_id": None}]
-        response = await source.ask(
-            None,
-            "metadata",
-            topics=topics,
-            allow_auto_topic_creation=False,
-            include_topic_authorized_operations=False,
-        )
-        return all(
-            topic.error_code.name != "topic_authorization_failed" for topic in response.topics
-        )
+        return "topic_authorization_failed" not in (await source.topic_errors([SAMPLE])).values()
     if ResourceType.GROUP not in guarded:
         groups = [{"group_id": SAMPLE, "topics": ()}]
         response = await source.ask(None, "offset_fetch", groups=groups, require_stable=False)

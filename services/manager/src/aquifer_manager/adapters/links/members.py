@@ -1,5 +1,6 @@
 """Finds the topics that the members of a source's groups read, whether or not they have committed an offset."""
 
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -21,10 +22,10 @@ async def assigned_topics(
 ) -> set[tuple[str, str]]:
     """Returns pairs of a group and a topic. `listed` has rows of the coordinator's response to ListGroups."""
     found: set[tuple[str, str]] = set()
-    by_request: dict[str, list[str]] = {"describe_groups": [], "consumer_group_describe": []}
+    by_request = defaultdict(list)
     for row in listed:
-        if getattr(row, "group_type", "").lower() == "consumer":
-            by_request["consumer_group_describe"].append(row.group_id)
+        if (kind := type_of(row)) in ("consumer", "share", "streams"):
+            by_request[f"{kind}_group_describe"].append(row.group_id)
         elif row.protocol_type == "consumer":
             by_request["describe_groups"].append(row.group_id)
     for request, names in by_request.items():
@@ -41,13 +42,21 @@ async def assigned_topics(
                 if code and code.name not in _NO_FAILURES:
                     raise refusal(f"DescribeGroups of {shortened(group.group_id)!r}", code)
                 for member in group.members:
-                    topics = _topics(member, is_classic=is_classic)
+                    topics = _topics(group, member, request)
                     found.update((group.group_id, topic) for topic in topics)
     return found
 
 
-def _topics(member: Any, *, is_classic: bool) -> set[str]:
-    if not is_classic:
+def type_of(listed: Any) -> str:
+    """The type of a group in a response to ListGroups."""
+    return str(getattr(listed, "group_type", "classic")).lower()
+
+
+def _topics(group: Any, member: Any, request: str) -> set[str]:
+    if request == "streams_group_describe":
+        parts = group.topology.subtopologies if group.topology else None
+        return {topic for part in parts or () for topic in part.source_topics}
+    if request != "describe_groups":
         assigned = (topic.topic_name for topic in member.assignment.topic_partitions)
         return {*member.subscribed_topic_names, *assigned}
     # Imported on use: kio would slow down the start of every manager.

@@ -21,11 +21,11 @@ from aquifer_core.segment import IndexType, RemoteLogSegmentMetadata, RemoteLogS
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.escaping import shell_arguments
 from aquifer_rpc.client.calls import call_unary
-from aquifer_rpc.convert import segment_update_to_pb, tip_to_pb
+from aquifer_rpc.convert import tip_to_pb
 
 from aquifer_manager.adapters.links.failure import Failure
 from aquifer_manager.adapters.links.parts import LinkContext
-from aquifer_manager.adapters.links.reader import SilentError, SourceReader
+from aquifer_manager.adapters.links.reader import Fetched, SilentError, SourceReader
 from aquifer_manager.adapters.links.second_reading import compare_further
 from aquifer_manager.adapters.links.source import Source, SourceLog
 from aquifer_manager.domain.links.checklist import conflict_remedy
@@ -47,6 +47,9 @@ logger = structlog.get_logger(__name__)
 SEGMENT_BYTES: Final = 32 << 20
 """With its last fetch, a segment takes the storage service one request, and its default budget has room for four."""
 
+_FEW: Final = 10_000
+_INLINE_BYTES: Final = 16 << 10
+"""Less than this costs less to add than a thread does."""
 _RETRY_S: Final = 5.0
 _COMPARISON_PAUSE: Final = 10
 """After a second reading, the next one waits this many times as long, unless a promotion needs it."""
@@ -58,7 +61,8 @@ class PartitionCopy:
     Attributes:
         extent: The copy's bounds; None until they are read.
         seen: The source's log; None until it is read.
-        is_busy: A step is running, or waits for a connection.
+        steps: The number of tasks that take its steps, or wait to.
+        written_offset: The last offset of a producer's batch that this manager has copied; -1 if there is none.
         is_held: A promotion wants no further segment.
         is_doubtful: The source may have removed a tombstone before it was copied.
         is_outdated: A second reading has shown that it did.
@@ -77,7 +81,8 @@ class PartitionCopy:
         self.expired_offsets = 0
         self.listing: Final = Failure()
         self.copying: Final = Failure()
-        self.is_busy = self.is_held = self.is_doubtful = self.is_outdated = False
+        self.steps, self.written_offset = 0, -1
+        self.is_held = self.is_doubtful = self.is_outdated = False
         self._context = context
         self._end: CopyEnd | None = None
         self._checked_epoch: int | None = None
@@ -88,6 +93,11 @@ class PartitionCopy:
         self._comparison: Comparison | None = None
         self._stepped_for: SourceLog | None = None
         self._stepped_s = self._copied_s = -math.inf
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a step is running, or waits for a connection."""
+        return bool(self.steps)
 
     @property
     def complete_ms(self) -> int:
@@ -175,13 +185,23 @@ class PartitionCopy:
         has_more = extent.end_offset < seen.stable and now_s - self._copied_s >= delay_s
         return has_moved or has_more or (is_comparing and self._must_compare())
 
-    async def step(self, source: Source, configs: LinkedConfigs) -> bool:
+    def lacks_little(self, configs: LinkedConfigs) -> bool:
+        """Whether the next step only has a few records to copy, which are probably on the leader's disk."""
+        seen, extent = self.seen, self.extent
+        if not (seen and extent and self.is_confirmed) or self.is_doubtful or self.copying.cause:
+            return False
+        is_local = not configs.is_tiered or self._copied_s > -math.inf
+        return is_local and max(seen.start, seen.stable - _FEW) <= extent.end_offset < seen.stable
+
+    async def step(
+        self, source: Source, configs: LinkedConfigs, fetched: Fetched | None = None
+    ) -> bool:
         """Follows the source's log start, and copies at most one segment. Returns whether another is due at once."""
-        clock, seen = self._context.clock, self.seen
+        clock, seen = self._context.clock, fetched.log if fetched else self.seen
         assert seen is not None
         self._stepped_for, self._stepped_s = seen, clock.monotonic_s()
         try:
-            has_more = not self.is_held and await self._step(source, seen, configs)
+            has_more = not self.is_held and await self._step(source, seen, configs, fetched)
         except (AquiferError, OSError) as error:
             cause: Exception = error
             if isinstance(error, DivergedError):
@@ -245,7 +265,9 @@ class PartitionCopy:
         safe_ms = max(self._safe_ms, self.complete_ms)
         return may_have_missed(configs.tombstone_ms, safe_ms, self._context.clock.now_ms())
 
-    async def _step(self, source: Source, seen: SourceLog, configs: LinkedConfigs) -> bool:
+    async def _step(
+        self, source: Source, seen: SourceLog, configs: LinkedConfigs, fetched: Fetched | None
+    ) -> bool:
         context = self._context
         self.adopt(extent := await context.extents.answer(self.where))
         if self._is_unchecked(seen, extent):
@@ -258,7 +280,7 @@ class PartitionCopy:
             return False
         if seen.start > extent.start_offset:
             extent = await self._raise_start(seen.start, extent, configs)
-        reader = SourceReader(context, source, seen, configs)
+        reader = SourceReader(context, source, seen, configs, fetched)
         if self._comparison is not None or extent.end_offset >= seen.stable:
             return self._must_compare() and await self._compare(reader, seen, extent)
         return await self._copy(source, reader, seen, configs, extent)
@@ -353,7 +375,10 @@ class PartitionCopy:
     async def _raise_start(
         self, offset: int, extent: SourceRange, configs: LinkedConfigs
     ) -> SourceRange:
-        await self._extend(log_start_offset=offset)
+        request = pb.ExtendLinkedLogRequest(
+            run=self._context.run, topic_id_partition=tip_to_pb(self.where), log_start_offset=offset
+        )
+        await call_unary(self._context.service.ExtendLinkedLog, request)
         # What was gone before the link began does not count.
         reached = extent.end_offset or self._first_start or 0
         if configs.expires and offset > reached:
@@ -402,7 +427,9 @@ class PartitionCopy:
                 if segment.size_bytes:
                     break
                 raise
-            if data:
+            if data and segment.size_bytes + len(data) < _INLINE_BYTES:
+                is_compacted |= segment.add(data, seen.stable)
+            elif data:
                 is_compacted |= await asyncio.to_thread(segment.add, data, seen.stable)
             if data == b"" or segment.beyond is not None:
                 if not segment.size_bytes:
@@ -424,7 +451,8 @@ class PartitionCopy:
                 await parts.metadata.add_remote_log_segment_metadata(
                     metadata, leader_epoch=extent.leader_epoch
                 )
-                result = await parts.storage.copy_log_segment_data(metadata, data)
+                async with self._context.uploads:
+                    result = await parts.storage.copy_log_segment_data(metadata, data)
                 update = RemoteLogSegmentMetadataUpdate(
                     segment_id=metadata.segment_id,
                     event_timestamp_ms=parts.clock.now_ms(),
@@ -433,12 +461,13 @@ class PartitionCopy:
                     custom_metadata=result.custom_metadata,
                     reason="copied by a link",
                 )
-                await self._extend(finished=update)
+                await self._context.finishes.answer(update)
             except AquiferError:
                 with suppress(AquiferError):  # Expiration finds what is left.
                     await parts.deletion.roll_back(metadata)
                 raise
         self._end = segment.end
+        self.written_offset = max(self.written_offset, segment.written_offset)
         self.extent = extent._replace(
             end_offset=segment.end.offset, last_epoch=max(metadata.segment_leader_epochs)
         )
@@ -448,14 +477,3 @@ class PartitionCopy:
             start_offset=metadata.start_offset,
             end_offset=metadata.end_offset,
         )
-
-    async def _extend(
-        self, *, log_start_offset: int = 0, finished: RemoteLogSegmentMetadataUpdate | None = None
-    ) -> None:
-        request = pb.ExtendLinkedLogRequest(
-            run=self._context.run,
-            topic_id_partition=tip_to_pb(self.where),
-            log_start_offset=log_start_offset,
-            finished=None if finished is None else segment_update_to_pb(finished),
-        )
-        await call_unary(self._context.service.ExtendLinkedLog, request)

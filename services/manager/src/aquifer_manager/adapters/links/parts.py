@@ -1,5 +1,6 @@
 """What the links of a manager share, and what the parts of one link do."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import IO, Final
@@ -7,17 +8,26 @@ from typing import IO, Final
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceStub
 from aquifer_client._tiered_ranges import TieredRanges
+from aquifer_core.bounds.services import SEGMENT_CHANGES
 from aquifer_core.cluster_metadata._links import LinkPatterns
 from aquifer_core.cluster_metadata.read_replica import SourceRange
-from aquifer_core.errors import ErrorReason
+from aquifer_core.errors import ConcurrentUpdateError, ErrorReason, InvalidRequestError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock, RemoteLogMetadataManager, RemoteStorageManager
 from aquifer_core.runtime.gathered import RequestBatcher
+from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
 from aquifer_rpc.channel import Channel
+from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.convert import segment_update_to_pb
 
+from aquifer_manager.domain.links.configs import REMOTE_BYTES, REMOTE_MINUTES
+from aquifer_manager.domain.partitions.topic_config import RetentionOverrides
 from aquifer_manager.domain.ports import Telemetry
 from aquifer_manager.domain.quota import ByteQuota
 from aquifer_manager.domain.retention.segment_deletion import SegmentDeletion
+
+_UPLOADS: Final = 32
+_GATHER_S: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +52,7 @@ class LinkParts:
     write_manifest: Callable[[], Awaitable[None]]
     clock: Clock
     telemetry: Telemetry
+    retention: RetentionOverrides
 
 
 class LinkContext:
@@ -50,6 +61,9 @@ class LinkContext:
     Attributes:
         link, patterns: The definition; empty until it has been read.
         extents: Reads the bounds of a copy, in one request with those that others ask for meanwhile.
+        finishes: Finishes uploaded segments, likewise.
+        uploads: Limits the uploads that run at once.
+        overridden: The keys among `FOREIGN_DEFAULTS` that this manager or a broker sets.
         enforces_acls: This cluster denies what no ACL allows.
         delay_ms: The time between two segments of a partition that has caught up.
         broker_bytes, bucket_bytes: What has been read from the source's brokers, and from its segments.
@@ -64,8 +78,17 @@ class LinkContext:
         self.extents: Final = RequestBatcher(
             self._extents, most_at_once=1, most_together=1000, is_of_one=lambda _: False
         )
+        self.finishes: Final = RequestBatcher(
+            self._finish,
+            most_at_once=1,
+            most_together=SEGMENT_CHANGES.most,
+            is_of_one=lambda error: isinstance(error, ConcurrentUpdateError | InvalidRequestError),
+        )
+        self.uploads: Final = asyncio.Semaphore(_UPLOADS)
         self.quota: Final = ByteQuota(None, reason=ErrorReason.COPY_QUOTA, clock=parts.clock)
         self.link, self.patterns = pb.Link(), LinkPatterns("")
+        own = {REMOTE_MINUTES: parts.retention.minutes, REMOTE_BYTES: parts.retention.size_bytes}
+        self.overridden: Final = {key for key, value in own.items() if value is not None}
         self.enforces_acls = False
         self.delay_ms = 0
         self.broker_bytes = self.bucket_bytes = 0
@@ -73,3 +96,11 @@ class LinkContext:
     async def _extents(self, partitions: Sequence[TopicIdPartition]) -> list[SourceRange]:
         found = await self.ranges.of(partitions)
         return [found[partition] for partition in partitions]
+
+    async def _finish(self, updates: Sequence[RemoteLogSegmentMetadataUpdate]) -> list[None]:
+        finished = map(segment_update_to_pb, updates)
+        request = pb.FinishLinkedSegmentsRequest(run=self.run, finished=finished)
+        await call_unary(self.service.FinishLinkedSegments, request)
+        if self.uploads.locked():  # Others keep the uploads busy, and the next call gets more.
+            await asyncio.sleep(_GATHER_S)
+        return [None] * len(updates)

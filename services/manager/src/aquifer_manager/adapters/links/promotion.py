@@ -1,7 +1,7 @@
 """Decides when the topics of a promotion are final, and seals them."""
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
@@ -10,16 +10,21 @@ from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.cluster_metadata._links import Check, named
 from aquifer_core.cluster_metadata.gaps import offsets_text
-from aquifer_core.errors import AquiferError
 from aquifer_core.text.escaping import shortened
 from aquifer_rpc.client.calls import call_unary
 
 from aquifer_manager.adapters.links.following import Topics
 from aquifer_manager.adapters.links.partition import PartitionCopy
 from aquifer_manager.adapters.links.parts import LinkContext
-from aquifer_manager.adapters.links.source import Source
+from aquifer_manager.adapters.links.source import Source, SourceLog
 from aquifer_manager.adapters.links.topic import TopicCopy
-from aquifer_manager.domain.links.checklist import Item, conflict_remedy, passing, shortlist
+from aquifer_manager.domain.links.checklist import (
+    Item,
+    conflict_remedy,
+    passing,
+    running_producers,
+    shortlist,
+)
 
 logger = structlog.get_logger(__name__)
 
@@ -35,7 +40,7 @@ _MAX_LOOK_S: Final = 10.0
 
 
 class Promotion:
-    """One request for a promotion, or for a dry run.
+    """One request for a promotion, for a dry run, or to catch up.
 
     Attributes:
         is_ripe: Nothing has stood in the way at the last look. The next one also reads the configs, groups and ACLs, and decides.
@@ -46,12 +51,13 @@ class Promotion:
         self.request: Final = request
         self.names: Final = frozenset(request.topics or request.reviewed_topics)
         self.is_dry_run: Final = not request.topics
-        self.is_ripe = request.force or self.is_dry_run
+        self.is_ripe = request.force or (self.is_dry_run and not request.only_copies)
         self.review: pb.Review | None = None
         self._context = context
         self._topics = topics
         self._since_ms = context.clock.now_ms()
         self._advanced_s = -math.inf
+        self._first_ends: dict[PartitionCopy, int] = {}
 
     @property
     def chosen(self) -> list[TopicCopy]:
@@ -85,16 +91,19 @@ class Promotion:
             return [
                 Item(Check.LINK, f"the link has no copy of {min(gone)!r}", "name the other topics")
             ]
+        if self.request.only_copies:
+            items = shortlist([*others, *self._lacking(chosen, at_ms)])
+            self.review = pb.Review(items=map(item_to_pb, items))
+            return items
         others = shortlist(others, self.request.accepted)
         if self.request.force and chosen and not self.is_dry_run:
             return await self._force(chosen, others, has_source=source is not None)
-        items = [*items_of(chosen), *self._unread(source, at_ms)]
+        late = await self._late_writes(source, chosen) if self.request.expects_no_writes else []
+        items = [*late, *items_of(chosen), *self._unread(source, at_ms)]
         self.is_ripe = not items or self.is_dry_run
-        if source is not None and was_ripe and self.is_ripe:
-            items += await self._bound_to_others(source, chosen)
         stranded = [row for row in self._topics.watched(self.names) if row.lag]
         items = shortlist([*others, *items])
-        if was_ripe or not chosen:
+        if was_ripe or late or not chosen:
             self.review = pb.Review(
                 items=map(item_to_pb, items),
                 left_behind=[
@@ -109,7 +118,37 @@ class Promotion:
             return [passing("the source is read a last time")]
         if not (items := await _unfinished(chosen) or await self._look_again(source, chosen)):
             await self._seal(list(map(_final, chosen)))
+        self.review = pb.Review(items=map(item_to_pb, shortlist(items)))
         return items
+
+    def _lacking(self, chosen: Sequence[TopicCopy], at_ms: int) -> Iterator[Item]:
+        """The items for the decided records that the source had at the first look, and that have not arrived."""
+        for copy in chosen:
+            count = 0
+            for one in copy.partitions:
+                if one.seen and one.seen_ms >= at_ms:
+                    self._first_ends.setdefault(one, one.seen.stable)
+                if one.extent and one in self._first_ends:
+                    count += max(0, self._first_ends[one] - one.extent.end_offset)
+            if cause := copy.problem():
+                yield Item.of_failure(cause, Check.RECORDS).about(copy.name)
+            elif not all(one.extent and one in self._first_ends for one in copy.partitions):
+                yield passing("it has not been read at the source yet").about(copy.name)
+            elif count:
+                yield passing(f"{count:,} offsets have not arrived").about(copy.name)
+
+    async def _late_writes(self, source: Source | None, chosen: Sequence[TopicCopy]) -> list[Item]:
+        """The item for records beyond the ends of the first look. Markers do not count, because a fence lets transactions end."""
+        new = {
+            one.seen.partition: one
+            for one in _partitions([copy for copy in chosen if copy.source])
+            if one.seen and one not in self._first_ends
+        }
+        if source is not None:
+            ends = await source.written_ends(new)
+            self._first_ends |= {new[key]: end for key, end in ends.items() if isinstance(end, int)}
+        late = (one.where for one, end in self._first_ends.items() if one.written_offset >= end)
+        return running_producers([f"{where.topic}-{where.partition}" for where in late])
 
     def _unread(self, source: Source | None, at_ms: int) -> list[Item]:
         """The items for the promoted topics that a source which responds has not described."""
@@ -124,12 +163,20 @@ class Promotion:
     async def _look_again(self, source: Source, chosen: Sequence[TopicCopy]) -> list[Item]:
         """Returns what stands in the way now. The other checks take time, in which the source and the copy's bounds may have changed."""
         at_ms = self._context.clock.now_ms()
-        logs = await source.logs(
-            partition for copy in chosen if copy.source for partition in copy.source.partitions
-        )
+        partitions = [one for copy in chosen if copy.source for one in copy.source.partitions]
+        logs, ends = await source.logs(partitions), await source.written_ends(partitions)
         for copy in chosen:
             copy.observe(logs, at_ms)
-        return items_of(chosen)
+        unreplicated = [
+            f"{key.topic}-{key.number}"
+            for key, log in logs.items()
+            if isinstance(log, SourceLog) and ends[key] != log.end
+        ]
+        texts = named("the source's followers may lack records of", unreplicated)
+        return [
+            *items_of(chosen),
+            *(Item(Check.RECORDS, text, "check its brokers") for text in texts),
+        ]
 
     async def _force(
         self, chosen: Sequence[TopicCopy], others: Sequence[Item], *, has_source: bool
@@ -182,24 +229,6 @@ class Promotion:
         if aborted := sum(count for _, count in cuts):
             losses.append(f"transactions without a copied outcome are aborted: {aborted}")
         return losses + [f"overridden: {shortened(item.text, 400)}" for item in overridden]
-
-    async def _bound_to_others(self, source: Source, chosen: Sequence[TopicCopy]) -> list[Item]:
-        """Names the linked topics that share a transactional producer with the chosen ones, and would stay behind."""
-        copies = [copy for copy in self._topics.copying.values() if copy.source is not None]
-        if not chosen or self.names.issuperset(copy.name for copy in copies):
-            return []
-        listed = await source.transactional_producers(
-            partition for copy in copies if copy.source for partition in copy.source.partitions
-        )
-        producers: dict[str, set[int]] = {}
-        for partition, ids in listed.items():
-            if isinstance(ids, AquiferError):
-                return [Item.of_failure(ids.message, Check.TRANSACTIONS).about(partition.topic)]
-            producers.setdefault(partition.topic, set()).update(ids)
-        own = set[int]().union(*(producers.get(copy.name, ()) for copy in chosen))
-        bound = [name for name, ids in producers.items() if name not in self.names and ids & own]
-        texts = named("these topics share transactions with them", bound)
-        return [Item(Check.TRANSACTIONS, text, "promote them too") for text in texts]
 
     async def _seal(self, finals: Sequence[pb.FinalTopic]) -> None:
         context = self._context

@@ -1,6 +1,8 @@
 """Reads a source partition from its tiered segments where it has any, and otherwise from its leader."""
 
-from typing import Final
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from typing import Final, NamedTuple
 
 from aquifer_core.errors import CorruptDataError, RemoteResourceNotFoundError, UnavailableError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
@@ -23,12 +25,58 @@ class SilentError(UnavailableError):
     """The source returns no batch for an offset, and has not shown that it has none."""
 
 
+class Fetched(NamedTuple):
+    """The batches from an offset up to the last stable offset of a log as it was seen."""
+
+    log: SourceLog
+    offset: int
+    data: bytes
+
+
+async def fetch_rests(
+    context: LinkContext, source: Source, offsets: Mapping[SourceLog, int]
+) -> dict[SourceLog, Fetched]:
+    """Fetches from several logs of one leader at once. Returns those whose decided records have all fitted."""
+    if not offsets:
+        return {}
+    max_bytes = read_bytes(context.link.max_bytes_per_second, FETCH_BYTES)
+    async with _charged(context, max_bytes) as sizes:
+        found = await source.fetch_together(
+            {log.partition: offset for log, offset in offsets.items()}, max_bytes
+        )
+        sizes.extend(map(len, found.values()))
+    context.broker_bytes += sum(sizes)
+    return {
+        log: Fetched(log, offset, data)
+        for log, offset in offsets.items()
+        if has_offset(data := found.get(log.partition, b""), log.stable - 1)
+    }
+
+
+@asynccontextmanager
+async def _charged(context: LinkContext, max_bytes: int) -> AsyncIterator[list[int]]:
+    """Waits for the link's quota. The list that it yields takes the sizes that were really read."""
+    sizes: list[int] = []
+    try:
+        if (quota_s := context.quota.charge(max_bytes)) > 0:
+            await context.clock.sleep(quota_s)
+        yield sizes
+    finally:
+        context.quota.give_back(max_bytes - sum(sizes))
+
+
 class SourceReader:
     """Reads ascending offsets of a log as it was seen, within the link's quota."""
 
     def __init__(
-        self, context: LinkContext, source: Source, seen: SourceLog, configs: LinkedConfigs
+        self,
+        context: LinkContext,
+        source: Source,
+        seen: SourceLog,
+        configs: LinkedConfigs,
+        fetched: Fetched | None = None,
     ) -> None:
+        self._fetched = fetched
         self._context = context
         self._source = source
         self._partition, self._stable = seen.partition, seen.stable
@@ -46,6 +94,9 @@ class SourceReader:
         Raises:
             SilentError: It has done neither.
         """
+        fetched, self._fetched = self._fetched, None
+        if fetched and fetched.offset == offset:
+            return fetched.data
         is_plausible = may_be_emptied(self._configs)
         for wait_s in _WAITS_S:
             data = await self.read_once(
@@ -60,15 +111,10 @@ class SourceReader:
 
     async def read_once(self, offset: int, lowest_epoch: int, wait_s: float) -> bytes | None:
         """Makes one attempt, whose result is like that of `Source.fetch`."""
-        context, data = self._context, None
-        max_bytes = read_bytes(context.link.max_bytes_per_second, FETCH_BYTES)
-        quota_s = context.quota.charge(max_bytes)
-        try:
-            if quota_s > 0:
-                await context.clock.sleep(quota_s)
+        max_bytes = read_bytes(self._context.link.max_bytes_per_second, FETCH_BYTES)
+        async with _charged(self._context, max_bytes) as sizes:
             data = await self._read(offset, lowest_epoch, max_bytes, wait_s)
-        finally:
-            context.quota.give_back(max_bytes - len(data or b""))
+            sizes.append(len(data or b""))
         return data
 
     async def _read(

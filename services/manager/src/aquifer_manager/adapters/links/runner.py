@@ -5,13 +5,13 @@ import json
 import math
 from collections.abc import Awaitable, Collection
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Final, Self
 
 import structlog
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.storage.v1.secret_service_pb2 import OpenSecretRequest
 from aquifer.storage.v1.secret_service_pb2_grpc import SecretServiceStub
-from aquifer_core._concurrency.task_owner import TaskOwner
 from aquifer_core.cluster_metadata._links import GROUPS, LinkPatterns, login_purpose, named
 from aquifer_core.errors import (
     AquiferError,
@@ -25,6 +25,8 @@ from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_manager.adapters.links.access import Access
+from aquifer_manager.adapters.links.applications import Applications
+from aquifer_manager.adapters.links.copiers import COPIERS, Copiers, Due
 from aquifer_manager.adapters.links.expiring import ExpiringOffsets
 from aquifer_manager.adapters.links.failure import Failure
 from aquifer_manager.adapters.links.following import Topics
@@ -33,6 +35,7 @@ from aquifer_manager.adapters.links.hidden import HiddenTopics
 from aquifer_manager.adapters.links.partition import PartitionCopy
 from aquifer_manager.adapters.links.parts import LinkContext, LinkParts
 from aquifer_manager.adapters.links.promotion import Promotion, item_to_pb, items_of
+from aquifer_manager.adapters.links.settings import Settings
 from aquifer_manager.adapters.links.source import Login, Source
 from aquifer_manager.adapters.links.topic import TopicCopy
 from aquifer_manager.domain.links.checklist import Item, shortlist, unknown_configs
@@ -40,7 +43,6 @@ from aquifer_manager.domain.links.pacing import automatic_delay_ms
 
 logger = structlog.get_logger(__name__)
 
-_COPIERS: Final = 16
 _ROUND_S: Final = 1.0
 _HURRIED_ROUND_S: Final = 0.25
 _DETAILS_S: Final = 5.0
@@ -63,18 +65,20 @@ class LinkRunner:
         self._groups = GroupOffsets(context)
         self._access = Access(context)
         self._expiring = ExpiringOffsets(context)
+        self._applications = Applications(context, self._topics, self._groups)
+        self._settings = Settings(context)
+        self._fenced, self._stored_fences = set[str](), set[str]()
         self._hidden = HiddenTopics(context)
         self._of_clients = Failure()
         self._source: Source | None = None
-        self._copiers: asyncio.Queue[Source] = asyncio.Queue()
+        self._copiers: Copiers | None = None
         self._connections = AsyncExitStack()
-        self._steps = TaskOwner(lambda error: logger.error("link_step_failed", exc_info=error))
         self._promotion: Promotion | None = None
         self._version = 0
         self._sealed_login = b""
         self._report: pb.LinkReport | None = None
         self._source_problem = self._groups_problem = self._access_problem = (
-            self._retention_problem
+            self._checks_problem
         ) = ""
         self._look_due_s = self._details_due_s = self._everything_due_s = (
             self._report_due_s
@@ -140,7 +144,8 @@ class LinkRunner:
                 )
                 context.quota.set_rate(state.link.max_bytes_per_second or None)
                 self._look_due_s = self._details_due_s = self._everything_due_s = -math.inf
-            context.enforces_acls = state.enforces_acls
+            context.enforces_acls, self._fenced = state.enforces_acls, set(state.fenced)
+            self._stored_fences &= self._fenced
             before = {copy.topic_id: len(copy.partitions) for copy in self._topics.copying.values()}
             self._topics.adopt(state)
             if any(
@@ -158,13 +163,32 @@ class LinkRunner:
             self._promotion = Promotion(context, self._topics, requested)
             # The time for which the groups must be quiet begins with that of the logs.
             self._look_due_s = self._details_due_s = -math.inf
+            self._applications.forget()
+            await _failure(self._begin_uploads(self._promotion))
+
+    async def _begin_uploads(self, promotion: Promotion) -> None:
+        """Starts the last copies at once, because the first full look takes seconds in which the clients may be stopped."""
+        if self._source and not (self._source_problem or promotion.request.force):
+            await self._topics.refresh_copies()
+            await self._topics.look(
+                self._source,
+                promotion.names,
+                is_forced=False,
+                only_hurried=True,
+                with_configs=False,
+            )
+            self._start_copies()
 
     async def _record(self) -> None:
-        """Has the bucket record new and sealed topics, before the former get a segment and the latter a write."""
+        """Has the bucket record new topics before they get a segment, sealed ones before a write, and fences before they exist."""
         context, topics = self._context, self._topics
         new = [copy for copy in topics.copying.values() if not copy.is_recorded]
-        if new or topics.sealed:
+        has_fences = self._fenced != self._stored_fences
+        if new or topics.sealed or has_fences:
             await context.parts.write_manifest()
+        if has_fences:
+            self._stored_fences, topics.has_news = set(self._fenced), True
+            self._report_due_s = -math.inf
         for copy in new:
             # The report goes out at once, because deleting the link needs it as soon as the topic has a segment.
             copy.is_recorded = topics.has_news = True
@@ -189,9 +213,12 @@ class LinkRunner:
         last = promotion.chosen if promotion and is_last else ()
         promoting = {copy.name: len(copy.partitions) for copy in last}
         if with_details:
+            await self._settings.read_own()
             self._groups_problem = (
                 await _failure(
-                    self._groups.read(source, ids, promoting=promoting, everything=everything)
+                    self._groups.read(
+                        source, topics.copying, promoting=promoting, everything=everything
+                    )
                 )
                 if with_groups
                 else ""
@@ -209,6 +236,7 @@ class LinkRunner:
         if not with_details:
             return
         if everything and not is_last:
+            self._applications.forget()
             await self._hidden.look(source)
         if with_groups and not self._groups_problem:
             copying = {
@@ -221,13 +249,18 @@ class LinkRunner:
             self._access_problem = await _failure(
                 self._access.copy(source, topics.is_linked, anyway=everything)
             )
-            self._retention_problem = await _failure(
-                self._expiring.count(topics.copying.values(), anyway=is_last)
-            )
+            self._checks_problem = await _failure(self._check(source, is_last=is_last))
         entries = self._groups.count + 10 * len(topics.copying)
         if everything and not self._groups_problem:
             self._everything_due_s = now_s + max(_EVERYTHING_S, 10 * entries * _ENTRY_S)
         self._details_due_s = now_s + max(_DETAILS_S, entries * _ENTRY_S)
+
+    async def _check(self, source: Source, *, is_last: bool) -> None:
+        """Reads what only the checklist needs."""
+        copying = self._topics.copying
+        await self._applications.read(source, is_last=is_last)
+        await self._settings.compare(source, self._groups.types(copying), self._groups.listed)
+        await self._expiring.count(copying.values(), anyway=is_last)
 
     async def _advance(self, promotion: Promotion, at_ms: int) -> list[Item]:
         source = None if self._source_problem else self._source
@@ -243,16 +276,19 @@ class LinkRunner:
         """The open items for some topics that are not about their logs."""
         if self._source_problem or not copies:
             return [Item.of_failure(self._source_problem)] * bool(self._source_problem)
+        chosen = {copy.name: copy for copy in copies}
         unsettled = (self._groups.unsettled(copy.name) for copy in copies)
         failures = (
             *self._client_problems(),
-            self._retention_problem,
+            self._checks_problem,
             *self._missing_rights(),
             *unsettled,
         )
         return [
             *map(Item.of_failure, filter(None, failures)),
-            *self._groups.items({copy.name for copy in copies}),
+            *self._groups.items(chosen),
+            *self._applications.items(chosen.keys()),
+            *self._settings.items(chosen, self._groups.types(chosen)),
             *self._access.items,
             *unknown_configs({copy.name: copy.configs.unknown for copy in copies if copy.configs}),
             *self._expiring.items(copies),
@@ -267,32 +303,17 @@ class LinkRunner:
                 sum(bool(one.lag) for copy in copies for one in copy.partitions)
             )
         )
-        for copy in copies if self._source else ():
+        due: list[Due] = []
+        for copy in copies:
             if copy.is_recorded and copy.source is not None and copy.configs is not None:
-                is_hurried, delay_s = self.is_hurried(copy.name), copy.delay_s
-                for partition in copy.partitions:
-                    if partition.is_due(delay_s, is_hurried=is_hurried):
-                        self._start_copy(copy, partition)
-
-    def _start_copy(self, topic: TopicCopy, partition: PartitionCopy) -> None:
-        copiers = self._copiers
-
-        async def copy() -> None:
-            has_more = True
-            while has_more and topic.configs is not None:
-                # Taking a connection anew for each segment gives the other partitions their turn.
-                source = await copiers.get()
-                try:
-                    has_more = await partition.step(source, topic.configs)
-                finally:
-                    copiers.put_nowait(source)
-                await asyncio.sleep(0)
-
-        def ended(_: object) -> None:
-            partition.is_busy = False
-
-        partition.is_busy = True
-        self._steps.start(copy()).add_done_callback(ended)
+                is_due = partial(
+                    PartitionCopy.is_due,
+                    delay_s=copy.delay_s,
+                    is_hurried=self.is_hurried(copy.name),
+                )
+                due += ((copy, partition) for partition in filter(is_due, copy.partitions))
+        if self._copiers:
+            self._copiers.start(due)
 
     async def _connect(self) -> Source:
         link, (_, storage) = self._context.link, self._context.parts.channels
@@ -317,16 +338,15 @@ class LinkRunner:
             self._connections.push_async_callback(source.close)
             return source
 
-        # Idle connections close, so a quiet link reuses the one that it used last.
-        self._copiers = asyncio.LifoQueue()
-        for _ in range(_COPIERS):
-            self._copiers.put_nowait(connections(_FETCH_TIMEOUT_S))
+        self._copiers = Copiers(
+            self._context, (connections(_FETCH_TIMEOUT_S) for _ in range(COPIERS))
+        )
+        self._connections.push_async_callback(self._copiers.close)
         return connections(_CONTROL_TIMEOUT_S)
 
     async def _disconnect(self) -> None:
-        await self._steps.cancel()
         await self._connections.aclose()
-        self._source = None
+        self._source = self._copiers = None
 
     def _client_problems(self) -> list[str]:
         problems = {"group offsets": self._groups_problem, "ACLs and quotas": self._access_problem}
@@ -354,14 +374,21 @@ class LinkRunner:
             *["topics that the link's user may not describe, if any match"] * hidden.hides_some,
         ]
         copies = self._topics.copying.values()
-        checklist = shortlist([*self._items(copies), *items_of(copies)]) if copies else ()
+        rows += hidden.refused(seen)
+        refused = (Item.of_failure(row.problem).about(row.name) for row in rows if not row.topic_id)
+        checklist = shortlist([*refused, *self._items(copies), *items_of(copies)]) if copies else ()
         return pb.LinkReport(
             has_checklist=True,
+            watches_writers=True,
+            stored_fences=self._stored_fences,
+            not_checked=[*self._applications.unchecked(), *self._settings.unchecked]
+            if copies
+            else (),
             checklist=map(item_to_pb, checklist),
             review=self._promotion.review if self._promotion else None,
             matches_no_group=self._groups.matches_none and GROUPS not in context.link.skipped,
             problem=own_problem or self._source_problem,
-            topics=[*rows, *hidden.refused(seen)],
+            topics=rows,
             obstacles=filter(None, [*self._missing_rights(), lasting]),
             delay_ms=context.delay_ms,
             not_copied=[*notes, *self._topics.notes()],

@@ -10,7 +10,9 @@ from uuid import UUID
 
 from aquifer_client._kafka.brokers import Address, UnreachableError, UnsupportedError, address_text
 from aquifer_client._kafka.login import check_portable
+from aquifer_client._kafka.probes import SAMPLE
 from aquifer_client.kafka_security import security_arguments
+from aquifer_core._concurrency.fan_out import gather_all
 from aquifer_core.cluster_metadata._links import OTHER_WAY
 from aquifer_core.config.definitions import LONG_MAX
 from aquifer_core.errors import (
@@ -35,18 +37,23 @@ _READING: Final = frozenset(
         *("metadata", "list_offsets", "offset_for_leader_epoch", "fetch", "describe_configs"),
         *("describe_producers", "list_groups", "offset_fetch", "describe_acls"),
         *("describe_client_quotas", "describe_user_scram_credentials"),
-        *("describe_groups", "consumer_group_describe"),
+        *("describe_groups", "consumer_group_describe", "streams_group_describe"),
+        *("share_group_describe", "describe_share_group_offsets"),
+        *("list_transactions", "describe_transactions", "list_config_resources"),
     }
 )
 _CONNECT_TIMEOUT_S: Final = 10.0
 _TOPIC_RESOURCE: Final = 2
 _BROKER_RESOURCE: Final = 4
-_SET_ON_TOPIC: Final = 1
+_GROUP_RESOURCE: Final = 32
+_SET_ON_TOPIC, _DEFAULT, _SET_ON_GROUP = 1, 5, 8
+_CONSUMER, _DEBUGGER = -1, -2
 _NEWEST, _EARLIEST, _LATEST = -3, -2, -1
 _UNCOMMITTED, _COMMITTED = 0, 1
 _OFFSET_OUT_OF_RANGE: Final = 1
 _TOPICS_PER_REQUEST: Final = 100
 _PARTITIONS_PER_REQUEST: Final = 1_000
+_OPEN_STATES: Final = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence")
 _RIGHTS: Final = {
     "Fetch": "Read on the topic",
     "DescribeProducers": "Read on the topic",
@@ -167,34 +174,69 @@ class Source:
             if topic.partitions
         }
 
-    async def absent(self, names: Collection[str]) -> set[str]:
-        """Returns those topics that the source says it lacks. A listing also omits those that the link's user may not describe."""
+    async def topic_errors(self, names: Collection[str]) -> dict[str, str]:
+        """Returns the name of each topic's error code. A listing does not tell a missing topic from one that the link's user may not describe."""
         topics = (await self._metadata(names)).topics if names else ()
-        return {row.name for row in topics if row.error_code.name == "unknown_topic_or_partition"}
+        return {row.name: row.error_code.name for row in topics}
 
     async def configs(self, names: Sequence[str]) -> dict[str, LinkedConfigs | AquiferError]:
         """Reads the effective configs of topics."""
-        found: dict[str, LinkedConfigs | AquiferError] = {}
+        return {
+            result.resource_name: refusal("DescribeConfigs", result.error_code)
+            if result.error_code
+            else LinkedConfigs.of(
+                SourceConfig(row.name, row.value, row.config_source == _SET_ON_TOPIC)
+                for row in result.configs
+                if row.value is not None
+            )
+            for result in await self._configs(None, _TOPIC_RESOURCE, names)
+        }
+
+    async def configured_groups(self) -> list[str]:
+        """Lists the groups that have configs, whether or not they exist. Kafka can do so from 4.1 on."""
+        try:
+            response = await self.ask(
+                None, "list_config_resources", resource_types=(_GROUP_RESOURCE,)
+            )
+        except UnsupportedError:
+            return []
+        return [row.resource_name for row in response.config_resources]
+
+    async def group_configs(self, names: Sequence[str]) -> dict[str, dict[str, str]]:
+        """Reads the configs that are set on groups. It omits those that the source refuses to describe."""
+        return {
+            result.resource_name: {
+                row.name: row.value or ""
+                for row in result.configs
+                if row.config_source == _SET_ON_GROUP
+            }
+            for result in await self._configs(None, _GROUP_RESOURCE, names)
+            if not result.error_code
+        }
+
+    async def broker_configs(self, broker_id: int, keys: Sequence[str]) -> dict[str, str]:
+        """Reads settings of a broker. One that is set has the value `set` if Kafka hides it, as for a secret or a plugin's key."""
+        address = self.brokers.get(broker_id)
+        [result] = await self._configs(address, _BROKER_RESOURCE, [str(broker_id)], tuple(keys))
+        if result.error_code:
+            raise refusal("DescribeConfigs of a broker", result.error_code)
+        return {
+            row.name: "set" if row.value is None else row.value
+            for row in result.configs
+            if row.value is not None or row.config_source != _DEFAULT
+        }
+
+    async def _configs(
+        self, address: Address | None, kind: int, names: Sequence[str], keys: Any = None
+    ) -> list[Any]:
+        results = []
         for start in range(0, len(names), _TOPICS_PER_REQUEST):
             resources = [
-                {
-                    "resource_type": _TOPIC_RESOURCE,
-                    "resource_name": name,
-                    "configuration_keys": None,
-                }
+                {"resource_type": kind, "resource_name": name, "configuration_keys": keys}
                 for name in names[start : start + _TOPICS_PER_REQUEST]
             ]
-            for result in (await self.ask(None, "describe_configs", resources=resources)).results:
-                found[result.resource_name] = (
-                    refusal("DescribeConfigs", result.error_code)
-                    if result.error_code
-                    else LinkedConfigs.of(
-                        SourceConfig(row.name, row.value, row.config_source == _SET_ON_TOPIC)
-                        for row in result.configs
-                        if row.value is not None
-                    )
-                )
-        return found
+            results += (await self.ask(address, "describe_configs", resources=resources)).results
+        return results
 
     async def logs(
         self, partitions: Iterable[SourcePartition]
@@ -225,12 +267,48 @@ class Source:
 
         return await _at_leaders(partitions, ask)
 
-    async def transactional_producers(
+    async def written_ends(
         self, partitions: Iterable[SourcePartition]
-    ) -> dict[SourcePartition, set[int] | AquiferError]:
-        """Lists the ids of the producers whose transactions the partitions remember."""
+    ) -> dict[SourcePartition, int | AquiferError]:
+        """Lists where the leaders' logs end. A record with `acks=1` is acknowledged while it is still above the high watermark."""
 
-        async def ask(led: list[SourcePartition]) -> dict[SourcePartition, set[int] | AquiferError]:
+        async def ask(led: list[SourcePartition]) -> dict[SourcePartition, int | AquiferError]:
+            rows = await self._list_offsets(led, _LATEST, _UNCOMMITTED, _DEBUGGER)
+            return {
+                one: refusal("ListOffsets", row.error_code) if row.error_code else row.offset
+                for one in led
+                if (row := rows.get((one.topic, one.number)))
+            }
+
+        return await _at_leaders(partitions, ask)
+
+    async def may_have_transaction(self) -> bool:
+        """Whether any transaction is open, or the source may hide one from the link's user."""
+        try:
+            probe = await self.ask(None, "describe_transactions", transactional_ids=(SAMPLE,))
+            if any(
+                row.error_code.name.endswith("authorization_failed")
+                for row in probe.transaction_states
+            ):
+                return True
+            listings = await gather_all(
+                self.ask(
+                    address, "list_transactions", state_filters=_OPEN_STATES, producer_id_filters=()
+                )
+                for address in self.brokers.values()
+            )
+        except UnsupportedError:
+            return True
+        return any(one.error_code or one.transaction_states for one in listings)
+
+    async def producers(
+        self, partitions: Iterable[SourcePartition]
+    ) -> dict[SourcePartition, dict[int, bool] | AquiferError]:
+        """Lists the ids of the producers that the partitions remember, each with whether it is transactional."""
+
+        async def ask(
+            led: list[SourcePartition],
+        ) -> dict[SourcePartition, dict[int, bool] | AquiferError]:
             topics = [
                 {"name": name, "partition_indexes": tuple(partition.number for partition in some)}
                 for name, some in _by_topic(led).items()
@@ -241,9 +319,8 @@ class Source:
                 named[topic.name, row.partition_index]: refusal("DescribeProducers", row.error_code)
                 if row.error_code
                 else {
-                    producer.producer_id
-                    for producer in row.active_producers
-                    if max(producer.coordinator_epoch, producer.current_txn_start_offset) >= 0
+                    one.producer_id: max(one.coordinator_epoch, one.current_txn_start_offset) >= 0
+                    for one in row.active_producers
                 }
                 for topic in response.topics
                 for row in topic.partitions
@@ -261,7 +338,7 @@ class Source:
         response = await self.ask(
             partition.leader,
             "offset_for_leader_epoch",
-            replica_id=-1,
+            replica_id=_CONSUMER,
             topics=[{"topic": partition.topic, "partitions": [asked]}],
         )
         row = response.topics[0].partitions[0]
@@ -291,16 +368,6 @@ class Source:
             raise refusal("ListOffsets", row.error_code)
         return int(row.offset)
 
-    async def broker_config(self, key: str) -> dict[str, str | None]:
-        """Returns a broker's config with its value, or nothing if it is not set. Kafka hides the value of a plugin's key."""
-        broker_id, address = min(self.brokers.items())
-        resource = {"resource_type": _BROKER_RESOURCE, "resource_name": str(broker_id)}
-        resources = [resource | {"configuration_keys": (key,)}]
-        [result] = (await self.ask(address, "describe_configs", resources=resources)).results
-        if result.error_code:
-            raise refusal("DescribeConfigs of a broker", result.error_code)
-        return {row.name: row.value for row in result.configs if row.name == key}
-
     async def fetch(
         self,
         partition: SourcePartition,
@@ -317,7 +384,9 @@ class Source:
         """
         address = partition.leader
         for _ in range(2):
-            row, throttle_s = await self._fetch_at(address, partition, offset, max_bytes, wait_s)
+            rows, throttle_s = await self._fetch_at(address, {partition: offset}, max_bytes, wait_s)
+            if (row := rows.get(partition)) is not None and row.error_code:
+                raise refusal("Fetch", row.error_code)
             await asyncio.sleep(throttle_s)
             if row is not None and row.records:
                 records: bytes = row.records
@@ -334,21 +403,37 @@ class Source:
             raise UnavailableError(f"no replica of the source serves offset {offset}")
         return b""
 
+    async def fetch_together(
+        self, offsets: Mapping[SourcePartition, int], max_bytes: int
+    ) -> dict[SourcePartition, bytes]:
+        """Fetches from partitions of one leader, each up to its share of a size. It omits those that need `fetch`."""
+        rows, throttle_s = await self._fetch_at(next(iter(offsets)).leader, offsets, max_bytes, 0)
+        await asyncio.sleep(throttle_s)
+        return {key: row.records for key, row in rows.items() if row.records and not row.error_code}
+
     async def _fetch_at(
         self,
         address: Address | None,
-        partition: SourcePartition,
-        offset: int,
+        offsets: Mapping[SourcePartition, int],
         max_bytes: int,
         wait_s: float,
-    ) -> tuple[Any, float]:
-        """Returns the partition's part of the response, if any, and the time for which the link is throttled."""
-        asked = {
-            "partition": partition.number,
-            "current_leader_epoch": partition.leader_epoch,
-            "fetch_offset": offset,
-            "partition_max_bytes": max_bytes,
-        }
+    ) -> tuple[dict[SourcePartition, Any], float]:
+        """Returns the partitions' parts of the response, and the time for which the link is throttled."""
+        topics = [
+            {
+                "topic_id": some[0].topic_id,
+                "partitions": [
+                    {
+                        "partition": partition.number,
+                        "current_leader_epoch": partition.leader_epoch,
+                        "fetch_offset": offsets[partition],
+                        "partition_max_bytes": max_bytes // len(offsets),
+                    }
+                    for partition in some
+                ],
+            }
+            for some in _by_topic(offsets).values()
+        ]
         response = await self.ask(
             address,
             "fetch",
@@ -356,13 +441,18 @@ class Source:
             min_bytes=1,
             max_bytes=max_bytes,
             isolation_level=_COMMITTED,
-            topics=[{"topic_id": partition.topic_id, "partitions": [asked]}],
+            topics=topics,
             forgotten_topics_data=(),
         )
-        row = next((row for topic in response.responses for row in topic.partitions), None)
-        if code := response.error_code or (row and row.error_code):
-            raise refusal("Fetch", code)
-        return row, response.throttle_time.total_seconds()
+        if response.error_code:
+            raise refusal("Fetch", response.error_code)
+        rows = {
+            (topic.topic_id, row.partition_index): row
+            for topic in response.responses
+            for row in topic.partitions
+        }
+        found = {key: row for key in offsets if (row := rows.get((key.topic_id, key.number)))}
+        return found, response.throttle_time.total_seconds()
 
     async def _metadata(self, names: Collection[str] | None) -> Any:
         """Asks the broker that answered last. If that fails, all are asked at once, and the first answer counts."""
@@ -408,7 +498,11 @@ class Source:
         return response
 
     async def _list_offsets(
-        self, led: Sequence[SourcePartition], timestamp: int, isolation: int
+        self,
+        led: Sequence[SourcePartition],
+        timestamp: int,
+        isolation: int,
+        replica_id: int = _CONSUMER,
     ) -> dict[tuple[str, int], Any]:
         topics = [
             {
@@ -425,7 +519,11 @@ class Source:
             for name, some in _by_topic(led).items()
         ]
         response = await self.ask(
-            led[0].leader, "list_offsets", replica_id=-1, isolation_level=isolation, topics=topics
+            led[0].leader,
+            "list_offsets",
+            replica_id=replica_id,
+            isolation_level=isolation,
+            topics=topics,
         )
         return {
             (topic.name, row.partition_index): row

@@ -23,7 +23,7 @@ from aquifer_manager.domain.links.checklist import (
 from aquifer_manager.domain.links.configs import LinkedConfigs
 
 QUIET_MS: Final = 3_000
-"""How long the source's end offsets and group offsets must stay the same before a promotion."""
+"""How long the source's end offsets must stay the same before a promotion. That does not prove that its producers have stopped."""
 
 _MAX_TEXT: Final = 400
 
@@ -35,6 +35,7 @@ class TopicCopy:
         source: The topic at the source; None if it was not there at the last look.
         configs: None until they are read.
         following: The outcome of giving the copy the source's configs and partitions.
+        written_ms: When the source's ends were last seen to change.
         restarts: How often the copy was begun again.
         is_recorded: The bucket has a manifest with this topic. Until then, a rebuild would take its segments for a writable topic's.
     """
@@ -56,7 +57,7 @@ class TopicCopy:
         self.restarts = self._earlier.restarts
         self._conflict = ""
         self._ends: list[int] = []
-        self._quiet_since_ms = self._expired_ms = self._expired_offsets = 0
+        self.written_ms = self._expired_ms = self._expired_offsets = 0
         self.grow(topic.partitions)
 
     @property
@@ -123,7 +124,11 @@ class TopicCopy:
             partition.observe(logs[theirs], at_ms, self.configs)
         ends = [partition.seen.end if partition.seen else -1 for partition in self.partitions]
         if ends != self._ends:
-            self._ends, self._quiet_since_ms = ends, self._context.clock.now_ms()
+            self._ends, self.written_ms = ends, self._context.clock.now_ms()
+
+    def end_of(self, number: int) -> int:
+        """Where a partition of the source ended at the last look; -1 if that is unknown."""
+        return self._ends[number] if number < len(self._ends) else -1
 
     def problem(self) -> str:
         """Why copying has stopped, or an empty text."""
@@ -196,7 +201,7 @@ class TopicCopy:
                 item := lacking_start(self.name, number, partition.extent, seen.start)
             ):
                 return item
-        if self.seen_ms - self._quiet_since_ms < QUIET_MS:
+        if self.seen_ms - self.written_ms < QUIET_MS:
             text = f"the source was written to in the last {QUIET_MS // 1000} s"
             return Item(Check.RECORDS, text, "stop its producers")
         if not (lacking := [partition for partition in self.partitions if not partition.has_all]):

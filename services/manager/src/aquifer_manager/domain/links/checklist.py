@@ -3,13 +3,14 @@
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Self
 
-from aquifer_core.cluster_metadata._links import Check, acl_text, named
+from aquifer_core.cluster_metadata._links import Check, LinkPatterns, acl_text, named
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.gaps import offsets_text
 from aquifer_core.cluster_metadata.read_replica import SourceRange
-from aquifer_core.text.escaping import shell_arguments
+from aquifer_core.text.escaping import shell_arguments, shell_word, shortened
 
 _OF_A_KIND: Final = 10
+_MAX_PATTERN: Final = 500
 
 
 class Item(NamedTuple):
@@ -74,7 +75,8 @@ def left_out_groups(link: str, groups: Collection[str]) -> list[Item]:
 def unasked_groups(groups: Collection[str]) -> list[Item]:
     """The item for groups whose first offsets an open transaction may hide, because there are too many to ask for."""
     what = "there are too many groups and partitions to ask whether these groups are about to commit a first offset"
-    return _items(Check.GROUPS, what, groups, "promote fewer topics at a time")
+    remedy = "let all transactions end and grant the link's user Describe on all transactional ids, promote fewer topics at a time"
+    return _items(Check.GROUPS, what, groups, remedy)
 
 
 def active_groups(groups: Collection[str]) -> list[Item]:
@@ -88,6 +90,66 @@ def committing_groups(groups: Collection[str]) -> list[Item]:
     """The item for groups whose consumers may be running without having joined them."""
     what = "these groups have just committed offsets at the source"
     return _items(Check.MEMBERS, what, groups, "stop their consumers")
+
+
+def needed_topics(
+    link: str, pattern: str, patterns: LinkPatterns, needed: Mapping[str, str]
+) -> list[Item]:
+    """The items for topics that would stay behind, each of which is given with a moved client that uses it."""
+    by_client: dict[tuple[str, bool], list[str]] = {}
+    for topic, client in needed.items():
+        by_client.setdefault((client, patterns.has_topic(topic)), []).append(topic)
+    added = sorted(topic.replace(".", r"\.") for topic in needed if not patterns.has_topic(topic))
+    wider = "|".join([pattern, *added])
+    options = f"--topics {shell_word(wider) if len(wider) < _MAX_PATTERN else 'PATTERN'}"
+    if any(map(patterns.excludes, needed)):
+        options += " --exclude PATTERN"
+    add = f"add them with `aquifer link alter {shell_arguments(link, options=options)}`"
+    items = []
+    for (client, is_linked), topics in by_client.items():
+        what = f"{shortened(client, 200)} also uses these topics, which would stay behind"
+        items += _items(Check.TOPICS, what, topics, "promote them too" if is_linked else add)
+    return items
+
+
+def unseen_clients(applications: Collection[str], topics: Collection[str]) -> list[Item]:
+    """The items for Streams applications whose topics the source may hide, and for topics whose producers it has not listed."""
+    hidden = "the link's user may not see the internal topics of these Streams applications"
+    unlisted = "the source has not said which producers write to these topics"
+    return [
+        *_items(Check.TOPICS, hidden, applications, "grant it Read and DescribeConfigs on them"),
+        *_items(Check.TOPICS, unlisted, topics, "check its brokers"),
+    ]
+
+
+def setting_items(
+    of_brokers: Iterable[str],
+    of_groups: Collection[str],
+    streams: Collection[str],
+    unwritable: Collection[str],
+) -> list[Item]:
+    """The items for stricter settings of the brokers here, for group configs that differ, for groups of the type `streams`, and for topics that nobody may write to."""
+    alter = "set them here with `kafka-configs.sh --alter --group GROUP --add-config KEY=VALUE`"
+    protocol = "these applications use group.protocol=streams, which this cluster lacks"
+    classic = "start them here with group.protocol=classic, and promote with --accept configs"
+    denied = "an ACL here denies everyone to write to"
+    lift = "promote with --accept acls, and unless they are to stay read-only, then remove it here with `aquifer acls delete`"
+    return [
+        *(Item(Check.ACLS, text, lift) for text in named(denied, unwritable)),
+        *(
+            _acceptable(Check.SETTINGS, text, "change it on the brokers here")
+            for text in of_brokers
+        ),
+        *_items(Check.CONFIGS, "these group configs differ here", of_groups, alter),
+        *(Item(Check.CONFIGS, text, classic) for text in named(protocol, streams)),
+    ]
+
+
+def running_producers(partitions: Collection[str]) -> list[Item]:
+    """The item for records that have reached the source after its producers were said to be stopped or fenced."""
+    what = "a producer has written to the source since the promotion began, in"
+    remedy = "stop it, also if it is a super user, whom no fence binds, and repeat the command"
+    return [Item(Check.PRODUCERS, text, remedy) for text in named(what, partitions)]
 
 
 def withheld_acls(link: str, first: Sequence[Acl], count: int) -> list[Item]:

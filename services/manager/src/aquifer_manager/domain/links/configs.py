@@ -1,20 +1,37 @@
 """Chooses the configs that a linked topic takes from its source."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
 from aquifer_core.cluster_metadata._links import STORAGE_CONFIGS, equivalent_configs
+from aquifer_core.config.definitions import INT_MAX, LONG_MAX
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, TOPIC_DEFINITIONS, is_true
+from aquifer_core.remote_log.partition_role import TopicConfig
+
+from aquifer_manager.domain.partitions.topic_config import (
+    EffectiveRetention,
+    RetentionOverrides,
+    effective_retention,
+)
+
+REMOTE_MINUTES, REMOTE_BYTES = REMOTE_LIMITS = (
+    "remote.log.retention.minutes",
+    "remote.log.retention.bytes",
+)
+"""A default of these, at a broker or a manager, replaces a topic's own retention."""
+_RECORD_BYTES: Final = "max.decompressed.message.bytes"
+FOREIGN_DEFAULTS: Final = (*REMOTE_LIMITS, _RECORD_BYTES)
+"""The defaults that a source may not know, so that its topics have no value to put in their place."""
 
 # These decide which records are kept or accepted, so the source's defaults count too.
 _EFFECTIVE: Final = frozenset(
     {
         *("cleanup.policy", "retention.ms", "retention.bytes", "delete.retention.ms"),
-        *("remote.log.retention.minutes", "remote.log.retention.bytes"),
+        *REMOTE_LIMITS,
         *("min.compaction.lag.ms", "max.compaction.lag.ms", "min.cleanable.dirty.ratio"),
-        *("max.message.bytes", "compression.type", "message.timestamp.type"),
+        *("max.message.bytes", _RECORD_BYTES, "compression.type", "message.timestamp.type"),
         *("message.timestamp.before.max.ms", "message.timestamp.after.max.ms"),
     }
 )
@@ -80,17 +97,38 @@ class LinkedConfigs:
     @property
     def retention_ms(self) -> int | None:
         """The age at which the source deletes records; None if there is none."""
-        text = self.copied.get("retention.ms", "")
-        return int(text) if self.expires and text.isdecimal() else None
+        return limit if (limit := self._retention.retention_ms) >= 0 else None
 
     @property
     def retention_bytes(self) -> int | None:
         """The size of a partition at which the source deletes records; None if there is none."""
-        text = self.copied.get("retention.bytes", "")
-        return int(text) if self.expires and text.isdecimal() else None
+        return limit if (limit := self._retention.retention_bytes) >= 0 else None
 
     @property
     def expires(self) -> bool:
         """Whether retention deletes records at the source. Otherwise only DeleteRecords raises a log start."""
-        limits = (self.copied.get(key, "-1") for key in ("retention.ms", "retention.bytes"))
-        return "delete" in self.copied.get("cleanup.policy", "") and set(limits) != {"-1"}
+        return (self.retention_ms, self.retention_bytes) != (None, None)
+
+    def against(self, overridden: Collection[str]) -> dict[str, str]:
+        """Returns the configs with which the topic behaves as at the source, although this cluster has defaults for some keys."""
+        age_ms, size_bytes = self.retention_ms, self.retention_bytes
+        limits = {
+            REMOTE_MINUTES: INT_MAX if age_ms is None else min(INT_MAX, -(-age_ms // 60_000)),
+            REMOTE_BYTES: LONG_MAX if size_bytes is None else size_bytes,
+            _RECORD_BYTES: TOPIC_DEFINITIONS[_RECORD_BYTES].default,
+        }
+        return {key: str(max(1, limits[key])) for key in overridden} | dict(self.copied)
+
+    @property
+    def _retention(self) -> EffectiveRetention:
+        numbers = {key: int(text) for key, text in self.copied.items() if text.isdecimal()}
+        if "delete" not in self.copied.get("cleanup.policy", ""):
+            numbers = {}
+        config = TopicConfig(
+            remote_storage_enable=True,
+            retention_ms=numbers.get("retention.ms", -1),
+            retention_bytes=numbers.get("retention.bytes", -1),
+            remote_log_retention_minutes=numbers.get(REMOTE_MINUTES),
+            remote_log_retention_bytes=numbers.get(REMOTE_BYTES),
+        )
+        return effective_retention(config, RetentionOverrides())

@@ -42,7 +42,7 @@ class CopyEnd:
 
     Attributes:
         lineage: The source's leader epochs. A gap belongs to the epoch before it.
-        transactions: The open transactions, by producer id. No other producer is kept, because this cluster has the same ids.
+        transactions: The open transactions, by producer id. No other producer is kept, because this cluster may hand out its id too.
     """
 
     offset: int
@@ -56,6 +56,7 @@ class NextSegment:
     Attributes:
         end: The log's end with this segment.
         beyond: Set if the next batch does not fit: its base offset.
+        written_offset: The last offset of its last batch that is not a marker; -1 if there is none.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class NextSegment:
         )
         self.end.lineage.truncate_from_start(log_start_offset)
         self.beyond: int | None = None
+        self.written_offset = -1
         self._start = before.offset
         self._is_first = log_start_offset == before.offset
         self._epoch = max(last_epoch, 0)
@@ -172,6 +174,8 @@ class NextSegment:
             self._begin(LeaderEpochEntry(epoch, base_offset))
         if batch.is_transactional or batch.is_control:
             self._note_transaction(batch, self._file)
+        if not batch.is_control:
+            self.written_offset = batch.last_offset
         self._file.append(batch)
         self.end.offset = batch.next_offset
 

@@ -38,8 +38,8 @@ class AccessScope:
         self._copies_shared = copies_shared
         self.withheld: set[str] = set()
         self._copying = sorted(copying)
-        self._promoted = sorted(promoted)
-        self._others = sorted({*self._promoted, *foreign})
+        self.promoted = sorted(promoted)
+        self._others = sorted({*self.promoted, *foreign})
 
     def acl_changes(
         self, wanted: Iterable[Acl], present: Set[Acl], own: Set[Acl]
@@ -76,7 +76,7 @@ class AccessScope:
             if wanted.get(key) == present.get(key):
                 continue
             name = key.user or key.client_id
-            is_shared = self._promoted or (self._others and not name and key not in own)
+            is_shared = self.promoted or (self._others and not name and key not in own)
             if is_shared and not (self._copies_shared and key not in own):
                 self.withheld.add(f"quota of {name}" if name else "default quota")
             else:
@@ -90,12 +90,12 @@ class AccessScope:
             return False
         if entry.resource_type == ResourceType.CLUSTER or _is_wildcard(entry):
             return bool(self._others)
-        return bool(self._promoted) and entry.permission_type == Permission.DENY
+        return bool(self.promoted) and entry.permission_type == Permission.DENY
 
     def _serves_promoted(self, entry: Acl) -> bool:
         if entry.resource_type == ResourceType.TOPIC:
-            return any(_covered(entry, self._promoted))
-        return bool(self._promoted)
+            return any(_covered(entry, self.promoted))
+        return bool(self.promoted)
 
 
 def _is_wildcard(entry: Acl) -> bool:

@@ -3,9 +3,10 @@
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from typing import Final, Protocol
 
+from aquifer.common.v1.segment_pb2 import RemoteLogSegmentMetadataUpdate as SegmentUpdate
 from aquifer.metadata.v1 import link_service_pb2 as pb
 from aquifer.metadata.v1.link_service_pb2_grpc import LinkServiceServicer
-from aquifer_core.bounds.services import LINK_DEFINITION, LINK_TOPICS
+from aquifer_core.bounds.services import LINK_DEFINITION, LINK_TOPICS, SEGMENT_CHANGES
 from aquifer_core.cluster_metadata._links import PLAIN_PROPERTIES, SKIPPABLE, LinkPatterns, part_of
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.quotas import QuotaKey
@@ -53,7 +54,9 @@ class LinkStore(Protocol):
     ) -> None:
         """Changes the list of the topics that may have a fence at the source."""
 
-    def copied_offsets(self, name: str) -> AsyncIterator[Sequence[pb.CopiedOffset]]:
+    def copied_offsets(
+        self, name: str, *, with_shares: bool
+    ) -> AsyncIterator[Sequence[pb.CopiedOffset]]:
         """Yields pages of the group offsets that a link has stored."""
 
     async def count_expiring(self, topics: Sequence[pb.TopicRetention]) -> dict[str, int]:
@@ -73,10 +76,18 @@ class LinkStore(Protocol):
     async def follow(self, run: pb.LinkRun, topics: Sequence[pb.FollowedTopic]) -> dict[str, str]:
         """Creates and changes linked topics, and returns why some were refused."""
 
-    async def extend(
-        self, run: pb.LinkRun, where: TopicIdPartition, change: int | RemoteLogSegmentMetadataUpdate
+    async def raise_start(self, run: pb.LinkRun, where: TopicIdPartition, offset: int) -> None:
+        """Raises a log's start."""
+
+    async def finish(
+        self, run: pb.LinkRun, updates: Sequence[RemoteLogSegmentMetadataUpdate]
     ) -> None:
-        """Raises a log's start to an offset, or finishes its next segment."""
+        """Finishes the next segments of different logs."""
+
+    async def client_settings(
+        self, request: pb.ReadClientSettingsRequest
+    ) -> pb.ReadClientSettingsResponse:
+        """Reads the settings that a link's clients will meet."""
 
     async def copy_offsets(
         self, run: pb.LinkRun, offsets: Sequence[pb.CopiedOffset]
@@ -170,7 +181,7 @@ class LinkServicer(LinkServiceServicer):
     async def ListCopiedOffsets(
         self, request: pb.ListCopiedOffsetsRequest, context: object
     ) -> AsyncIterator[pb.ListCopiedOffsetsResponse]:
-        async for page in self._store.copied_offsets(request.name):
+        async for page in self._store.copied_offsets(request.name, with_shares=request.with_shares):
             for start in range(0, len(page), _OFFSETS_PER_MESSAGE):
                 yield pb.ListCopiedOffsetsResponse(
                     offsets=page[start : start + _OFFSETS_PER_MESSAGE]
@@ -214,19 +225,35 @@ class LinkServicer(LinkServiceServicer):
         self, request: pb.ExtendLinkedLogRequest, context: object
     ) -> pb.ExtendLinkedLogResponse:
         where = tip_from_pb(request.topic_id_partition)
-        change: int | RemoteLogSegmentMetadataUpdate = request.log_start_offset
-        if request.HasField("finished"):
-            change = segment_update_from_pb(request.finished, "finished")
-            is_finish = change.state is RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-            if not is_finish or change.segment_id.topic_id_partition != where:
-                raise InvalidRequestError(f"the update does not finish a segment of {where}")
-        await self._store.extend(_checked(request.run), where, change)
+        if not request.HasField("finished"):
+            await self._store.raise_start(_checked(request.run), where, request.log_start_offset)
+        elif (updates := _finishes([request.finished]))[0].segment_id.topic_id_partition == where:
+            await self._store.finish(_checked(request.run), updates)
+        else:
+            raise InvalidRequestError(f"the update does not finish a segment of {where}")
         return pb.ExtendLinkedLogResponse()
+
+    async def FinishLinkedSegments(
+        self, request: pb.FinishLinkedSegmentsRequest, context: object
+    ) -> pb.FinishLinkedSegmentsResponse:
+        await self._store.finish(_checked(request.run), _finishes(request.finished))
+        return pb.FinishLinkedSegmentsResponse()
+
+    async def ReadClientSettings(
+        self, request: pb.ReadClientSettingsRequest, context: object
+    ) -> pb.ReadClientSettingsResponse:
+        LINK_TOPICS.check(len(request.group_ids))
+        if request.link:
+            _check_name(request.link)
+        return await self._store.client_settings(request)
 
     async def CopyGroupOffsets(
         self, request: pb.CopyGroupOffsetsRequest, context: object
     ) -> pb.CopyGroupOffsetsResponse:
-        latest = {(row.group_id, row.topic_id, row.partition): row for row in request.offsets}
+        latest = {
+            (row.group_id, row.topic_id, row.partition, row.is_share): row
+            for row in request.offsets
+        }
         return await self._store.copy_offsets(_checked(request.run), list(latest.values()))
 
     async def CopyAccess(
@@ -256,6 +283,17 @@ class LinkServicer(LinkServiceServicer):
     ) -> pb.OpenLinkedTopicsResponse:
         await self._store.open(_checked(request.run), request.topic_ids)
         return pb.OpenLinkedTopicsResponse()
+
+
+def _finishes(given: Sequence[SegmentUpdate]) -> list[RemoteLogSegmentMetadataUpdate]:
+    SEGMENT_CHANGES.check(len(given))
+    updates = [segment_update_from_pb(update, "finished") for update in given]
+    partitions = {update.segment_id.topic_id_partition for update in updates}
+    if len(partitions) < len(updates) or any(
+        update.state is not RemoteLogSegmentState.COPY_SEGMENT_FINISHED for update in updates
+    ):
+        raise InvalidRequestError("each update must finish a segment, of a partition of its own")
+    return updates
 
 
 def _checked(run: pb.LinkRun) -> pb.LinkRun:

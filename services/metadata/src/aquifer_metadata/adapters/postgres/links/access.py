@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata._links import topic_of
+from aquifer_core.cluster_metadata._links import fence_of, topic_of
 from aquifer_core.cluster_metadata.access import Acl
 from aquifer_core.cluster_metadata.quotas import QuotaKey
 from aquifer_rpc.convert.access import acl_from_pb, acl_to_pb, quota_key_from_pb, quota_to_pb
@@ -45,6 +45,11 @@ async def copy_access(
         foreign=set(await connection.scalars(select(topic.c.name))) - copies,
         copies_shared=stored.link.copies_shared_access,
     )
+    if acls is not None:
+        # A fence is not for the clients here. The same ACL on another topic is the operator's.
+        fences = set(map(fence_of, scope.promoted)).difference(map(acl_from_pb, stored.acls))
+        fences.update(fence_of(name) for one in of_source for name in one.fenced)
+        acls = set(acls) - fences
     return await _apply(connection, stored, scope, acls, quotas, is_covered=is_covered)
 
 

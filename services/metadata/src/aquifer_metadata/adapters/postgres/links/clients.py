@@ -1,11 +1,13 @@
-"""Stores the group offsets that a link copies."""
+"""Stores the group offsets that a link copies, and reads the settings that its clients will meet."""
 
 import uuid
 from collections.abc import Mapping, Sequence
 from typing import Final
+from urllib.parse import quote
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
-from aquifer_core.cluster_metadata.groups import StoredGroup
+from aquifer_core.cluster_metadata.access import Operation, PatternType, Permission, ResourceType
+from aquifer_core.cluster_metadata.groups import GROUP_CONFIG_PREFIX, StoredGroup
 from aquifer_core.config._linked import LINKED
 from aquifer_core.ids import KafkaUuid
 from sqlalchemy import ARRAY, bindparam, select, text, tuple_
@@ -13,8 +15,19 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.client_text import ClientText
 from aquifer_metadata.adapters.postgres.cluster.deleted_topics import DATABASE_NOW_MS
-from aquifer_metadata.adapters.postgres.cluster.rows import from_uuid, has_text_of, to_uuid
-from aquifer_metadata.adapters.postgres.tables import group_offset, group_state
+from aquifer_metadata.adapters.postgres.cluster.rows import (
+    from_uuid,
+    has_id_of,
+    has_text_of,
+    to_uuid,
+)
+from aquifer_metadata.adapters.postgres.tables import (
+    broker,
+    broker_config,
+    group_offset,
+    group_state,
+    share_state,
+)
 
 _COPIED: Final = -1
 """The commit time of an offset that a link has stored before the promotion. Such an offset follows the source backwards too."""
@@ -31,7 +44,8 @@ _DIFFERENT: Final = (
 SELECT n.group_id, n.topic_id, bool_or(coalesce(o."offset" < n."offset" OR o.commit_timestamp_ms = {_COPIED}, true)) AS must_follow,
   bool_or(o."offset" > n."offset" AND o.commit_timestamp_ms <> {_COPIED}) AS is_ahead
 FROM {_GIVEN} LEFT JOIN group_offset o ON (o.group_id, o.topic, o.partition) = (n.group_id, t.name, n.partition)
-WHERE coalesce(o."offset", -1) <> n."offset" GROUP BY 1, 2
+WHERE coalesce(o."offset", -1) <> n."offset"
+  OR o.commit_timestamp_ms = {_COPIED} AND (o.leader_epoch, o.metadata) <> (n.leader_epoch, n.metadata) GROUP BY 1, 2
 """)
     .bindparams(*_ARRAYS)
     .columns(group_id=ClientText)
@@ -44,12 +58,43 @@ FROM {_GIVEN} ORDER BY 1, 2, 3
 ON CONFLICT (group_id, topic, partition) DO UPDATE
 SET ("offset", leader_epoch, metadata, commit_timestamp_ms, topic_id, retention_ms, retained_from_ms)
   = (excluded."offset", excluded.leader_epoch, excluded.metadata, excluded.commit_timestamp_ms, excluded.topic_id, NULL, NULL)
-WHERE o."offset" < excluded."offset" OR o."offset" > excluded."offset" AND o.commit_timestamp_ms = {_COPIED}
+WHERE o."offset" < excluded."offset" OR o.commit_timestamp_ms = {_COPIED}
 """).bindparams(*_ARRAYS)
 _REMOVE: Final = text(f"""
 DELETE FROM group_offset o USING {_GIVEN}
 WHERE (o.group_id, o.topic, o.partition, o.commit_timestamp_ms) = (n.group_id, t.name, n.partition, {_COPIED})
 """).bindparams(*_ARRAYS)
+# A broker that delivers records has claimed the row with a token. The group's start offset is then this cluster's own.
+# As in Kafka, a row without a start offset leaves that to `share.auto.offset.reset`, and a partition without a row starts at 0.
+_FOLLOW_SHARES: Final = text(f"""
+WITH given AS (SELECT n.* FROM {_GIVEN}),
+created AS (
+  INSERT INTO group_state (group_id, version, document)
+  SELECT DISTINCT group_id, 1, '{{"type": "share", "epoch": 0, "assignor": "", "inputs": "", "members": []}}'
+  FROM given WHERE "offset" <> -1 ORDER BY 1 ON CONFLICT DO NOTHING),
+removed AS (
+  DELETE FROM share_state s USING given n
+  WHERE (s.group_id, s.topic_id, s.partition, s.token, n."offset") = (n.group_id, n.topic_id, n.partition, 0, -1))
+INSERT INTO share_state AS s (group_id, topic_id, partition, start_offset, ranges)
+SELECT group_id, topic_id, partition, greatest("offset", -1), '[]' FROM given WHERE "offset" <> -1 ORDER BY 1, 2, 3
+ON CONFLICT (group_id, topic_id, partition) DO UPDATE SET start_offset = excluded.start_offset, ranges = '[]'
+WHERE s.token = 0 AND s.start_offset <> excluded.start_offset
+""").bindparams(*_ARRAYS)
+_OWN_SHARES: Final = (
+    text(f"""
+SELECT DISTINCT n.group_id FROM {_GIVEN}
+JOIN share_state s ON (s.group_id, s.topic_id, s.partition) = (n.group_id, n.topic_id, n.partition)
+WHERE n."offset" >= 0 AND s.start_offset > n."offset"
+""")
+    .bindparams(*_ARRAYS)
+    .columns(group_id=ClientText)
+)
+_UNWRITABLE: Final = text(f"""
+SELECT name FROM topic t WHERE configs ? '{LINKED}' AND split_part(configs ->> '{LINKED}', ',', 1) = :link AND EXISTS (
+  SELECT FROM acl WHERE (resource_type, principal, host, permission_type) = ({ResourceType.TOPIC:d}, 'User:*', '*', {Permission.DENY:d})
+    AND operation IN ({Operation.WRITE:d}, {Operation.ALL:d}) AND CASE pattern_type
+      WHEN {PatternType.PREFIXED:d} THEN starts_with(t.name, resource_name) ELSE resource_name IN (t.name, '*') END)
+""")
 _PAGE: Final = 1_000
 _ADOPT: Final = text(f"""
 UPDATE group_offset SET commit_timestamp_ms = {DATABASE_NOW_MS}
@@ -64,6 +109,11 @@ async def copy_offsets(
 
     An offset that was committed here only moves forward.
     """
+    advanced: set[str] = set()
+    if shares := [row for row in offsets if row.is_share]:
+        await connection.execute(_FOLLOW_SHARES, _columns(shares))
+        advanced.update(await connection.scalars(_OWN_SHARES, _columns(shares)))
+        offsets = [row for row in offsets if not row.is_share]
     different = (await connection.execute(_DIFFERENT, _columns(offsets))).all()
     moving = {row.group_id for row in different if row.must_follow}
     states = await connection.execute(select(group_state).where(group_state.c.group_id.in_(moving)))
@@ -76,7 +126,7 @@ async def copy_offsets(
         await connection.execute(_REMOVE, _columns(removed))
     return pb.CopyGroupOffsetsResponse(
         active_groups=sorted(active),
-        advanced_groups=sorted({row.group_id for row in different if row.is_ahead}),
+        advanced_groups=sorted(advanced | {row.group_id for row in different if row.is_ahead}),
         waiting_groups={
             str(from_uuid(row.topic_id)): row.group_id
             for row in different
@@ -103,6 +153,55 @@ async def copied_page(
     ]
 
 
+async def share_page(
+    connection: AsyncConnection, topics: Mapping[str, str], after: pb.CopiedOffset | None
+) -> list[pb.CopiedOffset]:
+    """Lists the next start offsets of share groups, like `copied_page`."""
+    own = share_state.c
+    key = (own.group_id, own.topic_id, own.partition)
+    query = select(*key, own.start_offset).where(has_id_of(own.topic_id, map(_key, topics)))
+    if after is not None:
+        query = query.where(tuple_(*key) > (after.group_id, _key(after.topic_id), after.partition))
+    query = query.where(own.token == 0, own.start_offset >= 0).order_by(*key).limit(_PAGE)
+    return [
+        pb.CopiedOffset(
+            group_id=group_id,
+            topic_id=str(from_uuid(topic_id)),
+            partition=number,
+            offset=offset,
+            is_share=True,
+        )
+        for group_id, topic_id, number, offset in await connection.execute(query)
+    ]
+
+
+async def read_settings(
+    connection: AsyncConnection, request: pb.ReadClientSettingsRequest
+) -> pb.ReadClientSettingsResponse:
+    """Reads the settings of the live brokers, the configs of some groups, and which topics of a link nobody may write to."""
+    query = select(broker.c.broker_id, broker.c.topic_defaults).where(broker.c.alive)
+    files = {
+        str(row.broker_id): row.topic_defaults or {} for row in await connection.execute(query)
+    }
+    groups = {
+        GROUP_CONFIG_PREFIX + quote(group_id, safe=""): group_id for group_id in request.group_ids
+    }
+    named = select(broker_config).where(has_text_of(broker_config.c.name, ["", *files, *groups]))
+    dynamic = {row.name: row.configs for row in await connection.execute(named)}
+    response = pb.ReadClientSettingsResponse()
+    for name, values in files.items():
+        response.brokers[int(name)].values.update(
+            values | dynamic.get("", {}) | dynamic.get(name, {})
+        )
+    for name in groups.keys() & dynamic.keys():
+        response.groups[groups[name]].values.update(dynamic[name])
+    if request.link:
+        response.unwritable_topics.extend(
+            await connection.scalars(_UNWRITABLE, {"link": request.link})
+        )
+    return response
+
+
 async def adopt_offsets(connection: AsyncConnection, topic_id: uuid.UUID) -> None:
     """Treats the copied offsets of a topic that is being promoted as committed now, so that their retention starts anew."""
     await connection.execute(_ADOPT, {"topic_id": topic_id})
@@ -112,8 +211,9 @@ def _columns(offsets: Sequence[pb.CopiedOffset]) -> dict[str, list[object]]:
     columns: dict[str, list[object]] = {
         name: [getattr(offset, name) for offset in offsets] for name in _FIELDS
     }
-    keys = {
-        topic_id: to_uuid(KafkaUuid.parse(topic_id))
-        for topic_id in {offset.topic_id for offset in offsets}
-    }
+    keys = {topic_id: _key(topic_id) for topic_id in {offset.topic_id for offset in offsets}}
     return columns | {"topic_id": [keys[offset.topic_id] for offset in offsets]}
+
+
+def _key(topic_id: str) -> uuid.UUID:
+    return to_uuid(KafkaUuid.parse(topic_id))

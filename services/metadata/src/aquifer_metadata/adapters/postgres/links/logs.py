@@ -5,12 +5,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core.cluster_metadata.read_replica import SourceRange
 from aquifer_core.config._linked import LINKED, link_of
 from aquifer_core.errors import ConcurrentUpdateError
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
-from aquifer_core.segment import RemoteLogSegmentMetadataUpdate
+from aquifer_core.segment import RemoteLogSegmentMetadata, RemoteLogSegmentMetadataUpdate
 from aquifer_core.state import RemoteLogSegmentState
-from sqlalchemy import text, update
+from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.cluster.bounds import declare_starts
@@ -29,22 +30,31 @@ from aquifer_metadata.adapters.postgres.links.clients import adopt_offsets
 from aquifer_metadata.adapters.postgres.links.rows import OwnTopic, own_topic
 from aquifer_metadata.adapters.postgres.read_replica.source import load_ranges
 from aquifer_metadata.adapters.postgres.remote_log import write_statements as statements
-from aquifer_metadata.adapters.postgres.remote_log.rows import partition_key, segment_values
-from aquifer_metadata.adapters.postgres.remote_log.write_steps import (
-    apply_update,
-    find_segment,
-    take_partition,
+from aquifer_metadata.adapters.postgres.remote_log.fast_writes import (
+    WRITE,
+    finish_values,
+    statement_values,
 )
+from aquifer_metadata.adapters.postgres.remote_log.rows import (
+    partition_key,
+    segment_from_row,
+    segment_uuid,
+    segment_values,
+)
+from aquifer_metadata.adapters.postgres.remote_log.write_steps import apply_update, take_partition
 from aquifer_metadata.adapters.postgres.tables import topic
 from aquifer_metadata.domain.audit import DeclaredStart
 from aquifer_metadata.domain.partitions import homes
 
 _STARTED: Final = RemoteLogSegmentState.COPY_SEGMENT_STARTED
 _FINISHED: Final = RemoteLogSegmentState.COPY_SEGMENT_FINISHED
-# The lock orders a change of the log against the seal.
-_LOCK_TOPIC: Final = text(
-    "SELECT configs FROM topic WHERE topic_id = :topic_id AND name = :topic FOR SHARE"
-)
+_LOCK_TOPICS: Final = text("""
+SELECT topic_id, name, configs FROM topic WHERE topic_id = ANY (CAST(:topic_ids AS uuid[])) ORDER BY topic_id FOR SHARE
+""")
+_LOCK_PARTITIONS: Final = text("""
+SELECT 1 FROM unnest(CAST(:topic_ids AS uuid[]), CAST(:partitions AS int[])) k (topic_id, partition)
+JOIN remote_log_partition p USING (topic_id, partition) ORDER BY topic_id, partition FOR NO KEY UPDATE OF p
+""")
 # As after a conversion, a log gets the epoch before its first home's. A batch that arrives before the home has written to the
 # journal thus follows the copied epochs too.
 _CONTINUE_EPOCHS: Final = text("""
@@ -54,6 +64,9 @@ RETURNING l.partition, l.log_start_offset, l.end_offset
 """)
 # Without this, a group would skip the new records that take the offsets of those left behind.
 _REWIND_GROUPS: Final = text("""
+WITH shares AS (
+  UPDATE share_state s SET start_offset = l.end_offset, ranges = '[]', token = 0 FROM coordinated_log l
+  WHERE l.topic_id = :topic_id AND (s.topic_id, s.partition) = (l.topic_id, l.partition) AND s.start_offset > l.end_offset)
 UPDATE group_offset g SET "offset" = l.end_offset, leader_epoch = -1 FROM coordinated_log l
 WHERE l.topic_id = :topic_id AND (g.topic, g.partition) = (:topic, l.partition) AND g."offset" > l.end_offset
 """)
@@ -87,40 +100,93 @@ async def count_expiring(
     return {str(from_uuid(row.topic_id)): row.offsets for row in rows if row.offsets}
 
 
-async def extend_log(
+async def raise_start(
     connection: AsyncConnection,
     name: str,
     where: TopicIdPartition,
-    change: int | RemoteLogSegmentMetadataUpdate,
+    offset: int,
     origin: Mapping[str, Any],
 ) -> None:
-    """Raises the start of a log of this link to an offset, or finishes the segment that continues it.
+    """Raises the start of a log of this link. Raises `ConcurrentUpdateError` if the link does not copy the partition."""
+    # First, because the deletion of a topic takes its locks in this order.
+    await declare_starts(connection, [DeclaredStart(where.topic_id, where.partition, offset)])
+    await _lock_topics(connection, name, [where])
+    version = (await take_partition(connection, where, None))["version"]
+    [extent] = await _extents(connection, [where])
+    if offset > extent.start_offset:
+        values = {"offset": offset, "leader_epoch": extent.leader_epoch, "version": version}
+        await connection.execute(
+            statements.MOVE_EARLIEST, {**partition_key(where).values, **origin, **values}
+        )
+
+
+async def finish_segments(
+    connection: AsyncConnection,
+    name: str,
+    updates: Sequence[RemoteLogSegmentMetadataUpdate],
+    origin: Mapping[str, Any],
+) -> None:
+    """Finishes the segments that continue different logs of this link. The number of statements does not depend on theirs.
 
     Raises:
-        ConcurrentUpdateError: The link does not copy the partition, or the segment cannot be its next one.
+        ConcurrentUpdateError: The link does not copy a partition, or a segment cannot be its next one.
     """
-    key = partition_key(where).values
-    if isinstance(change, int):
-        # First, because the deletion of a topic takes its locks in this order.
-        await declare_starts(connection, [DeclaredStart(where.topic_id, where.partition, change)])
-    linked = link_of(await connection.scalar(_LOCK_TOPIC, key | {"topic": where.topic}) or {})
-    if linked is None or linked.link != name or linked.is_sealed:
-        raise ConcurrentUpdateError(f"link {name!r} no longer copies {where}")
-    version = (await take_partition(connection, where, None))["version"]
-    [extent] = await load_ranges(connection, [(where.topic_id, where.partition)])
-    if not extent.is_known:
-        raise ConcurrentUpdateError(f"{where} does not exist")
-    values = {**origin, "writer_leader_epoch": extent.leader_epoch, "version": version}
-    if isinstance(change, int):
-        if change > extent.start_offset:
-            start = {"offset": change, "leader_epoch": extent.leader_epoch}
-            await connection.execute(statements.MOVE_EARLIEST, key | values | start)
-        return
-    segment = await find_segment(connection, change.segment_id)
-    if segment is not None and segment.state is _FINISHED:
-        return
-    if segment is None or segment.state is not _STARTED:
-        raise ConcurrentUpdateError(f"segment {change.segment_id.id} was rolled back")
+    partitions = [update.segment_id.topic_id_partition for update in updates]
+    await _lock_topics(connection, name, partitions)
+    keys = {
+        "topic_ids": [to_uuid(where.topic_id) for where in partitions],
+        "partitions": [where.partition for where in partitions],
+    }
+    await connection.execute(_LOCK_PARTITIONS, keys)
+    ids = {"segment_ids": [segment_uuid(update.segment_id) for update in updates]}
+    found = (await connection.execute(statements.FIND_ALL, ids)).mappings()
+    rows = {(from_uuid(row["topic_id"]), row["partition"], row["segment_id"]): row for row in found}
+    due = []
+    for update, extent in zip(updates, await _extents(connection, partitions), strict=True):
+        where = update.segment_id.topic_id_partition
+        row = rows.get((where.topic_id, where.partition, segment_uuid(update.segment_id)))
+        if row is None or row["state"] not in (_STARTED, _FINISHED):
+            raise ConcurrentUpdateError(f"segment {update.segment_id.id} was rolled back")
+        if row["state"] == _STARTED:
+            segment = segment_from_row(where, row).with_update(update)
+            _check_continues(segment, extent)
+            due.append((update, segment, extent.leader_epoch))
+    writes = [
+        {**finish_values(update), **origin, "leader_epoch": epoch} for update, _, epoch in due
+    ]
+    applied = {number for (number,) in await WRITE.rows(connection, statement_values(writes))}
+    for number, (update, segment, epoch) in enumerate(due):
+        if number not in applied:  # It overlaps segments below the log start.
+            partition = await take_partition(connection, segment.topic_id_partition, None)
+            step = {"from_state": int(_STARTED), "reason": update.reason, **origin}
+            step |= {"writer_leader_epoch": epoch, "version": partition["version"]}
+            await apply_update(connection, _STARTED, _FINISHED, segment_values(segment) | step)
+
+
+async def _lock_topics(
+    connection: AsyncConnection, name: str, partitions: Sequence[TopicIdPartition]
+) -> None:
+    """Orders a change of some logs against the seal, and checks that the link still copies them."""
+    keys = list({to_uuid(where.topic_id) for where in partitions})
+    rows = await connection.execute(_LOCK_TOPICS, {"topic_ids": keys})
+    links = {(from_uuid(row.topic_id), row.name): link_of(row.configs) for row in rows}
+    for where in partitions:
+        linked = links.get((where.topic_id, where.topic))
+        if linked is None or linked.link != name or linked.is_sealed:
+            raise ConcurrentUpdateError(f"link {name!r} no longer copies {where}")
+
+
+async def _extents(
+    connection: AsyncConnection, partitions: Sequence[TopicIdPartition]
+) -> list[SourceRange]:
+    extents = await load_ranges(connection, [(one.topic_id, one.partition) for one in partitions])
+    for where, extent in zip(partitions, extents, strict=True):
+        if not extent.is_known:
+            raise ConcurrentUpdateError(f"{where} does not exist")
+    return extents
+
+
+def _check_continues(segment: RemoteLogSegmentMetadata, extent: SourceRange) -> None:
     # A log that starts inside a batch gets the whole batch.
     first = 0 if extent.start_offset == extent.end_offset else extent.end_offset
     epochs = segment.segment_leader_epochs
@@ -129,12 +195,9 @@ async def extend_log(
         and extent.last_epoch <= min(epochs) <= max(epochs) <= extent.leader_epoch
     ):
         raise ConcurrentUpdateError(
-            f"segment {change.segment_id.id} does not continue {where}, which ends at offset"
+            f"segment {segment.segment_id.id} does not continue {segment.topic_id_partition}, which ends at offset"
             f" {extent.end_offset} and has leader epoch {extent.leader_epoch}"
         )
-    step = {"from_state": int(_STARTED), "reason": change.reason}
-    values = segment_values(segment.with_update(change)) | values | step
-    await apply_update(connection, _STARTED, _FINISHED, values)
 
 
 async def seal_topics(
@@ -204,6 +267,6 @@ async def _own_topics(
 async def _set_configs(
     changes: ClusterTransaction, key: uuid.UUID, configs: dict[str, str]
 ) -> None:
-    statement = update(topic).where(topic.c.topic_id == key).values(configs=configs)
+    statement = topic.update().where(topic.c.topic_id == key).values(configs=configs)
     await changes.connection.execute(statement)
     changes.topic_ids.add(key)

@@ -199,7 +199,7 @@ class SqlLinkStore:
             if pending is not None and pending.id != promotion.id:
                 if withdraw:
                     return
-                if pending.topics or not promotion.topics:  # A dry run gives way.
+                if _urgency(promotion) <= _urgency(pending):
                     raise ConcurrentUpdateError(
                         f"another promotion of link {name!r} is waiting; let it end, and repeat"
                     )
@@ -226,18 +226,22 @@ class SqlLinkStore:
 
         await self._change(work)
 
-    async def copied_offsets(self, name: str) -> AsyncIterator[Sequence[pb.CopiedOffset]]:
+    async def copied_offsets(
+        self, name: str, *, with_shares: bool
+    ) -> AsyncIterator[Sequence[pb.CopiedOffset]]:
         async def read_names(connection: AsyncConnection) -> dict[str, str]:
             await rows.load_without_access(connection, name)
             topics = (await rows.list_topics(connection, name)).get(name, [])
             return {topic.topic_id: topic.name for topic in topics}
 
-        names, last = await self._database.read(read_names), None
-        while page := await self._database.read(
-            partial(clients.copied_page, topics=names, after=last)
+        names = await self._database.read(read_names)
+        for read in (
+            [clients.copied_page, clients.share_page] if with_shares else [clients.copied_page]
         ):
-            yield page
-            last = page[-1]
+            last = None
+            while page := await self._database.read(partial(read, topics=names, after=last)):
+                yield page
+                last = page[-1]
 
     async def count_expiring(self, topics: Sequence[pb.TopicRetention]) -> dict[str, int]:
         return await self._database.read(partial(logs.count_expiring, topics=topics))
@@ -269,6 +273,7 @@ class SqlLinkStore:
                 response.link.CopyFrom(stored.link)
                 response.sealed_properties = stored.sealed_properties
                 response.promoted.extend(stored.promoted)
+                response.fenced.extend(stored.fenced)
                 response.enforces_acls = bool(await connection.scalar(_ENFORCES_ACLS))
                 response.topics.extend(
                     (await rows.list_topics(connection, run.name)).get(run.name, ())
@@ -295,17 +300,29 @@ class SqlLinkStore:
 
         return await self._change_as(run, work, rows.load_without_access)
 
-    async def extend(
-        self, run: pb.LinkRun, where: TopicIdPartition, change: int | RemoteLogSegmentMetadataUpdate
-    ) -> None:
-        origin = {"trace_id": self._trace_id(), "now_ms": self._clock.now_ms()}
-
+    async def raise_start(self, run: pb.LinkRun, where: TopicIdPartition, offset: int) -> None:
         async def work(connection: AsyncConnection) -> None:
             await rows.check_owner(connection, run)
-            await logs.extend_log(connection, run.name, where, change, origin)
+            await logs.raise_start(connection, run.name, where, offset, self._origin())
 
         await self._database.write(work)
         self._signal.changed(partition_signal(where))
+
+    async def finish(
+        self, run: pb.LinkRun, updates: Sequence[RemoteLogSegmentMetadataUpdate]
+    ) -> None:
+        async def work(connection: AsyncConnection) -> None:
+            await rows.check_owner(connection, run)
+            await logs.finish_segments(connection, run.name, updates, self._origin())
+
+        await self._database.write(work)
+        for change in updates:
+            self._signal.changed(partition_signal(change.segment_id.topic_id_partition))
+
+    async def client_settings(
+        self, request: pb.ReadClientSettingsRequest
+    ) -> pb.ReadClientSettingsResponse:
+        return await self._database.snapshot(partial(clients.read_settings, request=request))
 
     async def copy_offsets(
         self, run: pb.LinkRun, offsets: Sequence[pb.CopiedOffset]
@@ -361,6 +378,9 @@ class SqlLinkStore:
 
         await self._change_as(run, work)
 
+    def _origin(self) -> dict[str, object]:
+        return {"trace_id": self._trace_id(), "now_ms": self._clock.now_ms()}
+
     async def _change(self, work: Callable[[ClusterTransaction], Awaitable[T]]) -> T:
         async def locked(connection: AsyncConnection) -> T:
             changes = await change_log.begin(connection)
@@ -382,6 +402,11 @@ class SqlLinkStore:
             return await work(changes, await load(changes.connection, run.name))
 
         return await self._change(owned)
+
+
+def _urgency(request: pb.Promotion) -> tuple[bool, bool]:
+    """Catching up gives way to a dry run, and both to a promotion."""
+    return bool(request.topics), not request.only_copies
 
 
 async def _lock_run(connection: AsyncConnection, name: str) -> None:

@@ -81,7 +81,9 @@ class TopicFollowing:
                 return None
             if own is None or own.linked != linked:
                 alter = shell_arguments(self._name, options="--exclude PATTERN")
-                cause = f"this cluster has another topic {present.name!r}; delete it, or"
+                cause = f"this cluster has its own topic {present.name!r}, whose records may exist nowhere else, as after an earlier move;"
+                if own is not None:
+                    cause = f"this cluster has a copy of an earlier topic {present.name!r}; delete that, or"
                 if (other := link_of(present.configs)) and other.link != self._name:
                     cause = f"link {other.link!r} already copies {present.name!r};"
                 raise AlreadyExistsError(f"{cause} leave it out with `aquifer link alter {alter}`")

@@ -1,0 +1,103 @@
+"""Compares the settings of the source's brokers and groups with this cluster's."""
+
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+from aquifer.metadata.v1 import link_service_pb2 as pb
+from aquifer_core._concurrency.fan_out import gather_all
+from aquifer_core.bounds.services import LINK_TOPICS
+from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS, GROUPS, named
+from aquifer_core.errors import PermissionDeniedError, UnavailableError
+from aquifer_rpc.client.calls import call_unary
+
+from aquifer_manager.adapters.links.parts import LinkContext
+from aquifer_manager.adapters.links.source import Source
+from aquifer_manager.domain.links.checklist import Item, setting_items
+from aquifer_manager.domain.links.configs import FOREIGN_DEFAULTS
+from aquifer_manager.domain.links.settings import SOURCE_KEYS, stricter_settings
+
+_CONFIGURABLE: Final = ("consumer", "share")
+"""The types of group that have configs, and that this cluster serves."""
+
+
+class Settings:
+    """The last comparison.
+
+    Attributes:
+        unchecked: What could not be compared, with the remedy.
+    """
+
+    def __init__(self, context: LinkContext) -> None:
+        self.unchecked: list[str] = []
+        self._context = context
+        self._ours: list[Mapping[str, str]] = []
+        self._theirs: list[dict[str, str]] = []
+        self._unborn: list[str] = []
+        self._unwritable: set[str] = set()
+        self._of_groups: dict[str, list[str]] = {}
+
+    def items(self, topics: Collection[str], group_types: Mapping[str, str]) -> list[Item]:
+        """The open items for some topics, given the types of the groups that move with them by their ids."""
+        return setting_items(
+            stricter_settings(self._theirs, self._ours, set(group_types.values())),
+            [
+                text
+                for group in (*group_types, *self._unborn)
+                for text in self._of_groups.get(group, ())
+            ],
+            [group for group, kind in group_types.items() if kind == "streams"],
+            self._unwritable.intersection(topics),
+        )
+
+    async def read_own(self) -> None:
+        """Reads the settings of this cluster's brokers. Call it before topics get their configs."""
+        self._ours = [broker.values for broker in (await self._read()).brokers.values()]
+        self._context.overridden.update(
+            key for values in self._ours for key in FOREIGN_DEFAULTS if key in values
+        )
+
+    async def compare(
+        self, source: Source, group_types: Mapping[str, str], existing: Collection[str]
+    ) -> None:
+        """Reads the source's side. `group_types` is as in `items`, for all topics of the link, and `existing` has all groups."""
+        if not self._ours:
+            raise UnavailableError("no broker is running here; start one")
+        unchecked = []
+        if any(CLIENT_SETTINGS[0] not in values for values in self._ours):
+            unchecked.append("the settings of brokers of an earlier release; finish the upgrade")
+        try:
+            self._theirs = await gather_all(
+                source.broker_configs(broker_id, SOURCE_KEYS) for broker_id in source.brokers
+            )
+        except PermissionDeniedError as error:
+            unchecked.append(f"the settings of the source's brokers: {error.message}")
+        # A group that has configs and has never run may be meant for any topic.
+        context = self._context
+        configured = [] if GROUPS in context.link.skipped else await source.configured_groups()
+        self._unborn = [
+            one for one in configured if one not in existing and context.patterns.has_group(one)
+        ]
+        names = self._unborn + [
+            group for group, kind in group_types.items() if kind in _CONFIGURABLE
+        ]
+        theirs = await source.group_configs(names)
+        unchecked += (
+            f"{what}; grant the link's user DescribeConfigs on them"
+            for what in named("the configs of these groups", set(names) - theirs.keys())
+        )
+        configured = [group for group, values in theirs.items() if values][: LINK_TOPICS.most]
+        here = await self._read(group_ids=configured, link=context.run.name)
+        ours, self._unwritable = here.groups, set(here.unwritable_topics)
+        self._of_groups = {
+            group: [
+                f"{key}={value} of {group}"
+                for key, value in theirs[group].items()
+                if group not in ours or ours[group].values.get(key, "").lower() != value.lower()
+            ]
+            for group in configured
+        }
+        self.unchecked = unchecked
+
+    async def _read(self, **fields: Any) -> pb.ReadClientSettingsResponse:
+        request = pb.ReadClientSettingsRequest(**fields)
+        return await call_unary(self._context.service.ReadClientSettings, request)

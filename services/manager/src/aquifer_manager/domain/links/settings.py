@@ -1,0 +1,42 @@
+"""Finds the settings with which this cluster would refuse a client of the source, or forget its data sooner."""
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
+
+from aquifer_core.cluster_metadata._links import CLIENT_SETTINGS, LOWER_LIMITS
+from aquifer_core.text.escaping import shortened
+
+TOKEN_KEY: Final = "delegation.token.secret.key"
+_LACKING: Final = (TOKEN_KEY, "transaction.two.phase.commit.enable")
+"""These switch on what a broker node does not have."""
+SOURCE_KEYS: Final = (*CLIENT_SETTINGS, *_LACKING)
+
+
+def stricter_settings(
+    theirs: Collection[Mapping[str, str]],
+    ours: Collection[Mapping[str, str]],
+    group_types: Collection[str],
+) -> Iterator[str]:
+    """Describes the settings that any broker here has stricter than any there. Those of a type of group count only if one moves."""
+    for key in SOURCE_KEYS:
+        kind = key.removeprefix("group.").partition(".")[0]
+        if kind in ("share", "consumer") and kind not in group_types:
+            continue
+        there = sorted({values[key] for values in theirs if key in values})
+        here = {"false"} if key in _LACKING else {values[key] for values in ours if key in values}
+        pairs = ((one, other) for one in sorted(here) for other in there)
+        if pair := next((pair for pair in pairs if _is_stricter(key, *pair)), None):
+            own = "not supported" if key in _LACKING else pair[0]
+            yield f"{key} is {own} here, and {shortened(pair[1], 200)} at the source"
+
+
+def _is_stricter(key: str, ours: str, theirs: str) -> bool:
+    if ours.isdecimal() and theirs.isdecimal():
+        return int(ours) > int(theirs) if key in LOWER_LIMITS else int(ours) < int(theirs)
+    return not _choices(theirs) <= _choices(ours)
+
+
+def _choices(value: str) -> set[str]:
+    """What a switch or a list allows. Kafka also takes the class name of an assignor."""
+    words = (word.strip().lower().rpartition(".")[2] for word in value.split(","))
+    return {word.removesuffix("assignor") for word in words} - {"", "false"}
