@@ -6,7 +6,7 @@ import random
 
 from simulation.cluster import LAYOUTS
 from simulation.cuts import topology
-from simulation.families import clocks, kafka, limits, local_copies, readers, requests
+from simulation.families import clocks, kafka, limits, local_copies, promotions, readers, requests
 from simulation.families import settings as changes_of_settings
 from simulation.machine.terminal import INTERRUPTIONS
 from simulation.operations import events, links, records, registry, settings, trash  # noqa: F401
@@ -256,6 +256,7 @@ def _sample(chance):
         ("linked", "delete_group", "promote_with_fence"),
         ("linked", "alter_link", "promote_by_force"),
         ("linked", "rehearse_promotion", "unfence"),
+        ("linked", "catch_up", "promote_on_word"),
         ("linked", None, None, "promote"),
     ]
     rounds, cases = [(), (), ("stop_storage",)], [("linked", "promote_with_fence")]
@@ -280,6 +281,7 @@ _ENUMERATION = {
     "clocks": clocks.plans,
     "local-copies": local_copies.plans,
     "requests": requests.plans,
+    "promotions": promotions.plans,
     "rare-events": _rare_events,
     "kafka": kafka.plans,
     "cuts": _cuts,
