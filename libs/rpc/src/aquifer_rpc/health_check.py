@@ -4,6 +4,7 @@ python -m aquifer_rpc.health_check 127.0.0.1:7100
 """
 
 # Containers start this every few seconds. Aquifer's client and the generated messages would double its cost.
+import argparse
 import asyncio
 import codecs
 import sys
@@ -11,7 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import grpc
-from aquifer_core.text._arguments import Parser
 
 from aquifer_rpc.auth.exposure import is_exposed
 
@@ -112,7 +112,7 @@ def _file_problem(files: _Files | None) -> str | None:
 
 def main(arguments: list[str] | None = None) -> int:
     """Runs the command line: 0 serving, 1 not."""
-    parser = Parser(prog="aquifer_rpc.health_check", description=__doc__)
+    parser = argparse.ArgumentParser(prog="aquifer_rpc.health_check", description=__doc__)
     parser.add_argument("address", help="host:port")
     parser.add_argument("--service", default="", help="full name of a service; default: the server")
     parser.add_argument("--timeout", type=float, default=3.0, help="seconds")

@@ -161,9 +161,10 @@ class LinkRunner:
             self._promotion = None
         if requested and not self._promotion:
             self._promotion = Promotion(context, self._topics, requested)
-            # The time for which the groups must be quiet begins with that of the logs.
-            self._look_due_s = self._details_due_s = -math.inf
-            self._applications.forget()
+            if not requested.only_copies:
+                # The time for which the groups must be quiet begins with that of the logs.
+                self._look_due_s = self._details_due_s = -math.inf
+                self._applications.forget()
             await _failure(self._begin_uploads(self._promotion))
 
     async def _begin_uploads(self, promotion: Promotion) -> None:
