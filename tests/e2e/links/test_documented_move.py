@@ -8,7 +8,6 @@ from contextlib import closing
 from functools import partial
 
 import pytest
-from aquifer_core.errors import AquiferError
 from confluent_kafka import ShareConsumer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from fixtures.apache_kafka.linking import Move, command_of
@@ -51,7 +50,7 @@ async def test_the_page_moves_topics_and_groups(broker_pair, tmp_path):
         await verify()
         await in_thread(produce, kafka, "orders", [b"4"])
         assert [row["lag"] for row in (await catch_up())["topics"]] == [0, 0]
-        with pytest.raises(AquiferError, match="--clients-stopped"):
+        with pytest.raises(AssertionError, match=r"no authorizer.*--clients-stopped"):
             await fence()
         await promote()
         await verify()

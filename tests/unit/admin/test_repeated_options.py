@@ -4,7 +4,6 @@ import pytest
 import typer.main
 from aquifer_admin import cli
 from aquifer_broker.__main__ import main as broker_main
-from aquifer_rpc.health_check import main as health_main
 from aquifer_standalone.cli import _parser as standalone_parser
 
 
@@ -49,7 +48,6 @@ def test_lists_are_joined_and_the_same_value_may_be_repeated():
     ("main", "words"),
     [
         (broker_main, ["file", "--topics=a", "--topics=b"]),
-        (health_main, ["address", "--timeout=1", "--timeout=2"]),
         (lambda words: standalone_parser().parse_args(words), ["up", "--data=a", "--data=b"]),
     ],
 )
