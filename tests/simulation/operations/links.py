@@ -6,7 +6,7 @@ from aquifer_core.config._linked import LINKED
 
 from simulation import checks
 from simulation.model import excuses, statements
-from simulation.model.ledger import Fate
+from simulation.model.ledger import token_of
 from simulation.operations.records import PATIENCE_S, reset
 from simulation.operations.registry import operation
 from simulation.users.client import failure_of
@@ -43,14 +43,17 @@ async def _write_last_records(life):
 
 @operation("linked", needs_link=True)
 async def catch_up(life):
-    """It decides nothing, and its success means that the copy has every record."""
+    """It decides nothing, and its success means that the copy has what a consumer could read at the source."""
     await _write_last_records(life)
-    was_linked = life.is_linked and life.log.is_live and LINKED in life.log.configs
-    log, written = life.log, [each for each in life.log.records if each.fate is Fate.STORED]
+    log, due = life.log, []
+    if was_linked := life.is_linked and log.is_live and LINKED in log.configs:
+        topic = await life.home.topic(life.name)
+        for number in range(len(topic.partitions)):
+            due += map(token_of, (await life.home.read(topic, number)).records)
     outcome = await life.command("link", "catch-up", life.name, "--wait=20s")
     if was_linked and outcome.code == 0 and "copying" in outcome.text:
         life.claim(lambda: LINKED in log.configs, str(outcome))
-        life.claim(lambda: all(each.token in log.found for each in written), str(outcome))
+        life.claim(lambda: log.found.keys() >= set(due), str(outcome))
     return outcome.code == 0
 
 

@@ -60,7 +60,7 @@ async def catch_up(
     ] = None,
     wait_s: WaitOption = None,
 ) -> Report:
-    """Copy without pauses until the topics have what the source has now; exit code 1 if they do not get there. It promotes nothing."""
+    """Copy without pauses until the topics have what the source has now, up to its open transactions; exit code 1 if they do not get there. It promotes nothing."""
     timeout_s = session.options.timeout_s
     before = link_status(await read_link(session.metadata, name, timeout_s))
     names = chosen_topics(before, topics or ())
