@@ -9,7 +9,7 @@ from pathlib import Path
 
 from matrix.cluster import COORDINATED, running_cluster
 from matrix.fleet import running_fleet
-from matrix.libraries import Library, current_libraries
+from matrix.libraries import Library, current_libraries, records_only
 from matrix.report import stalls
 
 _INTERVAL_S = 0.25
@@ -20,7 +20,7 @@ async def measure() -> AsyncIterator[dict[str, float]]:
     """Each figure is the maximum over busy and quiet clients, with and without a zone."""
     for library in await current_libraries():
         with tempfile.TemporaryDirectory() as folder:
-            yield await _pauses(library, Path(folder))
+            yield await _pauses(records_only(library), Path(folder))
 
 
 async def _pauses(library: Library, folder: Path) -> dict[str, float]:

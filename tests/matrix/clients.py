@@ -126,7 +126,7 @@ def clients_of(library):
             for each in placements
             for copy in range(library.consumer_copies)
         ]
-    if library.has_transactional_producer:
+    if "transactional" in library.roles:
         own = {"library": f"{library.name}-transactions", "pace": "busy", "placement": "anywhere"}
         producer = Producer(role="transactional", **own)
         clients += [producer, Consumer(role="consumer", producers=[producer], **own)]

@@ -1,29 +1,19 @@
-"""Runs all clients through events, with one process for each library.
-
-A driver gets the bootstrap address as its last argument, and exits when its input ends. Lines have fields between tabs.
-
-    in   producer | transactional | consumer, NAME, TOPIC, CLIENT_ID, RACK
-    in   send, NAME, PARTITION, VALUE
-    out  acked | read | error, NAME, VALUE, TEXT
-
-An error is what the library hands to the application, not what it logs. Drivers keep the default settings, except that
-producers choose partitions and ask for acknowledgements, and new groups start at the earliest offset.
-"""
+"""Runs all clients through events, with one process for each library and one for each `Caller`."""
 
 import asyncio
 import itertools
-import os
-import subprocess
 import time
 from collections import Counter
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from confluent_kafka import Consumer as KafkaConsumer
 from confluent_kafka import KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.polling import eventually
-from matrix.clients import PARTITIONS, Client, Producer, clients_of
+from matrix.callers import Admin, Caller, Fault, Processor, callers_of
+from matrix.clients import PARTITIONS, Client, Consumer, Producer, clients_of
+from matrix.driver import Driver
 
 DEADLINE_S = 90
 """Longer than the clients' request and session timeouts. Twice this is shorter than their periodic metadata refresh."""
@@ -32,13 +22,14 @@ _POLL_S = 0.2
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """How one client fared in one event. It has stalled if a partition was still `behind` at the deadline."""
+    """How one client fared in one event. It has stalled if a partition or group was still `behind` at the deadline."""
 
     event: str
     client: Client
     pause_s: float
     errors: Counter
-    behind: list[int]
+    faults: list[Fault]
+    behind: list[int] | list[str]
 
 
 class Fleet:
@@ -47,8 +38,10 @@ class Fleet:
     def __init__(self, libraries, interval_s):
         self.outcomes = []
         self.clients = {library.name: clients_of(library) for library in libraries}
+        for library in libraries:
+            self.clients[library.name] += callers_of(library, self.clients[library.name])
         self._interval_s = interval_s
-        self._inputs = {}
+        self._drivers = {}
         self._stalled = set()
 
     @property
@@ -57,7 +50,7 @@ class Fleet:
 
     @property
     def producers(self):
-        return [each for each in self._inputs if isinstance(each, Producer)]
+        return self._all(Producer)
 
     async def go_through(self, name, event, *, under_load=True):
         """Awaits `event()` under load, then until each client has caught up on every partition.
@@ -73,15 +66,19 @@ class Fleet:
             await self._until(lambda: self._write_everywhere(ended_s))
         finally:
             load.cancel()
-        await self._until(lambda: not any(c.behind(started_s) for c in self._watched()))
-        for client in self._inputs:
-            since_s = ended_s if isinstance(client, Producer) else started_s
+
+        def behind(client):
+            return client.behind(started_s if isinstance(client, Consumer) else ended_s)
+
+        await self._until(lambda: not any(map(behind, self._watched())))
+        for client in self._drivers:
             outcome = Outcome(
                 event=name,
                 client=client,
                 pause_s=client.longest_pause_s(started_s),
                 errors=Counter(client.errors),
-                behind=sorted(client.behind(since_s)),
+                faults=client.take_faults() if isinstance(client, Caller) else [],
+                behind=sorted(behind(client)),
             )
             client.errors.clear()
             self.outcomes.append(outcome)
@@ -93,36 +90,44 @@ class Fleet:
         acked = {record.value for each in self.producers for record in each.acked()}
         return sorted(acked - await asyncio.to_thread(_all_values, bootstrap, self.topics))
 
+    async def wrong_offsets(self, bootstrap):
+        """Where the offsets of a processor's group, now or as they were listed, disagree with its transactions."""
+        processors, complaints = self._all(Processor), []
+        visible = await asyncio.to_thread(_all_values, bootstrap, {p.topic for p in processors})
+        listings = [each for admin in self._all(Admin) for each in admin.listings]
+        for processor in processors:
+            own = [each.offsets for each in listings if each.group == processor.name]
+            last = await asyncio.to_thread(_offsets, bootstrap, processor.name, processor.topic)
+            complaints += processor.wrong_offsets(visible, own, last)
+        return complaints
+
     @asynccontextmanager
-    async def driver(self, library, bootstrap, log_file):
-        with log_file.open("wb") as log:
-            process = await asyncio.create_subprocess_exec(
-                *library.argv,
-                bootstrap,
-                env=os.environ | library.environment,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                # Linux divides CPU time among sessions, and each server has its own.
-                start_new_session=True,
-            )
+    async def drivers(self, library, bootstrap, log_dir):
         clients = self.clients[library.name]
-        listening = asyncio.create_task(_listen(process.stdout, clients))
-        try:
-            for client in clients:
-                self._inputs[client] = process.stdin
-                self._tell(client, *client.command)
+        callers = [each for each in clients if isinstance(each, Caller)]
+        others = [each for each in clients if each not in callers]
+        async with AsyncExitStack() as running:
+
+            async def start(name, own):
+                driver = Driver(library, own, bootstrap, log_dir / f"{name}.log")
+                await driver.start()
+                running.push_async_callback(driver.stop)
+                self._drivers |= dict.fromkeys(own, driver)
+                return driver
+
+            shared = await start(library.name, others)
+            for each in callers:
+                calling = asyncio.create_task(keep_calling(each, await start(each.name, [each])))
+                running.push_async_callback(_cancel, calling)
             yield
-            assert process.returncode is None, f"{library.name} exited; see {log_file}"
-        finally:
-            if process.returncode is None:
-                process.kill()
-            await listening
-            await process.communicate(b"")
+            assert shared.exit_code is None, f"{library.name} exited; see {shared.log_file}"
+
+    def _all(self, kind):
+        return [each for each in self._drivers if isinstance(each, kind)]
 
     def _watched(self):
         """A client that has stalled once does not hold up later events."""
-        return [each for each in self._inputs if each not in self._stalled]
+        return [each for each in self._drivers if each not in self._stalled]
 
     def _write_everywhere(self, since_s):
         """Sends a record, again if one failed, to each partition without an acknowledgement since then."""
@@ -146,10 +151,8 @@ class Fleet:
     def _send(self, producer, partitions):
         for partition in partitions:
             record = producer.new_record(partition)
-            self._tell(producer, "send", producer.name, str(partition), record.value)
-
-    def _tell(self, client, *fields):
-        self._inputs[client].write("\t".join(fields).encode() + b"\n")
+            if not isinstance(producer, Processor):
+                self._drivers[producer].tell("send", producer.name, str(partition), record.value)
 
 
 @asynccontextmanager
@@ -159,18 +162,29 @@ async def running_fleet(libraries, bootstrap, log_dir, *, topic_config, interval
     await _create(bootstrap, fleet.topics, topic_config)
     async with AsyncExitStack() as running:
         for each in libraries:
-            driver = fleet.driver(each, bootstrap, log_dir / f"{each.name}.log")
-            await running.enter_async_context(driver)
+            await running.enter_async_context(fleet.drivers(each, bootstrap, log_dir))
         await fleet.go_through("start", lambda: asyncio.sleep(0), under_load=False)
         yield fleet
 
 
-async def _listen(output, clients):
-    by_name = {each.name: each for each in clients}
-    async for line in output:
-        if line.endswith(b"\n"):
-            kind, name, value, text = line.decode().removesuffix("\n").split("\t")
-            by_name[name].hear(kind, value, text)
+async def keep_calling(caller, driver):
+    """Gives the caller its commands, notes its faults, and replaces its process after each."""
+    while True:
+        if fault := caller.fault(driver.exit_code, time.monotonic()):
+            caller.note(fault)
+        if fault or caller.has_given_up:
+            await driver.stop()
+            caller.reset()
+            await driver.start()
+        elif command := caller.next_command():
+            driver.tell(*command)
+        await asyncio.sleep(_POLL_S)
+
+
+async def _cancel(task):
+    task.cancel()
+    with suppress(asyncio.CancelledError):
+        await task
 
 
 async def _create(bootstrap, topics, config):
@@ -183,6 +197,15 @@ async def _create(bootstrap, topics, config):
         return all(found[name].partitions[n].leader >= 0 for name in topics for n in PARTITIONS)
 
     await eventually(all_have_leaders, DEADLINE_S)
+
+
+def _offsets(bootstrap, group, topic):
+    """With its default of `read_committed`, the consumer waits for offsets that are pending."""
+    config = {"bootstrap.servers": bootstrap, "group.id": group, "log_level": 0}
+    with KafkaConsumer(config | {"enable.auto.commit": False}) as consumer:
+        found = consumer.committed([TopicPartition(topic, n) for n in PARTITIONS], DEADLINE_S)
+    assert not any(each.error for each in found), found
+    return {each.partition: each.offset for each in found if each.offset >= 0}
 
 
 def _all_values(bootstrap, topics):

@@ -2,7 +2,7 @@
 
 import asyncio
 import sys
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from aquifer_standalone.kafka.installation import VERSIONS, KafkaUnavailableError, install
@@ -16,14 +16,18 @@ _OLD_PYTHON_CLIENTS = ("confluent-kafka==2.5.3", "aiokafka==0.12.0")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Library:
-    """`argv` runs its driver, given a bootstrap address. `has_rack` means `client.rack` or the like."""
+    """`argv` runs its driver, given a bootstrap address. `has_rack` means `client.rack` or the like.
+
+    `roles` are those of its clients other than plain producers and consumers.
+    """
 
     name: str
     argv: tuple
     environment: dict = field(default_factory=dict)
     has_rack: bool = True
-    has_transactional_producer: bool = False
+    roles: tuple = ("processor", "admin")
     consumer_copies: int = 1
+    processor_copies: int = 1
 
 
 async def current_libraries():
@@ -32,13 +36,14 @@ async def current_libraries():
     go = await asyncio.to_thread(go_program, _DRIVERS / "go", "go-matrix")
     return [
         await _java("java-4", VERSIONS[0]),
-        Library(name="librdkafka", argv=_python("librdkafka"), has_transactional_producer=True),
+        Library(name="librdkafka", argv=_python("librdkafka")),
         Library(name="aiokafka", argv=_python("aiokafka")),
         Library(name="kafka-python", argv=_python("kafka_python")),
         Library(name="kafkajs", argv=(node, _DRIVERS / "kafkajs.js"), environment=with_kafkajs),
         Library(name="franz-go", argv=(go, "franz-go")),
         Library(name="sarama", argv=(go, "sarama")),
-        Library(name="kafka-go", argv=(go, "kafka-go"), has_rack=False),
+        # Its writer has no transactions.
+        Library(name="kafka-go", argv=(go, "kafka-go"), has_rack=False, roles=("admin",)),
     ]
 
 
@@ -51,6 +56,11 @@ async def all_libraries():
         Library(name="librdkafka-2.5", argv=_python("librdkafka"), environment=old),
         Library(name="aiokafka-0.12", argv=_python("aiokafka"), environment=old, has_rack=False),
     ]
+
+
+def records_only(library):
+    """Leaves out the calls in which clients have faults. librdkafka still writes in transactions, without offsets."""
+    return replace(library, roles=("transactional",) if library.name == "librdkafka" else ())
 
 
 def _python(library):

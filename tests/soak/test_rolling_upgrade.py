@@ -36,7 +36,7 @@ from fixtures.stack.tiered_topic import TieredTopic
 from matrix.clients import ZONE
 from matrix.cluster import COORDINATED
 from matrix.fleet import running_fleet
-from matrix.libraries import current_libraries
+from matrix.libraries import current_libraries, records_only
 from matrix.report import errors, stalls
 
 RELEASE_0_1, RELEASE_0_3, RELEASE_0_4 = "c2cb63b", "6c16e058", "aaded036"
@@ -261,7 +261,9 @@ async def test_coordinated_topics_are_served_throughout(coordinated):
         return len((await journal_of(stack)).shards)
 
     libraries = [
-        each for each in await current_libraries() if each.name in ("java-4", "librdkafka")
+        records_only(each)
+        for each in await current_libraries()
+        if each.name in ("java-4", "librdkafka")
     ]
     active = await eventually(stack.active_coordinator, DEADLINE_S)
     forgotten, *standby_first = sorted(stack.coordinators, key=lambda name: name == active)

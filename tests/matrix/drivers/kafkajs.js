@@ -1,9 +1,10 @@
-// Runs the producers and consumers of KafkaJS. matrix/fleet.py describes its input and output.
+// Runs the clients of KafkaJS. matrix/driver.py describes its input and output.
 const readline = require('node:readline')
 const { Kafka } = require('kafkajs')
 
 const bootstrap = process.argv[2]
 const producers = new Map()
+const callers = new Map()
 
 const report = (kind, name, value, text = '') =>
   console.log([kind, name, value, text.replace(/\s+/g, ' ')].join('\t'))
@@ -15,7 +16,51 @@ function connect(name, clientId) {
   return new Kafka({ clientId, brokers: [bootstrap], logCreator })
 }
 
+const pairs = text => text.split(',').map(each => each.split(':'))
+
+const answer = (name, ...words) =>
+  callers.get(name)(call => report('calling', name, call), ...words).then(
+    (offsets = '') => report('done', name, offsets),
+    error => report('error', name, '', describe(error)),
+  )
+
 const commands = {
+  processor(name, topic, clientId) {
+    const producer = connect(name, clientId).producer({ transactionalId: name, idempotent: true, maxInFlightRequests: 1 })
+    let connected
+    callers.set(name, async (calling, end, values, offsets) => {
+      await (connected ??= producer.connect())
+      calling('transaction')
+      const transaction = await producer.transaction()
+      calling('send')
+      const messages = pairs(values).map(([partition, value]) => ({ partition: Number(partition), value }))
+      await transaction.send({ topic, messages })
+      calling('sendOffsets')
+      const partitions = pairs(offsets).map(([partition, offset]) => ({ partition: Number(partition), offset }))
+      await transaction.sendOffsets({ consumerGroupId: name, topics: [{ topic, partitions }] })
+      calling(end)
+      await transaction[end]()
+    })
+  },
+
+  admin(name, topic, clientId) {
+    const admin = connect(name, clientId).admin()
+    let isConnected = false
+    callers.set(name, async (calling, groupId) => {
+      if (!isConnected) await admin.connect()
+      isConnected = true
+      calling('describeCluster')
+      await admin.describeCluster()
+      calling('fetchOffsets')
+      const topics = await admin.fetchOffsets({ groupId })
+      return topics.flatMap(each => each.partitions).map(each => `${each.partition}:${each.offset}`).join(',')
+    })
+  },
+
+  commit: (name, ...words) => answer(name, 'commit', ...words),
+  abort: (name, ...words) => answer(name, 'abort', ...words),
+  list: answer,
+
   producer(name, topic, clientId) {
     const producer = connect(name, clientId).producer()
     const connected = producer.connect()

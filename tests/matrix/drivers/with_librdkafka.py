@@ -1,10 +1,17 @@
-"""Runs the producers and consumers of confluent-kafka."""
+"""Runs the clients of confluent-kafka."""
 
 import os
 import threading
 
-from confluent_kafka import Consumer, KafkaException, Producer
-from lines import serve
+from confluent_kafka import (
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient
+from lines import TIME_OUT_S, serve
 
 
 def config_of(client):
@@ -29,7 +36,7 @@ def produce(client):
 
 
 def produce_in_transactions(client):
-    """Each transaction holds all waiting records, which its commit acknowledges."""
+    """Each transaction holds all waiting records, which its commit acknowledges, and no offsets."""
     producer = Producer(config_of(client) | {"transactional.id": client.name})
     producer.init_transactions()
     while True:
@@ -49,6 +56,45 @@ def produce_in_transactions(client):
             producer.abort_transaction()
 
 
+def process(client):
+    def call(method, *arguments):
+        client.calling(method.__name__, TIME_OUT_S)
+        method(*arguments, TIME_OUT_S)
+
+    consumer = Consumer(config_of(client) | {"group.id": client.name})
+    group = consumer.consumer_group_metadata()
+    consumer.close()
+    producer = None
+    while transaction := client.commands.get():
+        with client.answering():
+            if producer is None:
+                producer = Producer(config_of(client) | {"transactional.id": client.name})
+                call(producer.init_transactions)
+            producer.begin_transaction()
+            for partition, value in transaction.records:
+                producer.produce(client.topic, value, partition=partition)
+            call(producer.flush)
+            offsets = [TopicPartition(client.topic, *each) for each in transaction.offsets]
+            call(producer.send_offsets_to_transaction, offsets, group)
+            should_commit = transaction.should_commit
+            call(producer.commit_transaction if should_commit else producer.abort_transaction)
+
+
+def administer(client):
+    admin = AdminClient(config_of(client))
+    while group := client.commands.get():
+        with client.answering() as offsets:
+            client.calling("describe_cluster", TIME_OUT_S)
+            admin.describe_cluster(request_timeout=TIME_OUT_S).result()
+            client.calling("list_consumer_group_offsets", TIME_OUT_S)
+            asked = [ConsumerGroupTopicPartitions(group)]
+            answers = admin.list_consumer_group_offsets(asked, request_timeout=TIME_OUT_S)
+            for each in answers[group].result().topic_partitions:
+                if each.error:
+                    raise KafkaException(each.error)
+                offsets[each.partition] = each.offset
+
+
 def consume(client):
     own = {"group.id": client.name, "client.rack": client.rack, "auto.offset.reset": "earliest"}
     consumer = Consumer(config_of(client) | own)
@@ -63,4 +109,10 @@ def consume(client):
 
 
 if __name__ == "__main__":
-    serve(producer=produce, transactional=produce_in_transactions, consumer=consume)
+    serve(
+        producer=produce,
+        transactional=produce_in_transactions,
+        consumer=consume,
+        processor=process,
+        admin=administer,
+    )

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"log"
 	"time"
 
@@ -28,6 +29,26 @@ func produceWithKafkaGo(c client, records <-chan record) {
 		message := kafka.Message{Value: []byte(r.value), WriterData: r.partition}
 		go func() { c.sent(r.value, writer.WriteMessages(context.Background(), message)) }()
 	}
+}
+
+func newKafkaGoAdmin(c client) (admin, error) {
+	made := &kafka.Client{Addr: kafka.TCP(c.bootstrap), Transport: &kafka.Transport{ClientID: c.id}}
+	return func(group string) (map[int32]int64, error) {
+		if _, err := made.Metadata(c.callingWithTimeOut("Metadata"), &kafka.MetadataRequest{Topics: []string{c.topic}}); err != nil {
+			return nil, err
+		}
+		found, err := made.OffsetFetch(c.callingWithTimeOut("OffsetFetch"), &kafka.OffsetFetchRequest{GroupID: group})
+		if err != nil {
+			return nil, err
+		}
+		offsets, err := map[int32]int64{}, found.Error
+		for _, partitions := range found.Topics {
+			for _, each := range partitions {
+				offsets[int32(each.Partition)], err = each.CommittedOffset, errors.Join(err, each.Error)
+			}
+		}
+		return offsets, err
+	}, nil
 }
 
 func consumeWithKafkaGo(c client) {
