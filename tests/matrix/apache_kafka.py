@@ -39,6 +39,9 @@ class ApacheKafka:
             await broker.stop()
             await self._bring_back(broker)
 
+    async def scale_in(self):
+        await self._out_of_service(_OTHERS[0]).stop()
+
     async def kill(self):
         await self._out_of_service(_OTHERS[0]).kill()
 

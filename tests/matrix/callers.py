@@ -16,6 +16,8 @@ GRACE_S = 10
 POSITION, WITNESS = 0, 1
 """Every transaction sends an offset for the first partition. Only those that will abort send one for the second."""
 _ABORT_EVERY = 3
+_REST_S = 5
+"""Long enough for a broker to leave between two transactions, while the client still remembers its coordinator."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,8 +104,11 @@ class Processor(Caller, Producer):
     """Writes all waiting records in one transaction, with its number as the offset of the group `name`.
 
     Every third transaction has a record of its own instead, and aborts. After an error, the process is replaced.
+    It waits for `rest_s` after each commit.
     """
 
+    rest_s: float = 0.0
+    rests_until_s: float = 0.0
     transactions: list[Transaction] = field(default_factory=list)
 
     def wrong_offsets(self, visible, listings, last):
@@ -132,7 +137,7 @@ class Processor(Caller, Producer):
 
     def _next_command(self):
         records = [(each.partition, each.value) for each in self.unanswered()]
-        if not records:
+        if not records or time.monotonic() < self.rests_until_s:
             return None
         offset = len(self.transactions) + 1
         should_commit = offset % _ABORT_EVERY != 0
@@ -150,6 +155,7 @@ class Processor(Caller, Producer):
         self.transactions[-1].has_ended = True
         for each in self._open_records():
             each.acked_s = time.monotonic()
+            self.rests_until_s = each.acked_s + self.rest_s
 
     def _failed(self):
         self.has_given_up = True
@@ -204,12 +210,15 @@ class Admin(Caller):
 
 
 def callers_of(library, others):
-    """Also a consumer of the processors' records. The groups of all consumers and processors are listed."""
+    """Also a consumer of the processors' records. The groups of all consumers and processors are listed.
+
+    All processors but the first rest between transactions.
+    """
     clients = []
     if "processor" in library.roles:
         own = {"library": f"{library.name}-transactions", "pace": "busy", "placement": "anywhere"}
         processors = [
-            Processor(role="processor", copy=copy, **own)
+            Processor(role="processor", copy=copy, rest_s=_REST_S if copy else 0.0, **own)
             for copy in range(library.processor_copies)
         ]
         clients += [*processors, Consumer(role="consumer", producers=processors, **own)]

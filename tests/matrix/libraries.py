@@ -36,7 +36,7 @@ async def current_libraries():
     go = await asyncio.to_thread(go_program, _DRIVERS / "go", "go-matrix")
     return [
         await _java("java-4", VERSIONS[0]),
-        Library(name="librdkafka", argv=_python("librdkafka")),
+        Library(name="librdkafka", argv=_python("librdkafka"), processor_copies=4),
         Library(name="aiokafka", argv=_python("aiokafka")),
         Library(name="kafka-python", argv=_python("kafka_python")),
         Library(name="kafkajs", argv=(node, _DRIVERS / "kafkajs.js"), environment=with_kafkajs),
@@ -53,7 +53,7 @@ async def all_libraries():
     return [
         *await current_libraries(),
         await _java("java-3", VERSIONS[-1]),
-        Library(name="librdkafka-2.5", argv=_python("librdkafka"), environment=old),
+        Library(name="librdkafka-2.5", argv=_python("librdkafka"), environment=old, processor_copies=4),
         Library(name="aiokafka-0.12", argv=_python("aiokafka"), environment=old, has_rack=False),
     ]
 
