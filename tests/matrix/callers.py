@@ -35,6 +35,7 @@ class Caller(Client):
     faults: list[Fault] = field(default_factory=list)
     call: str | None = None
     due_s: float = 0.0
+    failed_call: str | None = None
     failing_since_s: float | None = None
     failures_limit_s: float = PATIENCE_S
     has_given_up: bool = False
@@ -55,6 +56,7 @@ class Caller(Client):
             self._succeeded(_offsets(value))
         else:
             self.errors.append(f"{self.call}: {text}")
+            self.failed_call = self.call
             self.failing_since_s = self.failing_since_s or time.monotonic()
             self._failed()
         self.call = None
@@ -67,7 +69,7 @@ class Caller(Client):
             return Fault(kind="hang", text=f"{self.call} does not return")
         limit_s = self.failures_limit_s
         if self.failing_since_s is not None and now_s > self.failing_since_s + limit_s:
-            return Fault(kind="stuck", text=f"every call has failed for {limit_s} s")
+            return Fault(kind="stuck", text=f"{self.failed_call} keeps failing for {limit_s} s")
         return None
 
     def note(self, fault):

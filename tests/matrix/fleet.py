@@ -88,12 +88,12 @@ class Fleet:
     async def lost_records(self, bootstrap):
         """The acknowledged records that a new consumer does not find."""
         acked = {record.value for each in self.producers for record in each.acked()}
-        return sorted(acked - await asyncio.to_thread(_all_values, bootstrap, self.topics))
+        return sorted(acked - await asyncio.to_thread(all_values, bootstrap, self.topics))
 
     async def wrong_offsets(self, bootstrap):
         """Where the offsets of a processor's group, now or as they were listed, disagree with its transactions."""
         processors, complaints = self._all(Processor), []
-        visible = await asyncio.to_thread(_all_values, bootstrap, {p.topic for p in processors})
+        visible = await asyncio.to_thread(all_values, bootstrap, {p.topic for p in processors})
         listings = [each for admin in self._all(Admin) for each in admin.listings]
         for processor in processors:
             own = [each.offsets for each in listings if each.group == processor.name]
@@ -208,7 +208,7 @@ def _offsets(bootstrap, group, topic):
     return {each.partition: each.offset for each in found if each.offset >= 0}
 
 
-def _all_values(bootstrap, topics):
+def all_values(bootstrap, topics):
     config = {"bootstrap.servers": bootstrap, "group.id": "audit", "log_level": 0}
     unread = {(topic, partition) for topic in topics for partition in PARTITIONS}
     values = set()

@@ -53,7 +53,9 @@ async def all_libraries():
     return [
         *await current_libraries(),
         await _java("java-3", VERSIONS[-1]),
-        Library(name="librdkafka-2.5", argv=_python("librdkafka"), environment=old, processor_copies=4),
+        Library(
+            name="librdkafka-2.5", argv=_python("librdkafka"), environment=old, processor_copies=4
+        ),
         Library(name="aiokafka-0.12", argv=_python("aiokafka"), environment=old, has_rack=False),
     ]
 

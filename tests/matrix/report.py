@@ -1,5 +1,7 @@
 """The outcomes of a run, as a table and as complaints."""
 
+from collections import Counter
+
 
 def pause_table(outcomes):
     """The longest pause of each library's producers / consumers, in seconds. `!` marks errors.
@@ -40,9 +42,9 @@ def stalls(outcomes):
 
 def faults(outcomes):
     return [
-        f"{each.event}: {each.client.name}: {fault.kind}: {fault.text}"
+        f"{each.event}: {each.client.name} has {count} times the fault {fault.kind}: {fault.text}"
         for each in outcomes
-        for fault in each.faults
+        for fault, count in Counter(each.faults).items()
     ]
 
 

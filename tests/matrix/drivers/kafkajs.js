@@ -32,9 +32,12 @@ const commands = {
       await (connected ??= producer.connect())
       calling('transaction')
       const transaction = await producer.transaction()
-      calling('send')
       const messages = pairs(values).map(([partition, value]) => ({ partition: Number(partition), value }))
-      await transaction.send({ topic, messages })
+      // A send to several partitions can succeed without having written to those whose leader moved.
+      for (const partition of new Set(messages.map(each => each.partition))) {
+        calling('send')
+        await transaction.send({ topic, messages: messages.filter(each => each.partition === partition) })
+      }
       calling('sendOffsets')
       const partitions = pairs(offsets).map(([partition, offset]) => ({ partition: Number(partition), offset }))
       await transaction.sendOffsets({ consumerGroupId: name, topics: [{ topic, partitions }] })

@@ -9,9 +9,13 @@ from confluent_kafka import (
     KafkaException,
     Producer,
     TopicPartition,
+    libversion,
 )
 from confluent_kafka.admin import AdminClient
 from lines import TIME_OUT_S, serve
+
+_DESCRIBES_LARGE_IDS = 0x020F0100
+"""Before 2.15.1, `describe_cluster` crashes on a controller's id as large as those of stateless brokers."""
 
 
 def config_of(client):
@@ -84,8 +88,12 @@ def administer(client):
     admin = AdminClient(config_of(client))
     while group := client.commands.get():
         with client.answering() as offsets:
-            client.calling("describe_cluster", TIME_OUT_S)
-            admin.describe_cluster(request_timeout=TIME_OUT_S).result()
+            if libversion()[1] < _DESCRIBES_LARGE_IDS:
+                client.calling("list_topics", TIME_OUT_S)
+                admin.list_topics(client.topic, timeout=TIME_OUT_S)
+            else:
+                client.calling("describe_cluster", TIME_OUT_S)
+                admin.describe_cluster(request_timeout=TIME_OUT_S).result()
             client.calling("list_consumer_group_offsets", TIME_OUT_S)
             asked = [ConsumerGroupTopicPartitions(group)]
             answers = admin.list_consumer_group_offsets(asked, request_timeout=TIME_OUT_S)
