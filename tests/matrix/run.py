@@ -28,6 +28,9 @@ ERRORS_ON_KAFKA = {
         ("kafka-go", "consumer"),
     },
     "kill": {
+        ("librdkafka-transactions", "processor"),
+        ("kafka-python-transactions", "processor"),
+        ("kafkajs-transactions", "processor"),
         ("kafka-python", "consumer"),
         ("sarama", "producer"),
         ("sarama", "consumer"),
@@ -37,7 +40,10 @@ ERRORS_ON_KAFKA = {
 }
 """The clients that report errors on Apache Kafka too. tests/soak/test_client_matrix.py shows that they do."""
 
-ERRORS_OF_OUR_OWN = {"kill": {("kafkajs", "producer")}}
+ERRORS_OF_OUR_OWN = {
+    "rollout": {("aiokafka-0.12-transactions", "processor")},
+    "kill": {("aiokafka-0.12-transactions", "processor"), ("kafkajs", "producer")},
+}
 """The clients whose errors did not occur on Apache Kafka. docs/reference/clients.md says so."""
 
 FAULTS_ON_KAFKA = {
@@ -45,11 +51,17 @@ FAULTS_ON_KAFKA = {
     ("librdkafka-admin", "crash", "SIGSEGV in list_consumer_group_offsets"),
     ("librdkafka-admin", "crash", "SIGABRT"),
     ("librdkafka-admin", "stuck", "list_consumer_group_offsets"),
+    ("librdkafka-admin", "stuck", "describe_cluster"),
     ("librdkafka-2.5-admin", "crash", "SIGSEGV in list_consumer_group_offsets"),
     ("librdkafka-2.5-admin", "crash", "SIGABRT"),
     ("kafka-python-admin", "stuck", "list_group_offsets"),
+    ("franz-go-admin", "stuck", "FetchOffsets"),
+    ("sarama-admin", "stuck", "ListConsumerGroupOffsets"),
 }
-"""The library, kind and start of the text of each fault that Apache Kafka causes too, and the manual names."""
+"""The library, kind and start of the text of each fault that the manual names.
+
+Apache Kafka causes each too, except that librdkafka was seen stuck there only in `describe_cluster`.
+"""
 
 
 async def assert_no_client_notices(libraries, data_dir, events=EVENTS):
