@@ -32,13 +32,13 @@ class Samples:
             self._sorted = sorted(self._values) or [0.0]
         return self._sorted[int(len(self._sorted) * fraction)]
 
-    def expected(self) -> float:
-        """Return the median, or that of the last few values if it is higher.
+    def expected(self, fraction: float = 0.5) -> float:
+        """Return a quantile, or that of the last few values if it is higher.
 
-        The median alone follows a store that has become slower only after a gigabyte of reads.
+        The first alone follows a store that has become slower only after a gigabyte of reads.
         """
         latest = sorted(islice(reversed(self._values), _LATEST_SAMPLES)) or [0.0]
-        return max(self.quantile(0.5), latest[len(latest) // 2])
+        return max(self.quantile(fraction), latest[int(len(latest) * fraction)])
 
 
 class StoreSpeed:

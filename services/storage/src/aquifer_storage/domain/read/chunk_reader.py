@@ -63,6 +63,7 @@ class ChunkReader:
         wanted_end: int,
         *,
         is_bounded: bool = False,
+        likely_bytes: int = 0,
         next_segment: RemoteLogSegmentMetadata | None = None,
     ) -> AsyncIterator[LoadedChunk]:
         """Pin a chunk for the duration of the context.
@@ -70,6 +71,7 @@ class ChunkReader:
         Args:
             wanted_end: position in the log up to which the caller will read, exclusive.
             is_bounded: the caller wants nothing after that position.
+            likely_bytes: what it will probably ask for next. A seek loads that with the same request.
             next_segment: the segment after this one, if known.
 
         Raises:
@@ -87,6 +89,8 @@ class ChunkReader:
         )
         if not self._has_spare_requests():
             plan = plan._replace(request_bytes=self._options.read_size_bytes)
+        if plan.is_seek and self._options.read_ahead_bytes:
+            plan = plan._replace(limit_bytes=max(plan.limit_bytes, wanted_bytes + likely_bytes))
         if is_bounded:
             plan = plan._replace(
                 trigger_bytes=min(plan.trigger_bytes, wanted_bytes), is_sequential=False

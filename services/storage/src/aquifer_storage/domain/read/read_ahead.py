@@ -77,8 +77,11 @@ class ReadAhead:
 
     @property
     def is_far(self) -> bool:
-        """Whether the store's latency is worth hiding before a reader has proved to be sequential."""
-        return self._speed.latency_s.expected() >= _FAR_LATENCY_S
+        """Whether the store's latency is worth hiding before a reader has proved to be sequential.
+
+        A near store that is busy still has fast responses, and reading ahead would only make it busier.
+        """
+        return self._speed.latency_s.expected(0.1) >= _FAR_LATENCY_S
 
     def plan(
         self,

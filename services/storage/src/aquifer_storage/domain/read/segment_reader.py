@@ -73,10 +73,12 @@ class SegmentReader:
             # Apache Kafka names no end. Its index may point one batch early, and it reads one fetch from there.
             skipped = min(segment.end_position(numbers[0]), start_position + _FETCH_BYTES)
             wanted_end = skipped + min(_FETCH_BYTES, 4 * segment.size_bytes(numbers[0]))
+        # A consumer sends its second fetch before its program has seen the first record.
+        likely_bytes = _FETCH_BYTES if may_continue else 0
         for number in numbers:
             base = segment.table.start_position(number)
             async with self.chunks.open(
-                segment, number, wanted_end, is_bounded=is_bounded
+                segment, number, wanted_end, is_bounded=is_bounded, likely_bytes=likely_bytes
             ) as chunk:
                 yield memoryview(chunk.data)[max(start_position - base, 0) : end - base]
 
