@@ -16,6 +16,18 @@ _SLOW_LOAD_MS: Final = 60_000
 _WATCH_FAILING_MS: Final = 10_000
 """Several times the backoff of the plugin's watch."""
 
+COPY_QUOTA: Final = "remote.log.manager.copy.max.bytes.per.second"
+COPIERS: Final = "remote.log.manager.copier.thread.pool.size"
+_LIMIT_EFFECTS: Final = {
+    "remote.log.reader.max.pending.tasks": "has filled its queue of remote reads, and answers further ones with an unknown error",
+    "remote.fetch.max.wait.ms": "has given up fetches whose remote reads were late, because its reader threads or the store are too slow",
+    "remote.log.index.file.cache.total.size.bytes": "downloads the same indexes again and again",
+    "remote.log.manager.fetch.max.bytes.per.second": "has held back remote reads by its quota",
+    COPY_QUOTA: "has held back copies by its quota",
+    COPIERS: "has had all its threads for copies busy for half a minute",
+    "rsm.config.aquifer.fetch.keep.bytes": "reads more cold partitions than it can keep streams for, and transfers some bytes twice",
+}
+
 
 class Replica(NamedTuple):
     """A replica as its broker last reported it."""
@@ -136,6 +148,9 @@ def plugin_findings(broker: ReportedBroker) -> Iterator[Finding]:
             f"{name} has not been able to watch its segment metadata for {as_duration(report.watch_failing_ms)}: {report.watch_error}",
             "it keeps trying. Until then its copies fail, and it cannot read segments that it does not know yet",
         )
+    for key in report.reached_limits:
+        cause = f"{name} {_LIMIT_EFFECTS.get(key, 'has reached a limit')}"
+        yield FindingCode.KAFKA_LIMIT.found(name, cause, f"unless that is intended, raise `{key}`")
     troubled = [
         replica
         for replica in replicas_of(broker)

@@ -89,6 +89,35 @@ async def finish(channel, partition, offset, reason):
     await stub.UpdateRemoteLogSegmentMetadata(
         segments_pb.UpdateRemoteLogSegmentMetadataRequest(update=update)
     )
+    return segment_id
+
+
+async def test_only_its_owner_records_that_a_segment_has_no_transaction_index(
+    stub, metadata_channel
+):
+    ids = [await finish(metadata_channel, 0, offset, "") for offset in range(3)]
+    await claim(stub, "original", ORDERS)
+
+    async def next_with_index_after(cluster):
+        named = [ids[0].id, ids[1].id, str(KafkaUuid.random())]
+        await stub.RecordEmptyTransactionIndexes(
+            pb.RecordEmptyTransactionIndexesRequest(cluster_id=cluster, segment_ids=named)
+        )
+        request = segments_pb.GetNextSegmentWithTxnIndexRequest(
+            topic_id_partition=ids[0].topic_id_partition
+        )
+        found = await RemoteLogMetadataServiceStub(metadata_channel).GetNextSegmentWithTxnIndex(
+            request
+        )
+        return found.metadata.start_offset
+
+    assert await next_with_index_after("copy") == 0
+    assert await next_with_index_after("original") == 2
+    listing = RemoteLogMetadataServiceStub(metadata_channel).ListRemoteLogSegments(
+        segments_pb.ListRemoteLogSegmentsRequest(topic_id_partition=ids[0].topic_id_partition)
+    )
+    flags = [each.txn_index_empty async for page in listing for each in page.segments]
+    assert flags == [True, True, False]
 
 
 async def test_a_topic_belongs_to_the_first_cluster_until_that_is_forgotten(stub, admin):

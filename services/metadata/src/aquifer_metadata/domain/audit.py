@@ -45,6 +45,16 @@ class EarlyDeletion(NamedTuple):
     end_offset: int
 
 
+class FutureSegments(NamedTuple):
+    """A partition's segments with records from the future; see the message `FutureSegments`."""
+
+    topic_id: str
+    partition: int
+    start_offset: int
+    end_offset: int
+    timestamp_ms: int
+
+
 class ChangedTopics(NamedTuple):
     """The topics that have changed since a cursor; see `ListChangedTopicsResponse`. `topic_ids` is None if any may have."""
 
@@ -89,3 +99,6 @@ class AuditStore(Protocol):
         self, retention_ms: Mapping[KafkaUuid, int]
     ) -> Sequence[EarlyDeletion]:
         """Returns the segments that were deleted well before their retention time, which is given by topic id."""
+
+    async def future_segments(self) -> Sequence[FutureSegments]:
+        """Returns the partitions that have records from over an hour in the future."""

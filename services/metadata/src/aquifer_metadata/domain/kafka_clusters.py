@@ -86,6 +86,9 @@ class KafkaClusters(Protocol):
     async def claim(self, cluster_id: str, topic_ids: Sequence[KafkaUuid]) -> dict[str, str]:
         """Claims the topics without an owner, and returns the other clusters that own the rest."""
 
+    async def record_empty_indexes(self, cluster_id: str, segment_ids: Sequence[KafkaUuid]) -> None:
+        """Notes that finished segments of a cluster's topics have no transaction index."""
+
     def reports(self) -> AsyncIterator[StoredReport]:
         """Yields every broker's last report, sorted by cluster id and broker id."""
 

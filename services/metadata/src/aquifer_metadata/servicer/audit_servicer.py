@@ -106,6 +106,12 @@ class AuditServicer(AuditServiceServicer):
         await self._store.declare_starts(starts)
         return pb.DeclareLogStartsResponse()
 
+    async def ListFutureSegments(
+        self, request: pb.ListFutureSegmentsRequest, context: object
+    ) -> pb.ListFutureSegmentsResponse:
+        rows = [pb.FutureSegments(**row._asdict()) for row in await self._store.future_segments()]
+        return pb.ListFutureSegmentsResponse(partitions=rows)
+
     async def ListEarlyDeletions(
         self, request: pb.ListEarlyDeletionsRequest, context: object
     ) -> pb.ListEarlyDeletionsResponse:

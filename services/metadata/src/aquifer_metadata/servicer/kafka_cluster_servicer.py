@@ -86,6 +86,14 @@ class KafkaClusterServicer(KafkaClusterServiceServicer):
         owners = await self._clusters.claim(checked_cluster_id(request.cluster_id), topic_ids)
         return pb.ClaimKafkaTopicsResponse(other_owners=owners)
 
+    async def RecordEmptyTransactionIndexes(
+        self, request: pb.RecordEmptyTransactionIndexesRequest, context: object
+    ) -> pb.RecordEmptyTransactionIndexesResponse:
+        REQUEST_PARTITIONS.check(len(request.segment_ids))
+        ids = [uuid_from_pb(segment_id, "segment_ids") for segment_id in request.segment_ids]
+        await self._clusters.record_empty_indexes(checked_cluster_id(request.cluster_id), ids)
+        return pb.RecordEmptyTransactionIndexesResponse()
+
     async def ListKafkaBrokers(
         self, request: pb.ListKafkaBrokersRequest, context: object
     ) -> AsyncIterator[pb.ListKafkaBrokersResponse]:

@@ -200,6 +200,10 @@ class _WhyReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_WhyReason.V
     """Merging or compaction is due, and something prevents it. The message has the cause and the remedy."""
     WHY_REASON_REWRITE_FAILING: _WhyReason.ValueType  # 63
     """Merging or compaction is failing and being retried. See the last error, and `for_ms` for how long."""
+    WHY_REASON_SEGMENTS_UNKNOWN: _WhyReason.ValueType  # 70
+    """Apache Kafka keeps the segment metadata with another manager, so the answer is unknown."""
+    WHY_REASON_SETTINGS_UNKNOWN: _WhyReason.ValueType  # 71
+    """The answer depends on the settings of Apache Kafka's topic; pass `--bootstrap`."""
 
 class WhyReason(_WhyReason, metaclass=_WhyReasonEnumTypeWrapper):
     """Stable reason code of an explanation."""
@@ -304,6 +308,10 @@ WHY_REASON_REWRITE_BLOCKED: WhyReason.ValueType  # 62
 """Merging or compaction is due, and something prevents it. The message has the cause and the remedy."""
 WHY_REASON_REWRITE_FAILING: WhyReason.ValueType  # 63
 """Merging or compaction is failing and being retried. See the last error, and `for_ms` for how long."""
+WHY_REASON_SEGMENTS_UNKNOWN: WhyReason.ValueType  # 70
+"""Apache Kafka keeps the segment metadata with another manager, so the answer is unknown."""
+WHY_REASON_SETTINGS_UNKNOWN: WhyReason.ValueType  # 71
+"""The answer depends on the settings of Apache Kafka's topic; pass `--bootstrap`."""
 Global___WhyReason: _TypeAlias = WhyReason  # noqa: Y015
 
 @_typing.final

@@ -577,6 +577,85 @@ class EarlyDeletion(_message.Message):
 Global___EarlyDeletion: _TypeAlias = EarlyDeletion  # noqa: Y015
 
 @_typing.final
+class ListFutureSegmentsRequest(_message.Message):
+    """Asks about all partitions."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListFutureSegmentsRequest: _TypeAlias = ListFutureSegmentsRequest  # noqa: Y015
+
+@_typing.final
+class ListFutureSegmentsResponse(_message.Message):
+    """The partitions with records from the future."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___FutureSegments]:
+        """At most 20,000, by number and topic id, so that one large topic hides no other."""
+
+    def __init__(
+        self,
+        *,
+        partitions: _abc.Iterable[Global___FutureSegments] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["partitions", b"partitions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListFutureSegmentsResponse: _TypeAlias = ListFutureSegmentsResponse  # noqa: Y015
+
+@_typing.final
+class FutureSegments(_message.Message):
+    """The segments of one partition that have records from the future."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    START_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
+    TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
+    topic_id: _builtins.str
+    """Topic id in Kafka's 22-character form."""
+    partition: _builtins.int
+    """Partition number."""
+    start_offset: _builtins.int
+    """The first offset of the segments."""
+    end_offset: _builtins.int
+    """The offset after their last."""
+    timestamp_ms: _builtins.int
+    """Their highest timestamp."""
+    def __init__(
+        self,
+        *,
+        topic_id: _builtins.str = ...,
+        partition: _builtins.int = ...,
+        start_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
+        timestamp_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_offset", b"end_offset", "partition", b"partition", "start_offset", b"start_offset", "timestamp_ms", b"timestamp_ms", "topic_id", b"topic_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FutureSegments: _TypeAlias = FutureSegments  # noqa: Y015
+
+@_typing.final
 class ReviseGapsRequest(_message.Message):
     """Changes the gaps of one topic that are not accepted."""
 

@@ -68,6 +68,11 @@ class AuditServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.FromString,
                 _registered_method=True)
+        self.ListFutureSegments = channel.unary_unary(
+                '/aquifer.metadata.v1.AuditService/ListFutureSegments',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListFutureSegmentsRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListFutureSegmentsResponse.FromString,
+                _registered_method=True)
         self.ReviseGaps = channel.unary_unary(
                 '/aquifer.metadata.v1.AuditService/ReviseGaps',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ReviseGapsRequest.SerializeToString,
@@ -147,6 +152,15 @@ class AuditServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListFutureSegments(self, request, context):
+        """Lists partitions with finished segments that have a record from over an hour in the future.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ReviseGaps(self, request, context):
         """Records losses that a rebuild has found, which fail the audit until they are accepted, and forgets those whose records are back.
         Accepted gaps stay. The topic may be one that is still being recovered. Idempotent.
@@ -199,6 +213,11 @@ def add_AuditServiceServicer_to_server(servicer, server):
                     servicer.ListEarlyDeletions,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.SerializeToString,
+            ),
+            'ListFutureSegments': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListFutureSegments,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListFutureSegmentsRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListFutureSegmentsResponse.SerializeToString,
             ),
             'ReviseGaps': grpc.unary_unary_rpc_method_handler(
                     servicer.ReviseGaps,
@@ -377,6 +396,33 @@ class AuditService:
             '/aquifer.metadata.v1.AuditService/ListEarlyDeletions',
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListEarlyDeletionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListFutureSegments(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.AuditService/ListFutureSegments',
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListFutureSegmentsRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_audit__service__pb2.ListFutureSegmentsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -73,6 +73,11 @@ class AuditServiceStub:
 
     Errors: none beyond the service's.
     """
+    ListFutureSegments: _grpc.UnaryUnaryMultiCallable[_audit_service_pb2.ListFutureSegmentsRequest, _audit_service_pb2.ListFutureSegmentsResponse]
+    """Lists partitions with finished segments that have a record from over an hour in the future.
+
+    Errors: none beyond the service's.
+    """
     ReviseGaps: _grpc.UnaryUnaryMultiCallable[_audit_service_pb2.ReviseGapsRequest, _audit_service_pb2.ReviseGapsResponse]
     """Records losses that a rebuild has found, which fail the audit until they are accepted, and forgets those whose records are back.
     Accepted gaps stay. The topic may be one that is still being recovered. Idempotent.
@@ -128,6 +133,11 @@ class AuditServiceAsyncStub(AuditServiceStub):
     ListEarlyDeletions: _aio.UnaryUnaryMultiCallable[_audit_service_pb2.ListEarlyDeletionsRequest, _audit_service_pb2.ListEarlyDeletionsResponse]  # type: ignore[assignment]
     """Lists partitions that have lost finished segments in the last day, before half of their retention time had passed. It searches
     the newest 100,000 entries of the history, and leaves out segments that would have expired by now.
+
+    Errors: none beyond the service's.
+    """
+    ListFutureSegments: _aio.UnaryUnaryMultiCallable[_audit_service_pb2.ListFutureSegmentsRequest, _audit_service_pb2.ListFutureSegmentsResponse]  # type: ignore[assignment]
+    """Lists partitions with finished segments that have a record from over an hour in the future.
 
     Errors: none beyond the service's.
     """
@@ -219,6 +229,17 @@ class AuditServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_audit_service_pb2.ListEarlyDeletionsResponse, _abc.Awaitable[_audit_service_pb2.ListEarlyDeletionsResponse]]:
         """Lists partitions that have lost finished segments in the last day, before half of their retention time had passed. It searches
         the newest 100,000 entries of the history, and leaves out segments that would have expired by now.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def ListFutureSegments(
+        self,
+        request: _audit_service_pb2.ListFutureSegmentsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_audit_service_pb2.ListFutureSegmentsResponse, _abc.Awaitable[_audit_service_pb2.ListFutureSegmentsResponse]]:
+        """Lists partitions with finished segments that have a record from over an hour in the future.
 
         Errors: none beyond the service's.
         """

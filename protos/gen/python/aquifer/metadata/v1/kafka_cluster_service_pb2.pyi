@@ -87,6 +87,7 @@ class KafkaBrokerReport(_message.Message):
     SHIELD_PROBLEMS_FIELD_NUMBER: _builtins.int
     UNREACHABLE_FIELD_NUMBER: _builtins.int
     ZONE_FIELD_NUMBER: _builtins.int
+    REACHED_LIMITS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     """Kafka's cluster id."""
     broker_id: _builtins.int
@@ -119,6 +120,10 @@ class KafkaBrokerReport(_message.Message):
     def unreachable(self) -> _containers.RepeatedCompositeFieldContainer[_health_pb2.UnreachablePeer]:
         """The replicas that have not answered the plugin for five seconds; at most 64."""
 
+    @_builtins.property
+    def reached_limits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The settings of the queues, quotas and caches that have held up remote reads or copies in the last five minutes."""
+
     def __init__(
         self,
         *,
@@ -135,10 +140,11 @@ class KafkaBrokerReport(_message.Message):
         shield_problems: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         unreachable: _abc.Iterable[_health_pb2.UnreachablePeer] | None = ...,
         zone: _builtins.str = ...,
+        reached_limits: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "cluster_id", b"cluster_id", "deletion_error", b"deletion_error", "kafka_version", b"kafka_version", "pending_deletions", b"pending_deletions", "reached_limits", b"reached_limits", "reads_only_own_segments", b"reads_only_own_segments", "shield_problems", b"shield_problems", "stopped", b"stopped", "topics", b"topics", "unreachable", b"unreachable", "watch_error", b"watch_error", "watch_failing_ms", b"watch_failing_ms", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -611,6 +617,51 @@ class ClaimKafkaTopicsResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ClaimKafkaTopicsResponse: _TypeAlias = ClaimKafkaTopicsResponse  # noqa: Y015
+
+@_typing.final
+class RecordEmptyTransactionIndexesRequest(_message.Message):
+    """Segments that have no transaction index."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    SEGMENT_IDS_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.str
+    """Kafka's cluster id."""
+    @_builtins.property
+    def segment_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Segment ids in Kafka's 22-character form."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.str = ...,
+        segment_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "segment_ids", b"segment_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordEmptyTransactionIndexesRequest: _TypeAlias = RecordEmptyTransactionIndexesRequest  # noqa: Y015
+
+@_typing.final
+class RecordEmptyTransactionIndexesResponse(_message.Message):
+    """The segments are recorded."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordEmptyTransactionIndexesResponse: _TypeAlias = RecordEmptyTransactionIndexesResponse  # noqa: Y015
 
 @_typing.final
 class ListKafkaBrokersRequest(_message.Message):

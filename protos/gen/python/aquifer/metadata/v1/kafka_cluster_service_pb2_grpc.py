@@ -53,6 +53,11 @@ class KafkaClusterServiceStub:
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ClaimKafkaTopicsRequest.SerializeToString,
                 response_deserializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ClaimKafkaTopicsResponse.FromString,
                 _registered_method=True)
+        self.RecordEmptyTransactionIndexes = channel.unary_unary(
+                '/aquifer.metadata.v1.KafkaClusterService/RecordEmptyTransactionIndexes',
+                request_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.RecordEmptyTransactionIndexesRequest.SerializeToString,
+                response_deserializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.RecordEmptyTransactionIndexesResponse.FromString,
+                _registered_method=True)
         self.ListKafkaBrokers = channel.unary_stream(
                 '/aquifer.metadata.v1.KafkaClusterService/ListKafkaBrokers',
                 request_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ListKafkaBrokersRequest.SerializeToString,
@@ -104,6 +109,16 @@ class KafkaClusterServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RecordEmptyTransactionIndexes(self, request, context):
+        """Sets `txn_index_empty` of a cluster's finished segments, after the plugin has found that they have no transaction index. Other
+        segments are ignored. Watches get no event, since the former value only meant that this was unknown.
+
+        Errors: none beyond the service's.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListKafkaBrokers(self, request, context):
         """Lists the last report of every broker, by cluster id and broker id.
 
@@ -148,6 +163,11 @@ def add_KafkaClusterServiceServicer_to_server(servicer, server):
                     servicer.ClaimKafkaTopics,
                     request_deserializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ClaimKafkaTopicsRequest.FromString,
                     response_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ClaimKafkaTopicsResponse.SerializeToString,
+            ),
+            'RecordEmptyTransactionIndexes': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordEmptyTransactionIndexes,
+                    request_deserializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.RecordEmptyTransactionIndexesRequest.FromString,
+                    response_serializer=aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.RecordEmptyTransactionIndexesResponse.SerializeToString,
             ),
             'ListKafkaBrokers': grpc.unary_stream_rpc_method_handler(
                     servicer.ListKafkaBrokers,
@@ -250,6 +270,33 @@ class KafkaClusterService:
             '/aquifer.metadata.v1.KafkaClusterService/ClaimKafkaTopics',
             aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ClaimKafkaTopicsRequest.SerializeToString,
             aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.ClaimKafkaTopicsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecordEmptyTransactionIndexes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/aquifer.metadata.v1.KafkaClusterService/RecordEmptyTransactionIndexes',
+            aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.RecordEmptyTransactionIndexesRequest.SerializeToString,
+            aquifer_dot_metadata_dot_v1_dot_kafka__cluster__service__pb2.RecordEmptyTransactionIndexesResponse.FromString,
             options,
             channel_credentials,
             insecure,

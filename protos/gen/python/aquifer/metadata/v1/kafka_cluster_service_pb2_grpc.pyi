@@ -52,6 +52,12 @@ class KafkaClusterServiceStub:
 
     Errors: none beyond the service's.
     """
+    RecordEmptyTransactionIndexes: _grpc.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.RecordEmptyTransactionIndexesRequest, _kafka_cluster_service_pb2.RecordEmptyTransactionIndexesResponse]
+    """Sets `txn_index_empty` of a cluster's finished segments, after the plugin has found that they have no transaction index. Other
+    segments are ignored. Watches get no event, since the former value only meant that this was unknown.
+
+    Errors: none beyond the service's.
+    """
     ListKafkaBrokers: _grpc.UnaryStreamMultiCallable[_kafka_cluster_service_pb2.ListKafkaBrokersRequest, _kafka_cluster_service_pb2.ListKafkaBrokersResponse]
     """Lists the last report of every broker, by cluster id and broker id.
 
@@ -89,6 +95,12 @@ class KafkaClusterServiceAsyncStub(KafkaClusterServiceStub):
     """
     ClaimKafkaTopics: _aio.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.ClaimKafkaTopicsRequest, _kafka_cluster_service_pb2.ClaimKafkaTopicsResponse]  # type: ignore[assignment]
     """Gives a cluster the topics that have no owner yet. The plugin changes no segment of a topic that another cluster owns.
+
+    Errors: none beyond the service's.
+    """
+    RecordEmptyTransactionIndexes: _aio.UnaryUnaryMultiCallable[_kafka_cluster_service_pb2.RecordEmptyTransactionIndexesRequest, _kafka_cluster_service_pb2.RecordEmptyTransactionIndexesResponse]  # type: ignore[assignment]
+    """Sets `txn_index_empty` of a cluster's finished segments, after the plugin has found that they have no transaction index. Other
+    segments are ignored. Watches get no event, since the former value only meant that this was unknown.
 
     Errors: none beyond the service's.
     """
@@ -144,6 +156,18 @@ class KafkaClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_kafka_cluster_service_pb2.ClaimKafkaTopicsResponse, _abc.Awaitable[_kafka_cluster_service_pb2.ClaimKafkaTopicsResponse]]:
         """Gives a cluster the topics that have no owner yet. The plugin changes no segment of a topic that another cluster owns.
+
+        Errors: none beyond the service's.
+        """
+
+    @_abc_1.abstractmethod
+    def RecordEmptyTransactionIndexes(
+        self,
+        request: _kafka_cluster_service_pb2.RecordEmptyTransactionIndexesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_kafka_cluster_service_pb2.RecordEmptyTransactionIndexesResponse, _abc.Awaitable[_kafka_cluster_service_pb2.RecordEmptyTransactionIndexesResponse]]:
+        """Sets `txn_index_empty` of a cluster's finished segments, after the plugin has found that they have no transaction index. Other
+        segments are ignored. Watches get no event, since the former value only meant that this was unknown.
 
         Errors: none beyond the service's.
         """

@@ -95,6 +95,11 @@ remote_log_segment = _table(
     Index("remote_log_segment_by_offset", "topic_id", "partition", "start_offset", "segment_id"),
     Index("remote_log_segment_by_version", "topic_id", "partition", "version"),
     Index("remote_log_segment_deleting", "segment_id", postgresql_where=text("state = 2")),
+    Index(
+        "remote_log_segment_future",
+        "max_timestamp_ms",
+        postgresql_where=text("max_timestamp_ms > created_at_ms + 3600000"),
+    ),
 )
 
 remote_store = _table(

@@ -27,6 +27,7 @@ from aquifer_metadata.domain.audit import (
     ChangedTopics,
     DeclaredStart,
     EarlyDeletion,
+    FutureSegments,
     StoredBounds,
     StoredOffsets,
 )
@@ -83,6 +84,12 @@ WHERE e.sequence > (SELECT max(sequence) - 100000 FROM remote_log_segment_event)
   AND EXISTS (SELECT FROM remote_log_segment_event f
               WHERE f.segment_id = e.segment_id AND f.to_state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d})
 GROUP BY 1, 2 ORDER BY 1, 2 LIMIT 1000
+""")
+# The first condition is that of the index.
+_FUTURE_SEGMENTS: Final = text(f"""
+SELECT topic_id, partition, min(start_offset), max(end_offset) + 1, max(max_timestamp_ms) FROM remote_log_segment
+WHERE max_timestamp_ms > created_at_ms + 3600000 AND max_timestamp_ms > (extract(epoch FROM now()) * 1000)::bigint + 3600000
+  AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d} GROUP BY 1, 2 ORDER BY 2, 1 LIMIT 20000
 """)
 
 
@@ -147,6 +154,10 @@ class SqlAuditStore:
         }
         rows = await self._database.rows(_EARLY_DELETIONS, values)
         return [EarlyDeletion(from_uuid(topic_id), *rest) for topic_id, *rest in rows]
+
+    async def future_segments(self) -> Sequence[FutureSegments]:
+        rows = await self._database.rows(_FUTURE_SEGMENTS)
+        return [FutureSegments(str(from_uuid(topic_id)), *rest) for topic_id, *rest in rows]
 
     async def known_bounds(
         self, topic: str, topic_ids: Sequence[KafkaUuid] = ()

@@ -81,6 +81,16 @@ INSERT INTO kafka_topic (topic_id, cluster_id) SELECT id, :cluster_id FROM unnes
 _OTHER_OWNERS: Final = text("""
 SELECT topic_id, cluster_id FROM kafka_topic WHERE topic_id = ANY(CAST(:topic_ids AS uuid[])) AND cluster_id <> :cluster_id
 """)
+# A locked segment is being deleted, or recorded by another broker.
+_RECORD_EMPTY_INDEXES: Final = text(f"""
+WITH recorded AS (UPDATE remote_log_segment SET txn_index_empty = true WHERE segment_id IN (
+    SELECT segment_id FROM remote_log_segment s JOIN kafka_topic t USING (topic_id)
+    WHERE segment_id = ANY(CAST(:segment_ids AS uuid[])) AND t.cluster_id = :cluster_id AND NOT txn_index_empty
+      AND state = {RemoteLogSegmentState.COPY_SEGMENT_FINISHED:d} FOR UPDATE OF s SKIP LOCKED)
+  RETURNING topic_id, partition, segment_id, leader_epochs)
+UPDATE remote_log_segment_epoch e SET txn_index_empty = true FROM recorded r
+WHERE (e.topic_id, e.partition, e.segment_id) = (r.topic_id, r.partition, r.segment_id) AND e.leader_epoch = ANY(r.leader_epochs)
+""")
 _REPORTS: Final = text("""
 SELECT cluster_id, broker_id, report, greatest(0, 1000 * extract(epoch FROM now() - reported_at))::bigint AS age_ms,
   (SELECT jsonb_object_agg(topic_id, t.cluster_id) FROM kafka_topic t
@@ -199,6 +209,10 @@ class SqlKafkaClusters:
             return {str(from_uuid(row.topic_id)): row.cluster_id for row in rows}
 
         return await self._database.write(work)
+
+    async def record_empty_indexes(self, cluster_id: str, segment_ids: Sequence[KafkaUuid]) -> None:
+        values = {"cluster_id": cluster_id, "segment_ids": list(map(to_uuid, segment_ids))}
+        await self._database.execute(_RECORD_EMPTY_INDEXES, values)
 
     async def reports(self) -> AsyncIterator[StoredReport]:
         cluster_id, broker_id = "", -1
