@@ -18,9 +18,10 @@ import java.util.Properties;
 import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
-/** Validates a broker's properties before it starts. Needs no Kafka classes. */
+/** Validates the properties of a broker or controller before it starts. Needs no Kafka classes. */
 final class Preflight {
     private static final String SYSTEM_ENABLE = "remote.log.storage.system.enable";
+    private static final String ROLES = "process.roles";
     private static final String CUSTOM_METADATA_MAX = "remote.log.metadata.custom.metadata.max.bytes";
     private static final int OUR_CUSTOM_METADATA_BYTES = 128;
     private static final Pattern MARK_BEFORE_PROPERTY = Pattern.compile("\\xEF\\xBB\\xBF[ \\t]*[^\\s#!]");
@@ -63,10 +64,22 @@ final class Preflight {
         if (!resolved.unknownKeys().contains(SYSTEM_ENABLE)) {
             checkSwitch(resolved.values()).ifPresent(findings::add);
         }
+        if (isDedicatedController(resolved.values())) {
+            findings.add(Finding.ok("this is a dedicated controller, which loads no plugin"));
+        } else {
+            checkBroker(resolved, findings);
+        }
+        return Stream.concat(resolved.findings().stream(), findings.stream().map(resolved::withoutProvidedValues)).toList();
+    }
+
+    private static boolean isDedicatedController(Properties properties) {
+        return properties.getProperty(ROLES, "").strip().equals("controller");
+    }
+
+    private void checkBroker(ResolvedProperties resolved, List<Finding> findings) {
         checkCustomMetadata(resolved.values()).ifPresent(findings::add);
         checkManager(resolved, Role.STORAGE, "remote.log.storage.manager", findings);
         checkManager(resolved, Role.METADATA, "remote.log.metadata.manager", findings);
-        return Stream.concat(resolved.findings().stream(), findings.stream().map(resolved::withoutProvidedValues)).toList();
     }
 
     private static Optional<Finding> checkSwitch(Properties properties) {

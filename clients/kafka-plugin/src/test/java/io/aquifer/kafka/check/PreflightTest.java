@@ -50,6 +50,19 @@ class PreflightTest {
     }
 
     @Test
+    void aDedicatedControllerNeedsOnlyTheSwitch() throws Exception {
+        properties.clear();
+        properties.put("process.roles", "controller ");
+        assertOneProblem("remote.log.storage.system.enable=false: tiering is off; set it to true");
+        properties.put("remote.log.storage.system.enable", "true");
+        assertEquals(0, run(new ArrayList<>()));
+        for (String roles : List.of("broker", "controller,broker")) {
+            properties.put("process.roles", roles);
+            assertEquals(1, run(new ArrayList<>(), "--offline"), roles);
+        }
+    }
+
+    @Test
     void anotherPrefixIsFollowed() throws Exception {
         properties.put("remote.log.storage.manager.impl.prefix", "tier.");
         properties.put("tier.aquifer.storage.endpoints", properties.remove("rsm.config.aquifer.storage.endpoints"));
