@@ -40,7 +40,7 @@ def findings_page() -> str:
 def kafka_faults_page() -> str:
     """The known faults of Apache Kafka's tiered storage."""
     head = (
-        "# Faults of Apache Kafka\n\n`aquifer status` and `aquifer kafka check` report these as `kafka_fault`. Since 0.5.0 the plugin prevents "
+        "# Faults of Apache Kafka\n\n`aquifer status` and `aquifer kafka check` report these as `kafka_fault`. The plugin prevents "
         "the shielded ones. That needs Aquifer's metadata manager, unless the table names the storage manager.\n\n"
     )
     rows = (

@@ -3,6 +3,7 @@
 import pytest
 from aquifer_admin.health.kafka_faults import FAULTS
 from aquifer_standalone.kafka.installation import VERSIONS, KafkaUnavailableError, install
+from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.deployment.main_job import succeed
 from fixtures.supervised import skip_unless_ci
 
@@ -34,7 +35,7 @@ BROKEN_WITHOUT = {
     "TierStateMachine": {"discarded-producer-snapshot"},
     "RLMExpirationTask": {"KAFKA-20732", "outdated-copied-offset"},
     "ReplicaManager": {"tiering-enabled-again"},
-    "UnifiedLog": SHIELDED,
+    "UnifiedLog": SHIELDED - {"KAFKA-16780"},
 }
 
 
@@ -55,3 +56,29 @@ async def test_every_shield_works_and_names_a_class_that_is_gone(version, kafka_
         assert {fault: hidden in text for fault, text in problems.items() if text} == dict.fromkeys(
             broken, True
         ), problems
+
+
+# Starts only the storage manager, as beside Kafka's own metadata manager.
+STORAGE_ONLY = """
+public class Try {
+    public static void main(String[] endpoint) throws Exception {
+        try (var manager = new io.aquifer.kafka.GrpcRemoteStorageManager()) {
+            manager.configure(java.util.Map.of("broker.id", "1", "aquifer.storage.endpoints", endpoint[0]));
+            var bean = new javax.management.ObjectName("io.aquifer.kafka:type=GrpcRemoteStorageManager,broker=1");
+            System.out.println("broken " + java.lang.management.ManagementFactory.getPlatformMBeanServer().getAttribute(bean, "ShieldsBroken"));
+        }
+    }
+}
+"""
+
+
+async def test_the_storage_manager_tests_the_shields_by_itself(
+    kafka_installation, kafka_plugin, tmp_path
+):
+    (tmp_path / "Try.java").write_text(STORAGE_ONLY)
+    jars = list(kafka_installation.jars.iterdir())
+    without_broker = [jar for jar in jars if not jar.name.startswith("kafka_2.13")]
+    for present, broken in ((jars, 0), (without_broker, len(SHIELDED) - 1)):
+        class_path = ":".join(map(str, (*present, kafka_plugin)))
+        program = (kafka_installation.java, "-cp", class_path, str(tmp_path / "Try.java"))
+        assert f"broken {broken}" in (await succeed((*program, CLOSED_ADDRESS))).splitlines()

@@ -14,6 +14,7 @@ TIERED = {"remote.storage.enable": "true"}
 SIZED = TIERED | {"retention.bytes": "1000000"}
 DISABLED = {"remote.log.delete.on.disable": "true"}
 SNAPSHOT = "discarded-producer-snapshot"
+SCAN = "KAFKA-16780"
 WORKING = {fault.key: "" for fault in FAULTS if fault.is_shielded}
 LEVELS = {"3.9": 21, "4.0": 25, "4.3": 30, "4.4": 33, "later": 40, "unknown": None}
 
@@ -58,7 +59,7 @@ def named(found):
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("configs", [TIERED, SIZED, DISABLED])
 def test_a_tested_release_behind_the_shield_has_no_finding(version, configs):
-    assert findings(configs, version, with_doubtful=True) == []
+    assert findings(configs, version, shields=WORKING, with_doubtful=True) == []
 
 
 @pytest.mark.parametrize("series", LEVELS)
@@ -136,3 +137,13 @@ def test_on_a_later_release_only_a_tested_shield_counts():
     found = findings(SIZED, "4.5.0", "later")
     assert named(found) == {"outdated-copied-offset": False, SNAPSHOT: False}
     assert all("does not test its shields" in finding.remedy for finding in found)
+
+
+def test_the_scan_of_kafka_3_9_is_named_unless_the_jar_shields_it():
+    earlier_jar = {key: text for key, text in WORKING.items() if key != SCAN}
+    [finding] = findings(TIERED, "3.9.2", shields=earlier_jar)
+    assert named([finding]) == {SCAN: False}
+    assert finding.remedy.startswith("upgrade the plugin's jar")
+    assert findings(TIERED, "4.0.2", shields=earlier_jar) == []
+    [finding] = findings(TIERED, series="3.9", manager="other")
+    assert finding.remedy.startswith("use Aquifer's metadata manager")

@@ -17,6 +17,7 @@ _UPGRADE_JAR: Final = "upgrade the plugin's jar, which prevents it"
 _TEST_SHIELDS: Final = "upgrade the plugin's jar, because this one does not test its shields"
 _FIRST_UNTRIED: Final[Version] = (4, 5)
 """The shields of 0.5.0, which has no such test, are known to work before this release of Kafka."""
+_SCAN: Final = "KAFKA-16780"
 _AGE_OF_UNIX_TIME_MS: Final = 1_700_000_000_000
 
 
@@ -29,7 +30,7 @@ class Fault:
         releases: the affected ones, as ranges that exclude their end.
         condition: the topics for which `applies` is true, in words.
         remedy: what helps other than the shield.
-        is_shielded: Aquifer's metadata manager prevents it, since release 0.5.0.
+        is_shielded: Aquifer's metadata manager prevents it.
         is_shielded_by_storage: the storage manager does so instead, beside any metadata manager.
         is_urgent: ordinary operation loses records through it.
     """
@@ -110,6 +111,15 @@ FAULTS: Final = (
         is_shielded_by_storage=True,
     ),
     Fault(
+        key=_SCAN,
+        releases=[(_OLDEST, (4, 0, 0))],
+        condition="tiered",
+        applies=lambda topic: topic.is_tiered,
+        danger="a read_committed consumer, as librdkafka's are by default, waits until the indexes of all later remote segments are loaded",
+        remedy="set isolation.level=read_uncommitted where no producer uses transactions. Kafka 4.0 alone helps only the segments that it tiers",
+        is_shielded=True,
+    ),
+    Fault(
         key="unclean-election",
         condition="tiered, with `unclean.leader.election.enable`",
         applies=_tiered_with("unclean.leader.election.enable", bool),
@@ -150,15 +160,17 @@ class _Setup:
     Attributes:
         to_shield: how the broker gets shields that can be trusted; None if it has them.
         broken: pairs of a fault's key and what the plugin's test of that shield has missed.
+        lacks_scan_shield: its jar is older than 0.7.0.
     """
 
     release: Release
     to_shield: str | None
     broken: frozenset[tuple[str, str]] = frozenset()
+    lacks_scan_shield: bool = False
 
     def is_exposed_to(self, fault: Fault) -> bool:
         """Whether the broker is known to lack the fault's shield. Beside another metadata manager, nothing reports the jar's release."""
-        if fault.key in dict(self.broken):
+        if fault.key in dict(self.broken) or (fault.key == _SCAN and self.lacks_scan_shield):
             return True
         if fault.is_shielded_by_storage:
             return self.to_shield in (_UPGRADE_JAR, _TEST_SHIELDS)
@@ -169,7 +181,8 @@ class _Setup:
         if problem := dict(self.broken).get(fault.key):
             broken = f"the plugin's shield does not work in this Kafka ({problem})"
             return f"{broken}, so install a jar that supports it; or {fault.remedy}"
-        return f"{self.to_shield}; or {fault.remedy}" if fault.is_shielded else fault.remedy
+        to_shield = self.to_shield or _UPGRADE_JAR
+        return f"{to_shield}; or {fault.remedy}" if fault.is_shielded else fault.remedy
 
 
 def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> Iterator[Finding]:
@@ -224,7 +237,10 @@ def _setups(cluster: ApacheCluster) -> dict[int, _Setup]:
         if version and not problems and release.last >= _FIRST_UNTRIED:
             to_shield = _TEST_SHIELDS
         broken = frozenset((key, text) for key, text in problems.items() if text)
-        setups[broker_id] = _Setup(release=release, to_shield=to_shield, broken=broken)
+        is_old = bool(version) and _SCAN not in problems
+        setups[broker_id] = _Setup(
+            release=release, to_shield=to_shield, broken=broken, lacks_scan_shield=is_old
+        )
     return setups
 
 

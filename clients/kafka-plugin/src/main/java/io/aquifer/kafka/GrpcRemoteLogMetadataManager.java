@@ -31,7 +31,8 @@ import org.slf4j.LoggerFactory;
  * during an outage. They throw {@link RemoteStorageException}, its not-found subclass, or Kafka's retriable {@code
  * ReplicaNotAvailableException} while a partition is loading, and where a query or its iterator reaches tiered offsets
  * that the service does not know. A write's future completes when this broker's queries reflect it. Kafka's expiration task
- * sees as unfinished the segments that it would otherwise count twice.
+ * sees as unfinished the segments that it would otherwise count twice, and Kafka 3.9's search for aborted transactions skips
+ * segments that have none.
  */
 public final class GrpcRemoteLogMetadataManager implements RemoteLogMetadataManager {
     private static final Logger LOG = LoggerFactory.getLogger(GrpcRemoteLogMetadataManager.class);

@@ -3,6 +3,7 @@ package io.aquifer.kafka;
 import io.aquifer.kafka.broker.KafkaCaller;
 import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.broker.RestoredProducers;
+import io.aquifer.kafka.broker.Shields;
 import io.aquifer.kafka.config.Role;
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.config.SettingsException;
@@ -55,6 +56,7 @@ public final class GrpcRemoteStorageManager implements RemoteStorageManager {
             SegmentStore store = new SegmentStore(settings, previous);
             SegmentDeletions deletions = new SegmentDeletions(new LogDirs(settings.logDir()), store);
             store.telemetry().gauge("DeletionsPending", "storage.deletions.pending", deletions::count);
+            store.telemetry().gauge("ShieldsBroken", "shields.broken", Shields.ofBroker()::brokenCount);
             parts = new Parts(store, deletions);
             LOG.info("Aquifer storage at {} (TLS: {})", settings.endpoints(), settings.tls());
         } catch (SettingsException error) {

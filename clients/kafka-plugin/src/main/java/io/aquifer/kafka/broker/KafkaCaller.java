@@ -1,7 +1,10 @@
 package io.aquifer.kafka.broker;
 
+import java.util.Arrays;
+import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
+import org.apache.kafka.server.log.remote.storage.RemoteLogMetadataManager;
 
 /**
  * On whose behalf Kafka calls, which its interfaces do not say. A caller that is not recognized is served like a background task: it
@@ -15,6 +18,11 @@ public final class KafkaCaller {
     static final String RESTORING_CLASS = "TierStateMachine";
     static final String RESTORING_METHOD = "buildProducerSnapshotFile";
     static final String MOVING_THREAD = "ReplicaAlterLogDirsThread";
+    static final String SCANNING_METHOD = "collectAbortedTransactions";
+    static final String STEPPING_METHOD = "findNextSegmentMetadata";
+    /** Whether Kafka can ask for the next segment with a transaction index (KIP-1058), as it does since 4.0. */
+    static final boolean SKIPS_BY_ITSELF = Arrays.stream(RemoteLogMetadataManager.class.getMethods())
+            .anyMatch(method -> method.getName().equals("nextSegmentWithTxnIndex"));
 
     private static final int FRAMES = 32;
     private static final String MANAGER = ".RemoteLogManager";
@@ -48,6 +56,11 @@ public final class KafkaCaller {
         return isFetcher() || Thread.currentThread().getName().contains("kafka-request-handler");
     }
 
+    /** Whether this thread runs the periodic tasks of tiering, for which no client waits. */
+    public static boolean isTask() {
+        return Thread.currentThread().getName().startsWith("kafka-rlm-");
+    }
+
     /** Whether the call is a step of the task that applies retention to remote segments. */
     public static boolean isExpiration() {
         return StackWalker.getInstance().walk(all -> all.limit(FRAMES).anyMatch(frame -> frame.getClassName().endsWith(EXPIRATION_TASK)));
@@ -57,6 +70,16 @@ public final class KafkaCaller {
     public static boolean isTimestampLookup() {
         return StackWalker.getInstance().walk(all -> all.limit(FRAMES)
                 .anyMatch(frame -> frame.getClassName().endsWith(MANAGER) && frame.getMethodName().equals("findOffsetByTimestamp")));
+    }
+
+    /** Whether Kafka 3.9 wants the next segment only to search its transaction index. */
+    public static boolean isScanningEverySegment() {
+        if (SKIPS_BY_ITSELF) {
+            return false;
+        }
+        List<String> methods = StackWalker.getInstance().walk(all -> all.limit(FRAMES)
+                .filter(frame -> frame.getClassName().endsWith(MANAGER)).map(StackWalker.StackFrame::getMethodName).toList());
+        return Collections.indexOfSubList(methods, List.of(STEPPING_METHOD, SCANNING_METHOD)) >= 0;
     }
 
     /** Present if the call is a step of {@code RemoteLogManager.deleteRemoteLogPartition}. */

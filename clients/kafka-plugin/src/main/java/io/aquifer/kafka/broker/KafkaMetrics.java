@@ -6,6 +6,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalLong;
+import java.util.Set;
+import java.util.concurrent.ThreadPoolExecutor;
 import java.util.stream.Stream;
 import org.apache.kafka.common.TopicPartition;
 import org.slf4j.LoggerFactory;
@@ -55,6 +57,32 @@ public final class KafkaMetrics {
     /** The failed runs of a topic's copy tasks, including those that never reached a plugin. */
     public static long copyErrors(String topic) {
         return value("kafka.server:type=BrokerTopicMetrics,name=RemoteCopyErrorsPerSec,topic=" + topic).orElse(0);
+    }
+
+    /** The remote fetches that were answered because {@code remote.fetch.max.wait.ms} had passed. */
+    static long expiredRemoteFetches() {
+        return value("kafka.server:type=DelayedRemoteFetchMetrics,name=ExpiresPerSec").orElse(0);
+    }
+
+    /** Whether no thread for copies is idle. */
+    static boolean areCopiersBusy() {
+        return REGISTRY.flatMap(all -> all.number("kafka.log.remote:type=RemoteLogManager,name=RemoteLogManagerTasksAvgIdlePercent"))
+                .filter(idle -> idle.doubleValue() <= 0).isPresent();
+    }
+
+    /** The threads that read from remote storage. Kafka 4.2 has renamed their gauge, and keeps the former name for now. */
+    static Optional<ThreadPoolExecutor> readerPool() {
+        try {
+            for (String group : List.of("kafka.log.remote", "org.apache.kafka.storage.internals.log")) {
+                Object gauge = REGISTRY.map(all -> all.metric(group + ":type=RemoteStorageThreadPool,name=RemoteLogReaderTaskQueueSize")).orElse(null);
+                if (Captured.in(gauge, Set.of("RemoteStorageThreadPool")).orElse(null) instanceof ThreadPoolExecutor pool) {
+                    return Optional.of(pool);
+                }
+            }
+        } catch (IllegalAccessException error) {
+            // The queue is not watched then.
+        }
+        return Optional.empty();
     }
 
     /** The gauge of the broker's state, which exists before Kafka configures a plugin. */
@@ -121,13 +149,17 @@ public final class KafkaMetrics {
         }
 
         OptionalLong value(String name) {
+            return number(name).map(number -> OptionalLong.of(number.longValue())).orElse(OptionalLong.empty());
+        }
+
+        Optional<Number> number(String name) {
             try {
                 Object metric = metric(name);
                 Method read = gauge.getDeclaringClass().isInstance(metric) ? gauge : meter;
-                return metric != null && read.invoke(metric) instanceof Number number ? OptionalLong.of(number.longValue()) : OptionalLong.empty();
+                return metric != null && read.invoke(metric) instanceof Number number ? Optional.of(number) : Optional.empty();
             } catch (ReflectiveOperationException error) {
                 // The gauge of a log fails while Kafka closes it.
-                return OptionalLong.empty();
+                return Optional.empty();
             }
         }
 

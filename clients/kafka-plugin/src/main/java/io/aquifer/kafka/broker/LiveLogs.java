@@ -2,9 +2,12 @@ package io.aquifer.kafka.broker;
 
 import io.aquifer.kafka.telemetry.LogThrottle;
 import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
+import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import org.slf4j.LoggerFactory;
 
 /**
@@ -15,6 +18,13 @@ import org.slf4j.LoggerFactory;
  */
 final class LiveLogs {
     private static final LogThrottle WARNINGS = new LogThrottle();
+    /** A search among a log's hundreds of methods would be repeated for each partition in every report. */
+    private static final ClassValue<Map<String, Method>> METHODS = new ClassValue<>() {
+        @Override
+        protected Map<String, Method> computeValue(Class<?> type) {
+            return new ConcurrentHashMap<>();
+        }
+    };
     private static volatile String mismatch = "";
 
     private LiveLogs() {
@@ -57,7 +67,13 @@ final class LiveLogs {
     }
 
     private static Object call(Object target, String name) throws ReflectiveOperationException {
-        return target.getClass().getMethod(name).invoke(target);
+        Map<String, Method> methods = METHODS.get(target.getClass());
+        Method method = methods.get(name);
+        if (method == null) {
+            method = target.getClass().getMethod(name);
+            methods.put(name, method);
+        }
+        return method.invoke(target);
     }
 
     private static void warn(Throwable error) {

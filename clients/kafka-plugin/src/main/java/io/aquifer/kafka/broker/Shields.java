@@ -6,6 +6,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 import java.util.Map;
 import java.util.TreeMap;
+import org.apache.kafka.common.TopicIdPartition;
 import org.slf4j.LoggerFactory;
 
 /**
@@ -16,6 +17,9 @@ public final class Shields {
     /** Kafka moves classes from Scala to Java, and to other packages. Release 4.0 has both logs, and uses the first. */
     private static final String[] LOG = {"kafka.log.UnifiedLog", "org.apache.kafka.storage.internals.log.UnifiedLog"};
     private static final String[] MANAGER = {"org.apache.kafka.server.log.remote.storage.RemoteLogManager", "kafka.log.remote.RemoteLogManager"};
+
+    /** The only shield that needs no log. */
+    private static final String SCAN = "KAFKA-16780";
 
     @FunctionalInterface
     private interface Test {
@@ -32,18 +36,31 @@ public final class Shields {
         test("outdated-copied-offset", this::testRetention);
         test("tiering-enabled-again", this::testUnsetting);
         test("discarded-producer-snapshot", this::testProducers);
+        test(SCAN, this::testScan);
+    }
+
+    /** The result for this JVM's broker. Each manager has a class loader of its own, and so runs the tests by itself. */
+    public static Shields ofBroker() {
+        return new Shields(TopicIdPartition.class.getClassLoader());
+    }
+
+    /** Number of shields that lack something. */
+    public long brokenCount() {
+        return problems().values().stream().filter(problem -> !problem.isEmpty()).count();
     }
 
     /** What each shield lacks, by the fault's key; empty for one that lacks nothing. Only a running log shows whether it can be reached. */
     public Map<String, String> problems() {
         Map<String, String> problems = new TreeMap<>(atStart);
-        problems.replaceAll((fault, problem) -> problem.isEmpty() ? LiveLogs.mismatch() : problem);
+        problems.replaceAll((fault, problem) -> problem.isEmpty() && !fault.equals(SCAN) ? LiveLogs.mismatch() : problem);
         return problems;
     }
 
     private void test(String fault, Test test) {
         try {
-            testLiveLogs();
+            if (!fault.equals(SCAN)) {
+                testLiveLogs();
+            }
             test.run();
             atStart.put(fault, "");
         } catch (ReflectiveOperationException | IOException | RuntimeException | LinkageError error) {
@@ -81,6 +98,13 @@ public final class Shields {
         requireMethod(find("kafka.server." + KafkaCaller.RESTORING_CLASS), KafkaCaller.RESTORING_METHOD);
         requireText(find("kafka.server.ReplicaAlterLogDirsManager"), KafkaCaller.MOVING_THREAD);
         RestoredProducers.deleting(find(LOG).getMethod(RestoredProducers.STATE_MANAGER).getReturnType());
+    }
+
+    private void testScan() throws ReflectiveOperationException {
+        if (!KafkaCaller.SKIPS_BY_ITSELF) {
+            requireMethod(find(MANAGER), KafkaCaller.SCANNING_METHOD);
+            requireMethod(find(MANAGER), KafkaCaller.STEPPING_METHOD);
+        }
     }
 
     /** The first of these classes that exists. */

@@ -36,7 +36,7 @@ public enum Property {
     ENDPOINT_DOWN_MS("aquifer.endpoint.down.ms", "1000", "Minimum time for which a failed endpoint is avoided; relapses double it, up to five times."),
     FETCH_WINDOW_BYTES("aquifer.fetch.window.bytes", "1048576", "Flow-control window: maximum bytes in flight per stream."),
     FETCH_KEEP_MS("aquifer.fetch.keep.ms", "2000", "How long a partly read stream is kept for a fetch that continues at its position."),
-    FETCH_KEEP_BYTES("aquifer.fetch.keep.bytes", "67108864", "Memory for kept streams: 1.2 MiB for each cold partition, or up to five MiB while there is room to receive ahead. 0 keeps none."),
+    FETCH_KEEP_BYTES("aquifer.fetch.keep.bytes", null, "Memory for kept streams: 1.2 MiB for each cold partition, or up to five MiB while there is room to receive ahead. Unset: an eighth of the heap, up to 1 GiB; 0 keeps none."),
     VISIBLE_WAIT_MS("aquifer.metadata.visible.wait.ms", "120000", "Timeout for a metadata write to appear in this broker's cache."),
     READY_WAIT_MS("aquifer.metadata.ready.wait.ms", "2000", "Timeout of a query for a partition whose metadata is still loading."),
     WATCH_DEADLINE_MS("aquifer.metadata.watch.deadline.ms", "600000", "Interval at which the watch is renewed, without losing changes."),

@@ -163,6 +163,9 @@ public final class Settings {
                 number(property);
             }
         }
+        if (isSet(Property.FETCH_KEEP_BYTES)) {
+            number(Property.FETCH_KEEP_BYTES);
+        }
         sampleRatio();
         checkTls();
         checkTelemetry();

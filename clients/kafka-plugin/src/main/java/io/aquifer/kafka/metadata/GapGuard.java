@@ -65,6 +65,11 @@ final class GapGuard {
         return view.find(epoch, offset);
     }
 
+    /** Where a search for aborted transactions may go on from a found segment. It skips nothing while any tiered offsets are unknown. */
+    RemoteLogSegmentMetadata skipWithoutTxnIndex(RemoteLogSegmentMetadata found, long offset) throws RemoteStorageException {
+        return gaps() == Gaps.NONE ? view.skipWithoutTxnIndex(found, offset) : found;
+    }
+
     /** Every known segment, because Kafka may delete a topic's segments from this listing. It fails only instead of being empty. */
     Iterator<RemoteLogSegmentMetadata> list() throws RemoteStorageException {
         if (view.size() == 0) {

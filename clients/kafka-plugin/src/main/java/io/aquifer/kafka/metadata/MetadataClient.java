@@ -48,6 +48,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteStorageException;
  */
 public final class MetadataClient implements AutoCloseable {
     private static final Duration FOREGROUND_WAIT = Duration.ofMillis(500);
+    private static final Duration FIRST_RUN_WAIT = Duration.ofMillis(500);
 
     private final Settings settings;
     private final Endpoints endpoints;
@@ -61,6 +62,7 @@ public final class MetadataClient implements AutoCloseable {
     private final RetentionShield retention;
     private final PartitionDeletions deletions;
     private final Reporter reporter;
+    private final TransactionIndexChecks txnIndexChecks;
     private final Prefetcher prefetcher = new Prefetcher();
     private final Map<TopicIdPartition, ReplicaReport> replicas = new ConcurrentHashMap<>();
     private final long readyWaitNanos;
@@ -80,6 +82,7 @@ public final class MetadataClient implements AutoCloseable {
         retention = new RetentionShield(logDirs, copiedOffsets, KafkaRelease.running());
         deletions = new PartitionDeletions(caller, claims, writes::isInFlight, telemetry, settings, logDirs);
         reporter = new Reporter(caller, claims, new Reporter.Sources(replicas, views, writes.failures(), deletions, logDirs), telemetry, settings);
+        txnIndexChecks = new TransactionIndexChecks(caller, claims, views, telemetry, settings);
         readyWaitNanos = settings.duration(Property.READY_WAIT_MS).toNanos();
         endpoints.showIn(telemetry);
         telemetry.gauge("Partitions", "metadata.partitions", views::count);
@@ -90,6 +93,7 @@ public final class MetadataClient implements AutoCloseable {
                 () -> replicas.values().stream().filter(each -> each.guard().hasGaps()).count());
         telemetry.gauge("DeletionsPending", "metadata.deletions.pending", deletions::count);
         telemetry.gauge("Segments", "metadata.segments", views::segmentCount);
+        telemetry.gauge("SegmentsUnchecked", "metadata.segments.unchecked", () -> views.all().stream().mapToLong(PartitionView::uncheckedCount).sum());
         endpoints.startProbing(BrokerRack.zone(settings));
     }
 
@@ -120,9 +124,18 @@ public final class MetadataClient implements AutoCloseable {
         reporter.changed();
     }
 
-    /** Whether a partition's view is complete; no call. */
+    /**
+     * Whether a partition's view is complete; no call. Kafka's tasks ask as soon as it is assigned, and would skip a whole interval,
+     * so they wait for a view that is still new.
+     */
     public boolean isReady(TopicIdPartition partition) {
-        return views.view(partition).map(PartitionView::isReady).orElse(false);
+        Optional<PartitionView> view = views.view(partition);
+        try {
+            return view.isPresent() && view.get().awaitReady(KafkaCaller.isTask() ? FIRST_RUN_WAIT.toNanos() - view.get().ageNanos() : 0);
+        } catch (InterruptedException error) {
+            Thread.currentThread().interrupt();
+            return false;
+        }
     }
 
     /** Records the start of a copy. */
@@ -140,9 +153,17 @@ public final class MetadataClient implements AutoCloseable {
         return writes.delete(deletion);
     }
 
-    /** The finished segment that holds the offset in the epoch. */
+    /**
+     * The finished segment that holds the offset in the epoch. Kafka 3.9 would load the indexes of every later segment in search of
+     * aborted transactions (KAFKA-16780), so that search gets the last of a run of segments without any.
+     */
     public Optional<RemoteLogSegmentMetadata> find(TopicIdPartition partition, int epoch, long offset) throws RemoteStorageException {
-        Optional<RemoteLogSegmentMetadata> found = guarded(partition, true).find(epoch, offset);
+        GapGuard guard = guarded(partition, true);
+        Optional<RemoteLogSegmentMetadata> found = guard.find(epoch, offset);
+        if (found.isPresent() && KafkaCaller.isScanningEverySegment()) {
+            txnIndexChecks.hurry(partition);
+            return Optional.of(guard.skipWithoutTxnIndex(found.get(), offset));
+        }
         if (found.isPresent() && KafkaCaller.isFetcher()) {
             // Kafka truncates the replica next, and only then reads the indexes. Better to fail before.
             Optional<StorageLink> storage = StorageLink.find(settings);
@@ -156,9 +177,11 @@ public final class MetadataClient implements AutoCloseable {
     /** The first finished segment at or after the offset, in an unbroken chain, that may have a transaction index. */
     public Optional<RemoteLogSegmentMetadata> findWithTxnIndex(TopicIdPartition partition, int epoch, long offset)
             throws RemoteStorageException {
+        PartitionView view = loaded(partition, false);
         GapGuard guard = guarded(partition, false);
+        txnIndexChecks.hurry(partition);
         Optional<RemoteLogSegmentMetadata> found = guard.find(epoch, offset);
-        while (found.isPresent() && Segments.isTxnIndexEmpty(found.get())) {
+        while (found.isPresent() && view.lacksTxnIndex(found.get())) {
             found = guard.find(epoch, found.get().endOffset() + 1);
         }
         return found;
@@ -185,6 +208,7 @@ public final class MetadataClient implements AutoCloseable {
     @Override
     public void close() {
         deletions.close();
+        txnIndexChecks.close();
         reporter.close();
         prefetcher.close();
         scheduler.shutdownNow();

@@ -27,16 +27,18 @@ final class PartitionContents {
             return size() > GONE_REMEMBERED;
         }
     };
+    private TransactionIndexes txnIndexes = new TransactionIndexes();
     private RemotePartitionDeleteState deleteState;
 
-    /** Applies a segment change; backward transitions are ignored. */
-    void apply(RemoteLogSegmentMetadata segment) {
+    /** Applies a segment change; backward transitions are ignored. The value of Kafka 3.9 cannot hold the flag. */
+    void apply(RemoteLogSegmentMetadata segment, boolean isTxnIndexEmpty) {
         Uuid id = segment.remoteLogSegmentId().id();
         RemoteLogSegmentMetadata before = segments.get(id);
         if (gone.containsKey(id) || (before != null && before.state().id() > segment.state().id())) {
             return;
         }
         index(segment);
+        txnIndexes.apply(segment, isTxnIndexEmpty);
         if (segment.state() == RemoteLogSegmentState.DELETE_SEGMENT_FINISHED) {
             segments.remove(id);
             gone.put(id, Boolean.TRUE);
@@ -51,6 +53,7 @@ final class PartitionContents {
         if (isDeleted()) {
             segments.clear();
             epochs.clear();
+            txnIndexes = new TransactionIndexes();
             highestFromService.clear();
         }
     }
@@ -108,6 +111,11 @@ final class PartitionContents {
     long highest(int epoch) {
         EpochIndex index = epochs.get(epoch);
         return Math.max(highestFromService.getOrDefault(epoch, -1L), index == null ? -1 : index.highest());
+    }
+
+    /** What is known of the segments' transaction indexes. */
+    TransactionIndexes txnIndexes() {
+        return txnIndexes;
     }
 
     /** Number of segments that are not deleted. */

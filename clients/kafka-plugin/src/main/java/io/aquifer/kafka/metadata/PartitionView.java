@@ -13,6 +13,7 @@ import org.apache.kafka.server.log.remote.storage.RemotePartitionDeleteState;
  */
 final class PartitionView {
     private final VisibilityWaits waits = new VisibilityWaits();
+    private final long createdNanos = System.nanoTime();
     private PartitionContents arriving = new PartitionContents();
     private PartitionContents shown = arriving;
     private long revision;
@@ -21,8 +22,8 @@ final class PartitionView {
     private SegmentWatch.Failure failure;
 
     /** Applies a segment change. */
-    synchronized void apply(RemoteLogSegmentMetadata segment) {
-        arriving.apply(segment);
+    synchronized void apply(RemoteLogSegmentMetadata segment, boolean isTxnIndexEmpty) {
+        arriving.apply(segment, isTxnIndexEmpty);
         revision++;
         waits.changed(this::shows);
     }
@@ -52,6 +53,11 @@ final class PartitionView {
     /** Whether everything that existed when the partition was assigned is here. Never becomes false again. */
     synchronized boolean isReady() {
         return ready;
+    }
+
+    /** Time since the partition was assigned. */
+    long ageNanos() {
+        return System.nanoTime() - createdNanos;
     }
 
     /** Whether it has caught up on the watch's current stream. */
@@ -129,6 +135,36 @@ final class PartitionView {
     /** Number of segments that are not deleted. */
     synchronized int size() {
         return shown.size();
+    }
+
+    /** Whether the segment is known to have no transaction index. */
+    synchronized boolean lacksTxnIndex(RemoteLogSegmentMetadata segment) {
+        return shown.txnIndexes().isEmpty(segment);
+    }
+
+    /** See {@link TransactionIndexes#endOfRun}. */
+    synchronized RemoteLogSegmentMetadata skipWithoutTxnIndex(RemoteLogSegmentMetadata found, long offset) {
+        return shown.txnIndexes().endOfRun(found, offset, shown::list);
+    }
+
+    /** Some segments whose transaction index has yet to be checked. */
+    synchronized List<RemoteLogSegmentMetadata> unchecked(int limit) {
+        return shown.txnIndexes().unchecked(limit);
+    }
+
+    /** The number of all those. */
+    synchronized int uncheckedCount() {
+        return shown.txnIndexes().uncheckedCount();
+    }
+
+    /** Notes the result of such a check. */
+    synchronized void checked(RemoteLogSegmentMetadata segment, boolean isEmpty) {
+        shown.txnIndexes().checked(segment, isEmpty);
+    }
+
+    /** Notes that such a check has failed. */
+    synchronized void checkLater(RemoteLogSegmentMetadata segment) {
+        shown.txnIndexes().checkLater(segment);
     }
 
     /** Fails the writes that are waiting to become visible. */

@@ -2,6 +2,7 @@ package io.aquifer.kafka.metadata;
 
 import io.aquifer.kafka.config.Settings;
 import io.aquifer.kafka.rpc.Endpoints;
+import java.util.Collection;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
@@ -52,6 +53,11 @@ final class PartitionViews {
     /** The view of an assigned partition. */
     Optional<PartitionView> view(TopicIdPartition partition) {
         return Optional.ofNullable(all.get(partition));
+    }
+
+    /** The views of all assigned partitions. */
+    Collection<PartitionView> all() {
+        return all.values();
     }
 
     /** Why the watch fails, or else why it does for the partition that has been failing longest. */

@@ -46,7 +46,7 @@ final class Reporter implements AutoCloseable {
     private static final int REST_FACTOR = 20;
     private static final int MAX_ERROR_TEXTS = 100;
     private static final KafkaRelease RELEASE = KafkaRelease.running();
-    private static final Shields SHIELDS = new Shields(TopicIdPartition.class.getClassLoader());
+    private static final Shields SHIELDS = Shields.ofBroker();
 
     /** What a report is made from. */
     record Sources(

@@ -31,13 +31,15 @@ final class TopicClaims {
         if (clusterId.isEmpty()) {
             return;
         }
-        String owner = owners.get(partition.topicId());
-        if (owner == null) {
-            owner = claim(operation, caller, Set.of(partition.topicId())).get(partition.topicId());
-        }
+        String owner = ownerOf(operation, partition);
         if (!owner.equals(clusterId.get())) {
             throw RpcException.ofAnotherCluster("topic " + partition.topic() + " belongs to cluster " + owner + "; see `aquifer status`");
         }
+    }
+
+    /** Whether the partition's topic is this cluster's. Asks the service the first time. */
+    boolean isOwn(Operation operation, TopicIdPartition partition) throws RpcException {
+        return ownerOf(operation, partition).equals(clusterId.orElseThrow());
     }
 
     /** Claims all topics of the broker again, since the database may have been replaced, or an owner forgotten. */
@@ -55,6 +57,11 @@ final class TopicClaims {
         Set<Uuid> missing = topicIds.stream().filter(id -> !clusterId.orElseThrow().equals(before.get(id))).collect(Collectors.toSet());
         return !missing.isEmpty() && claim(operation, hurried, missing).entrySet().stream()
                 .anyMatch(owner -> !owner.getValue().equals(before.getOrDefault(owner.getKey(), owner.getValue())));
+    }
+
+    private String ownerOf(Operation operation, TopicIdPartition partition) throws RpcException {
+        String owner = owners.get(partition.topicId());
+        return owner != null ? owner : claim(operation, caller, Set.of(partition.topicId())).get(partition.topicId());
     }
 
     private Map<Uuid, String> claim(Operation operation, Caller through, Set<Uuid> topicIds) throws RpcException {

@@ -158,7 +158,7 @@ final class WatchedPartitions {
         }
         for (WatchPartitionResponse change : update.getChangesList()) {
             if (change.hasSegment()) {
-                view.apply(Segments.fromProto(change.getSegment()));
+                view.apply(Segments.fromProto(change.getSegment()), change.getSegment().getTxnIndexEmpty());
             } else if (change.hasDeleteState()) {
                 view.apply(Segments.fromProto(change.getDeleteState()));
             }

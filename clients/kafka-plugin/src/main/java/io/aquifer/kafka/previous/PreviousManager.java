@@ -80,6 +80,15 @@ public final class PreviousManager implements AutoCloseable {
         }
     }
 
+    /**
+     * Whether the manager has the segment, and no transaction index for it. Its interface has one error for a missing segment and a
+     * missing index, so an index that every segment has must be there both before and after.
+     */
+    public boolean lacksTransactionIndex(RemoteLogSegmentMetadata metadata) throws RemoteStorageException, IOException {
+        return hasBytes(metadata, IndexType.LEADER_EPOCH) && !hasBytes(metadata, IndexType.TRANSACTION)
+                && hasBytes(metadata, IndexType.LEADER_EPOCH);
+    }
+
     /** Deletes a segment; succeeds if the manager does not have it. */
     public void delete(RemoteLogSegmentMetadata metadata) throws RemoteStorageException {
         try (Scope scope = enter()) {
@@ -95,6 +104,14 @@ public final class PreviousManager implements AutoCloseable {
             manager.close();
         } catch (IOException | RuntimeException error) {
             LOG.warn("Closing the previous RemoteStorageManager failed", error);
+        }
+    }
+
+    private boolean hasBytes(RemoteLogSegmentMetadata metadata, IndexType type) throws RemoteStorageException, IOException {
+        try (InputStream index = fetchIndex(metadata, type)) {
+            return index.read() >= 0;
+        } catch (RemoteResourceNotFoundException error) {
+            return false;
         }
     }
 

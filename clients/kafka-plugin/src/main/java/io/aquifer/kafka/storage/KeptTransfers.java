@@ -48,6 +48,7 @@ final class KeptTransfers implements AutoCloseable {
     private final long mostBytes;
     private final long underWayBytes;
     private final long leastNanos;
+    private final Runnable onDropped;
     private final Set<Kept> all = new LinkedHashSet<>();
     private final Map<TopicIdPartition, Long> readNanos = new LinkedHashMap<>();
     private final Set<TopicIdPartition> finished = new HashSet<>();
@@ -60,8 +61,10 @@ final class KeptTransfers implements AutoCloseable {
      * @param mostBytes total memory limit.
      * @param underWayBytes most bytes in flight per transfer, besides those that it holds.
      * @param least minimum time to its deadline for a transfer to be reused.
+     * @param onDropped runs for each transfer that makes room for another.
      */
-    KeptTransfers(Duration longest, long mostBytes, long underWayBytes, Duration least) {
+    KeptTransfers(Duration longest, long mostBytes, long underWayBytes, Duration least, Runnable onDropped) {
+        this.onDropped = onDropped;
         this.longestMs = longest.toMillis();
         this.mostBytes = mostBytes;
         this.underWayBytes = underWayBytes;
@@ -131,6 +134,7 @@ final class KeptTransfers implements AutoCloseable {
                 List<Kept> others = new ArrayList<>(all);
                 while (bytes > mostBytes) {
                     superfluous.add(removed(others.remove(others.size() - 1)));
+                    onDropped.run();
                 }
                 all.add(kept);
             }

@@ -8,6 +8,7 @@ import aquifer.metadata.v1.KafkaClusterServiceOuterClass.ReportedReplica;
 import aquifer.storage.v1.RemoteStorageServiceOuterClass.CopyLogSegmentDataResponse;
 import com.google.common.base.Throwables;
 import io.aquifer.kafka.background.Prefetcher;
+import io.aquifer.kafka.broker.Bottlenecks;
 import io.aquifer.kafka.broker.BrokerRack;
 import io.aquifer.kafka.broker.KafkaCaller;
 import io.aquifer.kafka.config.Property;
@@ -50,12 +51,13 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
     private final FailureThrottle throttle = new FailureThrottle();
     private final Failures failures = new Failures();
     private final Prefetcher prefetcher = new Prefetcher();
+    private final Bottlenecks bottlenecks = new Bottlenecks();
 
     /** Starts connecting, and owns the previous manager from then on. */
     public SegmentStore(Settings settings, Optional<PreviousManager> previous) {
         this.previous = previous;
         copiesToPrevious = settings.flag(Property.PREVIOUS_COPY);
-        client = new StorageClient(settings);
+        client = new StorageClient(settings, bottlenecks::droppedStream);
         owners = new SegmentOwners(client);
         telemetry = new Telemetry(settings, MANAGER, this);
         client.showIn(telemetry);
@@ -73,6 +75,7 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
             try {
                 Optional<CustomMetadata> custom = copiesToPrevious ? previous.orElseThrow().copy(segment, data) : copy(operation, segment, data);
                 failures.succeeded(segment.topicIdPartition(), KAFKA_TASK_COPY);
+                bottlenecks.copied();
                 return custom;
             } catch (Exception error) {
                 RemoteStorageException failure = operation.failed(StorageErrors.of("copying " + segment.remoteLogSegmentId(), error));
@@ -83,6 +86,7 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
 
     /** Opens the segment; a null end means the end of the segment. */
     public InputStream fetch(RemoteLogSegmentMetadata segment, int start, Long endInclusive) throws RemoteStorageException {
+        bottlenecks.reading();
         Operation operation = telemetry.beginFetch(Subject.of(segment));
         long startNanos = System.nanoTime();
         try {
@@ -93,6 +97,7 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
             if (owner.isPresent()) {
                 operation.close();
             }
+            bottlenecks.fetched();
             return throttle.wrap(startNanos, stream, error -> readFailed(segment, error));
         } catch (Exception error) {
             try (operation) {
@@ -111,19 +116,27 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
 
     /** Reads a whole index. */
     public InputStream fetchIndex(RemoteLogSegmentMetadata segment, IndexType type) throws RemoteStorageException {
+        bottlenecks.reading();
         try (Operation operation = telemetry.beginIndexRead(Subject.of(segment))) {
             operation.reading(type.name());
             long startNanos = System.nanoTime();
             try {
                 Optional<PreviousManager> owner = previousFor(operation, segment, true);
-                return owner.isPresent()
+                InputStream index = owner.isPresent()
                         ? owner.get().fetchIndex(segment, type)
                         : InterruptGrace.finished(new ByteArrayInputStream(client.fetchIndex(operation, segment, type)));
+                if (type == IndexType.TRANSACTION) {
+                    bottlenecks.loadedIndexes(segment.remoteLogSegmentId().id());
+                }
+                return index;
             } catch (Exception error) {
                 RemoteStorageException failure = operation.failed(StorageErrors.of(
                         "fetching the " + type + " index of " + segment.remoteLogSegmentId(), error));
-                boolean isExpected = type == IndexType.TRANSACTION && failure instanceof RemoteResourceNotFoundException;
-                throw isExpected ? InterruptGrace.finished(failure) : throttle.delay(startNanos, readFailed(segment, failure));
+                if (type == IndexType.TRANSACTION && failure instanceof RemoteResourceNotFoundException) {
+                    bottlenecks.loadedIndexes(segment.remoteLogSegmentId().id());
+                    throw InterruptGrace.finished(failure);
+                }
+                throw throttle.delay(startNanos, readFailed(segment, failure));
             }
         }
     }
@@ -137,6 +150,18 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
     public void prepareReplica(RemoteLogSegmentMetadata segment) throws RemoteStorageException {
         prefetchedIndex(segment, IndexType.LEADER_EPOCH, REPLICA_WAIT);
         prefetchedIndex(segment, IndexType.PRODUCER_SNAPSHOT, REPLICA_WAIT);
+    }
+
+    @Override
+    public boolean lacksTransactionIndex(RemoteLogSegmentMetadata segment) throws RemoteStorageException {
+        try (Operation operation = begin("checkTxnIndex", segment)) {
+            try {
+                Optional<PreviousManager> owner = previousFor(operation, segment, false);
+                return owner.isPresent() ? owner.get().lacksTransactionIndex(segment) : client.lacksTransactionIndex(operation, segment);
+            } catch (Exception error) {
+                throw operation.failed(StorageErrors.of("checking the transaction index of " + segment.remoteLogSegmentId(), error));
+            }
+        }
     }
 
     @Override
@@ -167,7 +192,7 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
 
     @Override
     public byte[] network() {
-        return client.network().toByteArray();
+        return client.network().toBuilder().addAllReachedLimits(bottlenecks.measure()).build().toByteArray();
     }
 
     @Override

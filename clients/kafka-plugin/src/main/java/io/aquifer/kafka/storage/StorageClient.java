@@ -34,6 +34,7 @@ import org.apache.kafka.server.log.remote.storage.RemoteStorageManager.IndexType
  */
 public final class StorageClient implements AutoCloseable {
     private static final int PIECE_BYTES = 1024 * 1024;
+    private static final long MAX_DEFAULT_KEPT_BYTES = 1L << 30;
     /** Otherwise Kafka's list of aborted transactions relies on entries that name the last offset of their batch. */
     private static final boolean MAY_USE_SEEK_INDEX = KafkaRelease.knowsFetchPosition();
     private static final MethodDescriptor<FetchLogSegmentRequest, Piece> FETCH_LOG_SEGMENT =
@@ -48,8 +49,8 @@ public final class StorageClient implements AutoCloseable {
     private final Duration fetchDeadline;
     private final Duration stall;
 
-    /** A client; nothing is connected before {@link #connect} or the first call. */
-    public StorageClient(Settings settings) {
+    /** A client; nothing is connected before {@link #connect} or the first call. {@code onDropped} runs when memory for kept streams is short. */
+    public StorageClient(Settings settings, Runnable onDropped) {
         endpoints = Endpoints.open(settings);
         caller = new Caller(endpoints, settings);
         copyDeadline = settings.duration(Property.COPY_DEADLINE_MS);
@@ -57,9 +58,10 @@ public final class StorageClient implements AutoCloseable {
         stall = settings.duration(Property.STALL_MS);
         kept = new KeptTransfers(
                 settings.duration(Property.FETCH_KEEP_MS),
-                settings.number(Property.FETCH_KEEP_BYTES),
+                keptBytes(settings),
                 settings.number(Property.FETCH_WINDOW_BYTES) + PIECE_BYTES,
-                fetchDeadline.dividedBy(2));
+                fetchDeadline.dividedBy(2),
+                onDropped);
     }
 
     /** Starts probing every endpoint, so that the first read does not spend its fetch's wait on loading Netty and on handshakes. */
@@ -126,6 +128,18 @@ public final class StorageClient implements AutoCloseable {
         });
     }
 
+    /** Whether the segment's manifest lists no transaction index, or an empty one. A missing or corrupt segment proves nothing. */
+    public boolean lacksTransactionIndex(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
+        try {
+            return fetchIndex(operation, metadata, IndexType.TRANSACTION).length == 0;
+        } catch (RpcException error) {
+            if (error.isNotFound() || error.code() == Code.DATA_LOSS) {
+                return error.reason().equals("INDEX_NOT_FOUND");
+            }
+            throw error;
+        }
+    }
+
     /** Deletes a segment with its indexes; idempotent. */
     public void delete(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
         kept.drop(metadata.remoteLogSegmentId().id());
@@ -189,6 +203,13 @@ public final class StorageClient implements AutoCloseable {
                 }
             }
         });
+    }
+
+    /** By default the memory grows with the broker, whose heap is 1 GiB out of the box and some GiB in production. */
+    private static long keptBytes(Settings settings) {
+        return settings.isSet(Property.FETCH_KEEP_BYTES)
+                ? settings.number(Property.FETCH_KEEP_BYTES)
+                : Math.min(Runtime.getRuntime().maxMemory() / 8, MAX_DEFAULT_KEPT_BYTES);
     }
 
     private static String affinity(RemoteLogSegmentMetadata metadata) {

@@ -23,10 +23,17 @@ public interface StorageLink {
     /** Returns if the indexes from which a new replica starts are in memory, and otherwise throws a retriable error soon. */
     void prepareReplica(RemoteLogSegmentMetadata segment) throws RemoteStorageException;
 
+    /**
+     * Whether the segment is proven to have no aborted transaction. False if it is missing or corrupt.
+     *
+     * @throws RemoteStorageException the answer is not known yet.
+     */
+    boolean lacksTransactionIndex(RemoteLogSegmentMetadata segment) throws RemoteStorageException;
+
     /** An encoded {@code ReportedReplica} with only the partition's failures. */
     byte[] failures(TopicIdPartition partition);
 
-    /** An encoded {@code KafkaBrokerReport} with only the preferred zone and the unreachable storage replicas. */
+    /** An encoded {@code KafkaBrokerReport} with only the preferred zone, the unreachable storage replicas and the reached limits. */
     byte[] network();
 
     /** Whether there is a previous manager. */
