@@ -79,7 +79,7 @@ async def test_a_healthy_cluster_is_shown(operator, kafka_topics):
         explained = reasons(await operator.json("why", topic.name, *options))
         assert explained == [
             "ACTIVE_SEGMENT",
-            "RETENTION_UNLIMITED" if options else "RETENTION_NOT_REACHED",
+            "RETENTION_UNLIMITED" if options else "SETTINGS_UNKNOWN",
             "READABLE",
         ]
 

@@ -28,6 +28,7 @@ from aquifer_admin.health.database import database_findings
 from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
 from aquifer_admin.health.roster import Roster, read_roster, roster_findings
 from aquifer_admin.health.service_watch import ServiceWatch
+from aquifer_admin.health.stuck_retention import stuck_retention_findings
 from aquifer_admin.health.tiering import (
     TieringTotals,
     read_wal_findings,
@@ -219,12 +220,15 @@ async def _check_read_replica(
 
 
 async def _apache(session: Session, snapshot: Snapshot, *, audits: bool) -> tuple[Clusters, Audit]:
-    """Reads and audits Apache Kafka's clusters. A failure is a finding of the audit."""
+    """Reads and audits Apache Kafka's clusters, and checks the retention of all topics. A failure is a finding of the audit."""
     clusters = Clusters(session, snapshot)
     try:
         with despite_outdated_database():
             clusters = await read_clusters(session, snapshot=snapshot)
         audit = await audit_apache(session, snapshot, clusters.apache) if audits else Audit()
+        if audits:
+            stuck = await stuck_retention_findings(session.metadata, snapshot, clusters.apache)
+            audit = replace(audit, findings=[*audit.findings, *stuck])
     except AquiferError as error:
         audit = Audit(findings=[processes.failed_check("Apache Kafka", Role.METADATA, error)])
     return clusters, audit

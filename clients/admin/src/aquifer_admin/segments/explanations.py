@@ -12,6 +12,7 @@ _READ_FINDINGS: Final = {
     "READ_LOCALLY": "readable",
     "BELOW_LOG_START": "out_of_range",
     "ABOVE_LOG_END": "out_of_range",
+    "SEGMENTS_UNKNOWN": "not_checked",
     "LEADER_UNKNOWN": "not_checked",
     "LEADERSHIP_MOVED": "not_checked",
     "BROKER_UNREACHABLE": "not_checked",

@@ -104,6 +104,9 @@ class Metadata(Peer):
         self.list_stored_offsets = Stream(
             self, audit.ListStoredOffsets, audit_pb.ListStoredOffsetsRequest
         )
+        self.list_future_segments = Unary(
+            self, audit.ListFutureSegments, audit_pb.ListFutureSegmentsRequest
+        )
         self.list_early_deletions = Unary(
             self, audit.ListEarlyDeletions, audit_pb.ListEarlyDeletionsRequest
         )

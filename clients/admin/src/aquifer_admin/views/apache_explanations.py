@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Final
 
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as manager_pb2
@@ -10,6 +11,7 @@ from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,
     ErrorReason,
+    PermissionDeniedError,
     PreconditionError,
     RemoteResourceNotFoundError,
 )
@@ -17,8 +19,11 @@ from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_core.state import RemoteLogSegmentState
 from aquifer_core.text.amounts import as_bytes, as_duration
+from aquifer_rpc.convert import segment_metadata_to_pb
+from aquifer_rpc.kafka_reports import COPIERS, COPY_QUOTA
 
 from aquifer_admin.apache.model import ApacheLog, ApacheTopic
+from aquifer_admin.apache.retention import first_kept, in_lineage
 from aquifer_admin.cluster.retention import Limit
 from aquifer_admin.output.values import counted
 from aquifer_admin.segments.each_segment import is_of_another_plugin
@@ -27,11 +32,12 @@ from aquifer_admin.segments.lookup import FINISHED, find_manifest
 from aquifer_admin.services.connection import Session
 
 _COPYING: Final = RemoteLogSegmentState.COPY_SEGMENT_STARTED
+_EXPIRATION: Final = kafka_pb2.KAFKA_TASK_EXPIRATION
 _MAX_UNFINISHED: Final = 10
 _NO_SETTINGS: Final = "--bootstrap adds the topic's settings"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class _Evidence:
     topic: ApacheTopic
     log: ApacheLog
@@ -64,6 +70,20 @@ class _Evidence:
 
     def holding(self, offset: int) -> list[RemoteLogSegmentMetadata]:
         return [held for held in self.segments if held.start_offset <= offset <= held.end_offset]
+
+    @cached_property
+    def retained(self) -> list[RemoteLogSegmentMetadata]:
+        """The segments that count for retention, by offset."""
+        finished = [segment for segment in self.segments if segment.state == FINISHED]
+        own = in_lineage(finished, self.offsets.latest_epochs)
+        return [segment for segment in own if segment.end_offset >= self.offsets.log_start_offset]
+
+    def age(self, segment: RemoteLogSegmentMetadata) -> str:
+        age_ms = self.now_ms - segment.age_mark_ms
+        when = (
+            f"{as_duration(age_ms)} old" if age_ms >= 0 else f"{as_duration(-age_ms)} in the future"
+        )
+        return f"its newest record is {when}"
 
 
 async def explain_log(
@@ -124,35 +144,43 @@ def _still_local(facts: _Evidence) -> Iterator[Explanation]:
         return
     uncopied = max(start, log.highest_remote_offset + 1)
     if start < uncopied:
-        yield facts.answer(
-            "STILL_LOCAL", *_why_copied_is_local(facts, start), range(start, uncopied)
-        )
+        yield from _copied_but_local(facts, range(start, uncopied))
     active = max(uncopied, log.active_offset)
     if uncopied < active:
         task = kafka_pb2.KAFKA_TASK_COPY
         yield facts.answer(
             "STILL_LOCAL", *_why_not_copied(facts, uncopied), range(uncopied, active), task
         )
-    text = "it is the active segment; only rolled segments are copied"
+    reason, text = "ACTIVE_SEGMENT", "it is the active segment; only rolled segments are copied"
     if facts.log.reported is None:
+        reason = "SEGMENTS_UNKNOWN"
         text = "these records are not copied yet. The leader's plugin does not report whether their segments have rolled"
     if settings is not None:
         text += (
-            f". A segment rolls at {as_bytes(settings['segment.bytes'])} (segment.bytes), or with"
-            f" the first record after {as_duration(settings['segment.ms'])} (segment.ms)"
+            f". A segment rolls at {as_bytes(settings['segment.bytes'])} (segment.bytes), with the first record"
+            f" after {as_duration(settings['segment.ms'])} (segment.ms), or once it is past local retention"
         )
-    yield facts.answer("STILL_LOCAL", "ACTIVE_SEGMENT", text, range(active, end))
+    yield facts.answer("STILL_LOCAL", reason, text, range(active, end))
 
 
-def _why_copied_is_local(facts: _Evidence, offset: int) -> tuple[str, str]:
-    if facts.topic.settings is None:
-        text = f"it is remote, and stays until its local retention ends; {_NO_SETTINGS}"
-        return "LOCAL_RETENTION_NOT_REACHED", text
+def _copied_but_local(facts: _Evidence, offsets: range) -> Iterator[Explanation]:
+    """Splits the copied part of the local log where Kafka's next retention check stops."""
+    unknown = facts.topic.why_segments_unknown
+    if unknown or facts.topic.settings is None:
+        reason = "SEGMENTS_UNKNOWN" if unknown else "SETTINGS_UNKNOWN"
+        text = f"it is remote, and stays until its local retention ends; {unknown or _NO_SETTINGS}"
+        yield facts.answer("STILL_LOCAL", reason, text, offsets)
+        return
     limit, local_bytes = facts.topic.settings.local, facts.log.sizes.get(facts.log.leader, 0)
-    if any(_is_due(facts, segment, limit, local_bytes) for segment in facts.holding(offset)):
+    copies = [segment for segment in facts.retained if segment.end_offset >= offsets.start]
+    kept = first_kept(copies, limit, local_bytes, facts.now_ms)
+    count = max(0, kept.start_offset - offsets.start) if kept else len(offsets)
+    if offsets[:count]:
         text = "it is past local retention; the broker's next check deletes it (log.retention.check.interval.ms)"
-        return "LOCAL_RETENTION_DUE", text
-    return "LOCAL_RETENTION_NOT_REACHED", f"it is remote, and local retention is {limit.text}"
+        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_DUE", text, offsets[:count])
+    if kept and offsets[count:]:
+        text = f"it is remote, and local retention is {limit.text}. That stops at the segment at offset {kept.start_offset}: {facts.age(kept)}"
+        yield facts.answer("STILL_LOCAL", "LOCAL_RETENTION_NOT_REACHED", text, offsets[count:])
 
 
 def _why_not_copied(facts: _Evidence, offset: int) -> tuple[str, str]:
@@ -165,11 +193,23 @@ def _why_not_copied(facts: _Evidence, offset: int) -> tuple[str, str]:
     if reported and reported.state.loading_ms:
         text = "the plugin is still loading the partition's segment metadata"
         return "METADATA_UNREACHABLE", text
-    if any(segment.state == _COPYING for segment in facts.holding(offset)):
+    # A former leader may have left an unfinished copy.
+    if any(s.state == _COPYING and s.broker_id == facts.log.leader for s in facts.holding(offset)):
         return "COPYING", f"the first of {waits} is being uploaded"
     if log.last_stable_offset < log.active_offset:
         text = f"the last stable offset is {log.last_stable_offset}, and only segments below it are copied"
         return "NOT_STABLE", text
+    return _why_waiting(facts, waits)
+
+
+def _why_waiting(facts: _Evidence, waits: str) -> tuple[str, str]:
+    limits = facts.log.reported.broker.report.reached_limits if facts.log.reported else ()
+    for key, reason in ((COPY_QUOTA, "WAITING_FOR_COPY_QUOTA"), (COPIERS, "WAITING_FOR_COPY_SLOT")):
+        if key in limits:
+            return (
+                reason,
+                f"{key} has held up the leader's copies lately, and {waits} may wait for it",
+            )
     text = f"the next run of Kafka's copy task takes {waits} (remote.log.manager.task.interval.ms)"
     if facts.topic.is_copy_delayed:
         text += ", once they have reached remote.copy.lag.ms or remote.copy.lag.bytes"
@@ -179,41 +219,50 @@ def _why_not_copied(facts: _Evidence, offset: int) -> tuple[str, str]:
 
 
 def _not_deleted(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> Explanation:
-    offsets = range(segment.start_offset, segment.end_offset + 1)
-    if facts.topic.is_left or not facts.topic.is_tiered:
-        text = "Kafka no longer tiers the topic; see `aquifer status`"
-        return facts.answer("NOT_DELETED", "PARTITION_DELETION", text, offsets)
-    if segment.state == _COPYING:
-        text = "its copy has not finished; Kafka deletes it if it has given up"
-        return facts.answer("NOT_DELETED", "COPY_NOT_FINISHED", text, offsets)
-    settings = facts.topic.settings
-    limit = settings.total if settings else Limit()
-    total_bytes = facts.offsets.local_only_bytes + sum(
-        remote.segment_size_bytes
-        for remote in facts.segments
-        if remote.state == FINISHED and remote.start_offset >= segment.start_offset
-    )
-    is_due = offsets.stop <= facts.offsets.log_start_offset or _is_due(
-        facts, segment, limit, total_bytes
-    )
-    if segment.state != FINISHED or is_due:
+    offsets, task = range(segment.start_offset, segment.end_offset + 1), 0
+    if found := _why_kept(facts, segment):
+        reason, text = found
+    elif facts.log.offsets is None:
+        reason, text = "LEADER_UNKNOWN", "only a leader deletes it, and none reports"
+    else:
         reason = "DELETION_DUE" if segment.state == FINISHED else "DELETION_PENDING"
-        task = kafka_pb2.KAFKA_TASK_EXPIRATION
-        text = "the next run of Kafka's expiration task deletes it."
-        reason = "DELETION_FAILING" if facts.failure(task) else reason
-        return facts.answer("NOT_DELETED", reason, text, offsets, task)
-    if settings is not None and limit == Limit():
-        return facts.answer("NOT_DELETED", "RETENTION_UNLIMITED", "retention is unlimited", offsets)
-    text = f"its newest record is {as_duration(max(0, facts.now_ms - segment.age_mark_ms))} old; "
-    text += f"retention is {limit.text}" if settings else _NO_SETTINGS
-    return facts.answer("NOT_DELETED", "RETENTION_NOT_REACHED", text, offsets)
+        text, task = "the next run of Kafka's expiration task deletes it.", _EXPIRATION
+        if facts.failure(task):
+            reason, text = "DELETION_FAILING", "it is due, but Kafka's expiration task fails."
+        elif facts.offsets.gap_end_offset and facts.offsets.gap_start_offset <= offsets.start:
+            reason = "EXPIRATION_FAILING"
+            text = "retention stops at earlier offsets that are in no segment; see `aquifer status`"
+    return facts.answer("NOT_DELETED", reason, text, offsets, task)
 
 
-def _is_due(
-    facts: _Evidence, segment: RemoteLogSegmentMetadata, limit: Limit, log_bytes: int
-) -> bool:
-    is_too_large = log_bytes - segment.segment_size_bytes >= limit.size_bytes
-    return is_too_large or facts.now_ms - segment.age_mark_ms > limit.age_ms
+def _why_kept(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[str, str] | None:
+    """Returns why retention leaves a remote segment, or None if it is due."""
+    if facts.topic.is_left or not facts.topic.is_tiered:
+        return "PARTITION_DELETION", "Kafka no longer tiers the topic; see `aquifer status`"
+    if segment.state == _COPYING:
+        text = "its copy has not finished. If its broker has given up, it expires like any segment"
+        return "COPY_NOT_FINISHED", text
+    if segment.state != FINISHED or segment.end_offset < facts.offsets.log_start_offset:
+        return None
+    if segment not in facts.retained:
+        text = "an election has given up some of its records, and it stays until the log start has passed its leader epoch"
+        return "NOT_IN_LINEAGE", text
+    return _why_retained(facts, segment)
+
+
+def _why_retained(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[str, str] | None:
+    if facts.topic.settings is None:
+        return "SETTINGS_UNKNOWN", f"{facts.age(segment)}; {_NO_SETTINGS}"
+    if (limit := facts.topic.settings.total) == Limit():
+        return "RETENTION_UNLIMITED", "retention is unlimited"
+    log_bytes = facts.offsets.local_only_bytes + sum(s.segment_size_bytes for s in facts.retained)
+    kept = first_kept(facts.retained, limit, log_bytes, facts.now_ms)
+    if kept is None or segment.start_offset < kept.start_offset:
+        return None
+    if facts.now_ms - segment.age_mark_ms > limit.age_ms:
+        text = f"it has expired, but Kafka keeps the segment at offset {kept.start_offset} before it: {facts.age(kept)}"
+        return "BEHIND_OLDER_SEGMENTS", text
+    return "RETENTION_NOT_REACHED", f"{facts.age(segment)}; retention is {limit.text}"
 
 
 async def _readability(session: Session, facts: _Evidence, offset: int) -> Explanation:
@@ -227,33 +276,40 @@ async def _readability(session: Session, facts: _Evidence, offset: int) -> Expla
     elif offset >= log.local_log_start_offset:
         reason, text = "READ_LOCALLY", "it is read from the broker's disk"
     elif unknown := facts.topic.why_segments_unknown:
-        text = f"it is remote. Its segment is unknown, because {unknown}"
-        # The managers' reasons have none for this.
-        found = facts.answer("UNREADABLE", "UNSPECIFIED", text, at)
-        return replace(found, reason="SEGMENTS_UNKNOWN", finding="not_checked")
+        reason, text = (
+            "SEGMENTS_UNKNOWN",
+            f"it is remote. Its segment is unknown, because {unknown}",
+        )
     elif not held:
         reason = "NO_SEGMENT"
         text = "the metadata service has no finished segment with it; see `aquifer status`"
     else:
-        found = facts.answer("UNREADABLE", *await _check_objects(session, facts, held[-1]), at)
+        found = facts.answer("UNREADABLE", *await _test_read(session, facts, held[-1], offset), at)
         return _about(held[-1], found)
     return facts.answer("UNREADABLE", reason, text, at)
 
 
-async def _check_objects(
-    session: Session, facts: _Evidence, segment: RemoteLogSegmentMetadata
+async def _test_read(
+    session: Session, facts: _Evidence, segment: RemoteLogSegmentMetadata, offset: int
 ) -> tuple[str, str]:
-    failure = facts.failure(kafka_pb2.KAFKA_TASK_READ)
+    failure, manifest = facts.failure(kafka_pb2.KAFKA_TASK_READ), None
+    text = "the previous storage plugin serves it, so no read was tried"
     try:
-        manifest = await find_manifest(session, segment)
-        if manifest is None and not await is_of_another_plugin(session, segment):
+        if manifest := await find_manifest(session, segment):
+            text, message = "a test read succeeded", segment_metadata_to_pb(segment)
+            await session.storage.fetch_records(metadata=message, fetch_offset=offset, max_bytes=1)
+        elif not await is_of_another_plugin(session, segment):
             return "OBJECTS_MISSING", "the segment is in metadata, but not in the store"
+    except PermissionDeniedError:
+        text = "its manifest is in the store. No read was tried, because that needs an operator"
+    except RemoteResourceNotFoundError as error:
+        return "OBJECTS_MISSING", error.message
     except CorruptDataError as error:
         return "OBJECTS_CORRUPT", error.message
     except AquiferError as error:
-        return "STORE_UNREACHABLE", error.message
+        lacks_key = error.reason is ErrorReason.ENCRYPTION_KEY_UNAVAILABLE
+        return "ENCRYPTION_KEY_UNAVAILABLE" if lacks_key else "STORE_UNREACHABLE", error.message
     if failure and failure.offset == segment.end_offset:
         reason = "OBJECTS_CORRUPT" if manifest else "OBJECTS_MISSING"
         return reason, f"the broker cannot read it: {failure.error}"
-    text = "its objects are in the store" if manifest else "the previous storage plugin serves it"
     return "READABLE", text
