@@ -1,6 +1,6 @@
 """`make bench`: measures the suite and writes build/bench.json, one flat object of `area.figure: number`.
 
-python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
+python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manual          the run for docs/internals/performance.md, which replaces all figures in the file
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
@@ -47,6 +47,7 @@ from bench.far import parts as far
 from bench.growth import measure as measure_growth
 from bench.kafka.plugin import measure as measure_kafka
 from bench.kafka.replicas import measure as measure_kafka_replicas
+from bench.kafka.settings import measure as measure_kafka_settings
 from bench.kafka.start import measure as measure_kafka_start
 from bench.manager.parts import PARTS as MANAGER_PARTS
 from bench.metadata.service import measure as measure_metadata
@@ -109,6 +110,7 @@ AREAS: dict[str, dict[str, Measure]] = {
     "growth": {"": measure_growth},
     "kafka": {"": measure_kafka},
     "kafka_replicas": {"": measure_kafka_replicas},
+    "kafka_settings": {"": measure_kafka_settings},
     "kafka_start": {"": measure_kafka_start},
     "far": {part: partial(far.measure, [part]) for part in far.PARTS},
     "replica": dict(REPLICA_PARTS),
@@ -133,6 +135,7 @@ LONG = frozenset(
         "far",
         "growth",
         "kafka_replicas",
+        "kafka_settings",
         "kafka_start",
         "link",
         "manager",

@@ -157,7 +157,6 @@ class _Run:
             ends, copy = await tiered(side, name, partitions)
             topics.append(_Topic(side, name, spans, ends))
             self._add(topics[-1], f"copy_{label}_mb_s", copy["copy_mb_s"])
-        await asyncio.to_thread(os.sync)  # or writeback would slow the side that is measured first
         return topics
 
     async def _prepare(self, topic, model):

@@ -1,6 +1,6 @@
 """Apache Kafka with the plugin; beside it Aquifer's broker node, and Kafka with a peer of the plugin.
 
-The same load, the same client, the same store, one run. Without the peer's jars its figures are left out (see bench.kafka.peer).
+The same load, the same settings of Kafka, the same client, the same store, one run. Without the peer's jars its figures are left out (see bench.kafka.peer).
 """
 
 import os
@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from aquifer_admin.health.kafka_limits import ADVISED
 from aquifer_standalone.kafka.cluster import KafkaSettings, name_of
 from aquifer_standalone.kafka.installation import KafkaUnavailableError, install
 from aquifer_standalone.kafka.plugin import plugin_jar
@@ -51,6 +52,7 @@ _OVER_PEER: Final = {
     "copy_over_peer": "copy_mb_s",
     "cold_over_peer": "cold_consume_mb_s",
     "first_byte_over_peer": "first_byte_ms_p50",
+    "cold_cpu_over_peer": "cold_cpu_s_per_gib",
 }
 _OVER_KAFKA: Final = {
     "broker.hot_produce_over_kafka": "produce_mb_s",
@@ -67,7 +69,7 @@ async def measure() -> Mapping[str, float]:
 @asynccontextmanager
 async def running_sides(relay=None, peer_properties=None, *, names=None, properties=None):
     """Yield the stack and the sides that can run here, all reaching the store through the relay if given."""
-    common = {**_QUICK, **(properties or {})}
+    common = {**ADVISED, **_QUICK, **(properties or {})}
     try:
         kafka = KafkaSettings(
             installation=await install(), plugin=await plugin_jar(), properties=common, jvm=_JVM

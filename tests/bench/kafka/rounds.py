@@ -1,6 +1,7 @@
 """The same load on several sides in turn: each produces, reads locally, copies, drops the local part and reads it cold."""
 
 import asyncio
+import os
 import statistics
 import time
 from collections.abc import Mapping, Sequence
@@ -26,16 +27,15 @@ async def measure_sides(sides: Sequence[Side]) -> dict[str, list[Found]]:
     """Figures of every round of every side, by its name.
 
     The order of sides rotates between rounds. Every side first gets uncounted warm-up rounds,
-    which the JVM needs. Time to first byte is measured last.
+    which the JVM needs, also for seeks.
     """
     found: dict[str, list[Found]] = {side.name: [] for side in sides}
     for number in range(WARM_UP_ROUNDS + round_count()):
         for side in sides if number % 2 else reversed(sides):
             figures = await _round(side, f"{side.name}-{number}", TOTAL_BYTES)
+            first = await _first_bytes(side, f"{side.name}-first-{number}")
             if number >= WARM_UP_ROUNDS:
-                found[side.name].append(figures)
-    for side in sides:
-        found[side.name].append(await _first_bytes(side, f"{side.name}-first"))
+                found[side.name].append({**figures, **first})
     return found
 
 
@@ -71,9 +71,9 @@ async def _round(side: Side, topic: str, total_bytes: int) -> Found:
 async def _first_bytes(side: Side, topic: str) -> Found:
     """Uses an unread topic, so that the caches are cold."""
     await _produced(side, topic, TOTAL_BYTES)
-    starts, of_copy = await tiered(side, topic)
+    starts, _ = await tiered(side, topic)
     first = await asyncio.to_thread(_first_bytes_ms, side.bootstrap, topic, starts)
-    return {**of_copy, "first_byte_ms_p50": statistics.median(first)}
+    return {"first_byte_ms_p50": statistics.median(first)}
 
 
 async def _produced(side: Side, topic: str, total_bytes: int) -> float:
@@ -89,12 +89,14 @@ async def tiered(
 
     Returns: partition -> first local offset, and the figures of the copy.
     """
+    await asyncio.to_thread(os.sync)  # or writeback would slow whichever side comes next
     started, cpu_s = time.perf_counter(), side.cpu_s()
     await _set(side, topic, "remote.storage.enable", "true")
     starts = await side.copied(topic, partitions)
     seconds, cpu_s = time.perf_counter() - started, side.cpu_s() - cpu_s
     await _set(side, topic, "local.retention.bytes", "1")
     await side.dropped(topic, starts)
+    await asyncio.to_thread(os.sync)
     return starts, {
         "copy_mb_s": _bytes(starts) / 1e6 / seconds,
         "copy_cpu_s_per_gib": cpu_s * _GIB / _bytes(starts),

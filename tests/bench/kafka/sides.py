@@ -34,7 +34,7 @@ class Side:
         """Processor time, user and system, of its processes and all their children so far."""
         return sum(cpu_s_of(child.pid) for child in self.processes if child.pid is not None)
 
-    async def copied(self, topic: str, partitions: int) -> dict[int, int]:
+    async def copied(self, topic: str, partitions: int, poll_s: float = _POLL_S) -> dict[int, int]:
         """Wait until every rolled segment is remote: partition -> base offset of its active segment."""
 
         async def found() -> dict[int, int]:
@@ -43,7 +43,7 @@ class Side:
             assert all(0 < bases[n] == tiered[n] + 1 for n in bases), (bases, tiered)
             return bases
 
-        return await eventually(found, timeout_s=_DEADLINE_S, interval_s=_POLL_S)
+        return await eventually(found, timeout_s=_DEADLINE_S, interval_s=poll_s)
 
     async def dropped(self, topic: str, starts: dict[int, int]) -> None:
         """Wait until the partitions are local only from these offsets on."""

@@ -4,8 +4,9 @@ import pytest
 from aquifer.metadata.v1.kafka_cluster_service_pb2 import ListKafkaBrokersResponse
 from aquifer_admin.apache.model import ApacheCluster, ApacheTopic
 from aquifer_admin.cluster.retention import retention_of
+from aquifer_admin.health.kafka_limits import ADVISED
 from aquifer_admin.health.kafka_settings import broker_findings, topic_findings
-from aquifer_core.cluster_metadata.topology import TopicInfo
+from aquifer_core.cluster_metadata.topology import PartitionInfo, TopicInfo
 from aquifer_core.formats.log_dir.properties import parse_properties
 from aquifer_core.ids import KafkaUuid
 from fixtures.deployment.members import ROOT
@@ -14,15 +15,21 @@ GOOD = parse_properties((ROOT / "deploy/kafka/server.properties").read_bytes(), 
 TIERED = {"remote.storage.enable": "true", "local.retention.ms": "1000"}
 
 
-def topic(configs):
-    info = TopicInfo(topic_id=KafkaUuid.random(), name="orders", partitions=(), configs=configs)
+def topic(configs, partitions=0):
+    """Broker 1 leads its partitions."""
+    led = tuple(
+        PartitionInfo(partition=n, replicas=(1, 2), isr=(1, 2), leader=1) for n in range(partitions)
+    )
+    info = TopicInfo(topic_id=KafkaUuid.random(), name="orders", partitions=led, configs=configs)
     return ApacheTopic(cluster_id="a", info=info, logs=(), settings=retention_of(configs, {}))
 
 
-def findings(changes, topics=(), reporting=(1, 2)):
+def findings(changes, topics=(), reporting=(1, 2), levels=None):
     configs = {key: value for key, value in (GOOD | changes).items() if value is not None}
     reports = [ListKafkaBrokersResponse(report={"broker_id": each}) for each in reporting]
-    cluster = ApacheCluster(cluster_id="a", reports=reports, topics=topics)
+    cluster = ApacheCluster(
+        cluster_id="a", reports=reports, topics=topics, metadata_levels=levels or {}
+    )
     return list(broker_findings(cluster, {1: configs, 2: configs}))
 
 
@@ -36,7 +43,9 @@ def test_the_example_is_right():
     [
         each
         for each in GOOD
-        if each.startswith(("remote.", "rsm.", "rlmm.")) and "class.path" not in each
+        if each.startswith(("remote.", "rsm.", "rlmm."))
+        and "class.path" not in each
+        and each not in ADVISED
     ],
 )
 def test_a_missing_line_is_named_once_for_all_brokers(key):
@@ -98,3 +107,42 @@ def test_a_topic_gets_kafkas_command(configs, is_error, line):
     assert finding.is_error == is_error
     assert "`kafka-configs.sh " in finding.text
     assert line in finding.text
+
+
+KAFKAS_DEFAULTS = {
+    "remote.log.reader.max.pending.tasks": "100",
+    "socket.send.buffer.bytes": "102400",
+    "remote.log.reader.threads": "10",
+    "remote.fetch.max.wait.ms": "500",
+    "remote.log.index.file.cache.total.size.bytes": str(1 << 30),
+}
+
+
+@pytest.mark.parametrize(("partitions", "too_low"), [(12, 0), (60, 2), (500, 4), (1000, 5)])
+def test_kafkas_defaults_are_compared_with_what_a_broker_leads(partitions, too_low):
+    topics = [topic(TIERED, partitions), topic({}, 1000)]
+    found = findings(KAFKAS_DEFAULTS, topics)
+    assert [each.subject for each in found] == list(KAFKAS_DEFAULTS)[:too_low]
+    assert all(each.cause.startswith("broker 1: ") and not each.is_error for each in found)
+    remedies = dict(each.remedy.split("`")[1].split("=") for each in found)
+    assert findings(KAFKAS_DEFAULTS | remedies, topics) == []
+
+
+def test_a_release_that_fetches_one_cold_partition_needs_no_longer_queue():
+    assert findings(KAFKAS_DEFAULTS, [topic(TIERED, 500)], levels={1: 25}) == []
+
+
+@pytest.mark.parametrize(
+    "file",
+    [
+        "README.md",
+        "clients/kafka-plugin/README.md",
+        "deploy/helm/templates/NOTES.txt",
+        "deploy/kafka/server.properties",
+        "deploy/strimzi/kafka.yaml",
+        "docs/tutorial-kafka.md",
+    ],
+)
+def test_the_advised_settings_are_printed(file):
+    lines = {line.strip().replace(": ", "=") for line in (ROOT / file).read_text().splitlines()}
+    assert lines >= {f"{key}={value}" for key, value in ADVISED.items()}

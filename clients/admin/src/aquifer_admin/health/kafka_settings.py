@@ -17,6 +17,7 @@ from aquifer_admin.apache.reader import read_apache
 from aquifer_admin.cluster.retention import kafka_configs_command
 from aquifer_admin.health.differing_brokers import disputed_defaults, unsafe_brokers
 from aquifer_admin.health.kafka_faults import fault_findings, releases_of
+from aquifer_admin.health.kafka_limits import low_limits
 from aquifer_admin.health.processes import failed_check
 from aquifer_admin.health.tiering import tiering_findings
 from aquifer_admin.output.errors import UsageError
@@ -47,8 +48,8 @@ _RANGES: Final = {
     "remote.log.metadata.custom.metadata.max.bytes": _Range(128, None, 128, "stops copying for good at the first segment with more", Severity.ERROR),
     "remote.log.manager.task.interval.ms": _Range(0, 600_000, 30_000, "lets rolled segments wait that long for their copy"),
     "log.retention.check.interval.ms": _Range(0, 3_600_000, 300_000, "keeps copied segments on disks for that long"),
-    "remote.fetch.max.wait.ms": _Range(500, None, 500, "ends fetches before an object store usually responds"),
-    "remote.log.reader.threads": _Range(4, None, 10, "makes cold reads wait for each other"),
+    "remote.fetch.max.wait.ms": _Range(500, None, 2000, "ends fetches before an object store usually responds"),
+    "remote.log.reader.threads": _Range(4, None, 32, "makes cold reads wait for each other"),
     "remote.log.index.file.cache.total.size.bytes": _Range(64 * _MIB, None, 1 << 30, "makes cold reads download their indexes again and again"),
     "remote.log.manager.copy.max.bytes.per.second": _Range(_MIB, None, 100 * _MIB, "lets disks fill faster than segments are copied"),
     "remote.log.manager.fetch.max.bytes.per.second": _Range(_MIB, None, 100 * _MIB, "all but stops cold reads"),
@@ -129,7 +130,11 @@ def broker_findings(
     for broker_id, own in sorted(configs.items()):
         # Beside brokers with the plugin, one without tiering only lacks their lines.
         must_move = tiers and (own.get(managers.ENABLE) == "true" or not reporting)
-        for problem in _problems(own, tiers=must_move, is_reporting=broker_id in reporting):
+        problems = list(_problems(own, tiers=must_move, is_reporting=broker_id in reporting))
+        for key, effect, advised in low_limits(cluster, broker_id, own):
+            if all(problem.key != key for problem in problems):
+                problems.append(_bad_value(key, own[key], effect, advised, Severity.WARNING))
+        for problem in problems:
             brokers[problem].append(str(broker_id))
     for problem, ids in brokers.items():
         cause = f"broker{'s' * (len(ids) > 1)} {', '.join(ids)}: {problem.cause}"
@@ -197,8 +202,12 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
     for key, allowed in _RANGES.items():
         text = configs.get(key, "")
         if text.isdecimal() and not allowed.minimum <= int(text) <= (allowed.maximum or int(text)):
-            remedy = f"set `{key}={allowed.advised}` in server.properties"
-            yield _Problem(key, f"{key}={text} {allowed.effect}", remedy, allowed.severity)
+            yield _bad_value(key, text, allowed.effect, allowed.advised, allowed.severity)
+
+
+def _bad_value(key: str, text: str, effect: str, advised: object, severity: Severity) -> _Problem:
+    remedy = f"set `{key}={advised}` in server.properties"
+    return _Problem(key, f"{key}={text} {effect}", remedy, severity)
 
 
 async def _unreadable_segments(session: Session, cluster: ApacheCluster) -> list[Finding]:
