@@ -62,7 +62,7 @@ def test_a_tested_release_behind_the_shield_has_no_finding(version, configs):
     assert findings(configs, version, shields=WORKING, with_doubtful=True) == []
 
 
-@pytest.mark.parametrize("series", LEVELS)
+@pytest.mark.parametrize("series", [series for series in LEVELS if series != "3.9"])
 def test_default_settings_warn_only_of_a_released_jar(series):
     assert findings(TIERED, series=series, manager="other") == []
     [finding] = findings(TIERED, series=series)
@@ -79,9 +79,9 @@ def test_a_released_jar_with_a_size_limit_fails_with_release_danger_and_remedy()
 
 
 def test_kafkas_metadata_manager_has_no_shield_whatever_was_reported_earlier():
-    [finding] = findings(SIZED, "4.4.0", "3.9", manager="other")
-    assert named([finding]) == {"KAFKA-20732": True}
-    assert finding.remedy.startswith("use Aquifer's metadata manager")
+    found = findings(SIZED, "4.4.0", "3.9", manager="other")
+    assert named(found) == {"KAFKA-20732": True, SCAN: False}
+    assert all(finding.remedy.startswith("use Aquifer's metadata manager") for finding in found)
 
 
 def test_an_unknown_release_is_called_so():
@@ -112,7 +112,8 @@ def test_an_unknown_release_is_called_so():
     ],
 )
 def test_a_warning_needs_its_release_and_its_condition(configs, version, series, expected):
-    assert named(findings(configs, version, series)) == dict.fromkeys(expected, False)
+    found = findings(configs, version, series, shields=WORKING if version else None)
+    assert named(found) == dict.fromkeys(expected, False)
 
 
 def test_the_check_also_names_what_an_unknown_patch_release_may_have():

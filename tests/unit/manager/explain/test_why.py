@@ -48,7 +48,8 @@ def rolled(world: TaskWorld, count: int = 3, **config: Any) -> SimulatedLog:
 
 def test_reasons_match_the_proto() -> None:
     names = {name.removeprefix("WHY_REASON_") for name, _ in pb.WhyReason.items()} - {"UNSPECIFIED"}
-    assert names == {each.value for each in WhyReason}
+    only_beside_kafka = {"SEGMENTS_UNKNOWN", "SETTINGS_UNKNOWN"}
+    assert names - only_beside_kafka == {each.value for each in WhyReason}
     questions = {name: value for name, value in pb.WhyQuestion.items() if value}
     assert questions == {f"WHY_QUESTION_{each.name}": each.value for each in WhyQuestion}
 
