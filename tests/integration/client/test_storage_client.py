@@ -8,6 +8,7 @@ from aquifer.storage.v1 import remote_storage_service_pb2 as pb
 from aquifer_client import GrpcRemoteStorageManager
 from aquifer_core.errors import (
     CorruptSegmentError,
+    DeadlineExceededError,
     InvalidRequestError,
     RemoteStorageUnavailableError,
 )
@@ -65,10 +66,14 @@ def segment_data(log: Log, **optional: bytes) -> LogSegmentData:
 
 
 @asynccontextmanager
-async def client_of(servicer: ScriptedStorage) -> AsyncIterator[GrpcRemoteStorageManager]:
+async def client_of(
+    servicer: ScriptedStorage, configs=None
+) -> AsyncIterator[GrpcRemoteStorageManager]:
     async with serving(servicer) as server:
         manager = GrpcRemoteStorageManager()
-        await manager.configure({"endpoints": f"127.0.0.1:{server.port}", "max.attempts": "2"})
+        await manager.configure(
+            {"endpoints": f"127.0.0.1:{server.port}", "max.attempts": "2", **(configs or {})}
+        )
         try:
             yield manager
         finally:
@@ -168,6 +173,16 @@ async def test_the_log_is_closed_when_a_copy_is_refused_or_given_up() -> None:
         with pytest.raises(asyncio.CancelledError):
             await copying
         assert given_up.closed
+
+
+async def test_a_small_log_that_cannot_be_read_ends_at_the_deadline() -> None:
+    class StuckLog(Log):
+        async def chunks(self):
+            yield await asyncio.Future()
+
+    async with client_of(ScriptedStorage(), {"stream.deadline.ms": "50"}) as manager:
+        with pytest.raises(DeadlineExceededError):
+            await manager.copy_log_segment_data(SEGMENT, segment_data(StuckLog(10)))
 
 
 async def test_copy_is_not_retried() -> None:

@@ -1,11 +1,12 @@
 """Converts segments to and from streamed messages."""
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import AsyncExitStack, aclosing
 from typing import Final, Protocol, TypeAlias
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
-from aquifer_core.errors import CorruptSegmentError
+from aquifer_core.errors import CorruptSegmentError, DeadlineExceededError
 from aquifer_core.formats.batches.checksum import crc32c
 from aquifer_core.segment import LogSegmentData, RemoteLogSegmentMetadata
 from aquifer_rpc import convert
@@ -67,16 +68,20 @@ async def copy_messages(
 
 
 async def read_if_small(
-    data: LogSegmentData, messages: AsyncIterator[CopyMessage]
+    data: LogSegmentData, messages: AsyncIterator[CopyMessage], deadline_s: float
 ) -> list[CopyMessage]:
     """Reads the messages of a copy that would fit into one. It stops early if the log is longer than it has declared."""
     read: list[CopyMessage] = []
     room = _WHOLE_BYTES
     if data.log_segment.size_bytes + sum(len(part) for _, part in small_parts(data)) <= room:
-        async for message in messages:
-            read.append(message)
-            if isinstance(message, WireChunk) and (room := room - len(message.data)) < 0:
-                break
+        try:
+            async with asyncio.timeout(deadline_s):
+                async for message in messages:
+                    read.append(message)
+                    if isinstance(message, WireChunk) and (room := room - len(message.data)) < 0:
+                        break
+        except TimeoutError:
+            raise DeadlineExceededError(f"the log was not read within {deadline_s:g} s") from None
     return read
 
 

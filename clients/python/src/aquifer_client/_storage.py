@@ -103,7 +103,7 @@ class GrpcRemoteStorageManager(RemoteStorageManager):
                 async for message in messages:
                     yield message
 
-            if read := await read_if_small(data, messages):
+            if read := await read_if_small(data, messages, deadline_s):
                 with suppress(InvalidRequestError):  # The service may be of an earlier release.
                     return storage_convert.copy_result_from_pb(
                         await upload(after([whole_copy(read)]))
