@@ -65,15 +65,16 @@ class Settings:
         unchecked = []
         if any(CLIENT_SETTINGS[0] not in values for values in self._ours):
             unchecked.append("the settings of brokers of an earlier release; finish the upgrade")
+        context, configured = self._context, []
         try:
             self._theirs = await gather_all(
                 source.broker_configs(broker_id, SOURCE_KEYS) for broker_id in source.brokers
             )
+            # It needs the same right.
+            configured = [] if GROUPS in context.link.skipped else await source.configured_groups()
         except PermissionDeniedError as error:
             unchecked.append(f"the settings of the source's brokers: {error.message}")
         # A group that has configs and has never run may be meant for any topic.
-        context = self._context
-        configured = [] if GROUPS in context.link.skipped else await source.configured_groups()
         self._unborn = [
             one for one in configured if one not in existing and context.patterns.has_group(one)
         ]
@@ -85,7 +86,9 @@ class Settings:
             f"{what}; grant the link's user DescribeConfigs on them"
             for what in named("the configs of these groups", set(names) - theirs.keys())
         )
-        configured = [group for group, values in theirs.items() if values][: LINK_TOPICS.most]
+        configured = [group for group, values in theirs.items() if values]
+        unchecked += named("the configs of these further groups", configured[LINK_TOPICS.most :])
+        del configured[LINK_TOPICS.most :]
         here = await self._read(group_ids=configured, link=context.run.name)
         ours, self._unwritable = here.groups, set(here.unwritable_topics)
         self._of_groups = {

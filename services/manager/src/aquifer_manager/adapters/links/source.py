@@ -200,6 +200,8 @@ class Source:
             )
         except UnsupportedError:
             return []
+        if response.error_code:
+            raise refusal("ListConfigResources", response.error_code)
         return [row.resource_name for row in response.config_resources]
 
     async def group_configs(self, names: Sequence[str]) -> dict[str, dict[str, str]]:
