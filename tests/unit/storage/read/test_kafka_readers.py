@@ -3,7 +3,9 @@
 import asyncio
 
 import pytest
-from aquifer_storage.domain.options import MIB
+from aquifer_storage.domain.options import MIB, StorageOptions
+from aquifer_storage.domain.read.read_ahead import ReadAhead
+from aquifer_storage.domain.store_speed import StoreSpeed
 from fixtures.storage.distant_segments import BATCH_BYTES, FAR, NEAR, DistantSegments, KafkaReader
 from fixtures.virtual_loop import run_virtually
 
@@ -94,3 +96,24 @@ def test_only_a_range_that_may_continue_is_read_ahead(may_continue, is_read_ahea
         return sum(segments.gets) - 40 * BATCH_BYTES
 
     assert (run(read) > 24 * MIB) == is_read_ahead
+
+
+def test_a_seek_at_a_near_store_and_the_fetch_after_it_share_a_request():
+    async def seek(segments):
+        metadata, start = segments.add(100), 50 * BATCH_BYTES
+        for end in (start + MIB, start + BATCH_BYTES + MIB):
+            pieces = segments.reader.fetch_log_segment(metadata, start, end - 1, may_continue=True)
+            start += sum([len(piece) async for piece in pieces])
+        return segments.gets
+
+    assert run(seek, NEAR) == [3 * BATCH_BYTES]
+
+
+@pytest.mark.parametrize(
+    ("latencies_ms", "is_far"), [([3, 30, 30, 30, 30], False), ([30] * 5, True)]
+)
+def test_a_busy_store_is_distant_only_if_no_response_is_fast(latencies_ms, is_far):
+    speed = StoreSpeed()
+    for latency_ms in latencies_ms * 10:
+        speed.latency_s.add(latency_ms / 1000)
+    assert ReadAhead(StorageOptions(), speed).is_far == is_far
