@@ -179,9 +179,7 @@ _TABLE: Final = (
         synonyms=("log.index.interval.bytes",),
     ),
     positive_int(
-        "internal.segment.bytes",
-        None,
-        "Overrides `segment.bytes`; used by Kafka's test tools.",
+        "internal.segment.bytes", None, "Overrides `segment.bytes`; used by Kafka's test tools."
     ),
     define("leader.replication.throttled.replicas", _LIST, (), _THROTTLED),
     define(

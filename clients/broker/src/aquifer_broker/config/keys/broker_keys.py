@@ -55,8 +55,7 @@ _NODE: Final = (
         validator=between(1, 64),
     ),
     optional_string(
-        "broker.rack",
-        "Rack of this broker, reported to clients and used to spread replicas.",
+        "broker.rack", "Rack of this broker, reported to clients and used to spread replicas."
     ),
     string_list(
         "listeners",
@@ -96,9 +95,7 @@ _NODE: Final = (
     ),
     *CONNECTION_DEFINITIONS,
     positive_long(
-        "connections.max.idle.ms",
-        600_000,
-        "Idle connections are closed after this time.",
+        "connections.max.idle.ms", 600_000, "Idle connections are closed after this time."
     ),
     define(
         "fetch.max.bytes",
@@ -108,9 +105,7 @@ _NODE: Final = (
         validator=at_least(1024),
     ),
     positive_int(
-        "request.timeout.ms",
-        30_000,
-        "Timeout of the broker's requests to other services.",
+        "request.timeout.ms", 30_000, "Timeout of the broker's requests to other services."
     ),
 )
 
@@ -172,15 +167,9 @@ _GROUPS: Final = (
         3_000,
         "How long a new group waits for more members before its first rebalance.",
     ),
-    positive_int(
-        "group.max.size",
-        INT_MAX,
-        "Maximum number of members in a group.",
-    ),
+    positive_int("group.max.size", INT_MAX, "Maximum number of members in a group."),
     non_negative_int(
-        "offset.metadata.max.bytes",
-        4_096,
-        "Maximum size of the metadata committed with an offset.",
+        "offset.metadata.max.bytes", 4_096, "Maximum size of the metadata committed with an offset."
     ),
     positive_int(
         "offsets.retention.minutes",

@@ -91,9 +91,7 @@ GROUP_BROKER_DEFINITIONS: Final = (
         validator=lambda names: not_empty(names) or each_of("uniform", "range")(names),
     ),
     positive_int(
-        "group.consumer.max.size",
-        INT_MAX,
-        "Maximum number of members in a consumer group.",
+        "group.consumer.max.size", INT_MAX, "Maximum number of members in a consumer group."
     ),
     define(
         "group.share.max.size",
@@ -103,9 +101,7 @@ GROUP_BROKER_DEFINITIONS: Final = (
         validator=between(1, 1000),
     ),
     positive_int(
-        "group.share.max.share.sessions",
-        2_000,
-        "Maximum number of share sessions on this broker.",
+        "group.share.max.share.sessions", 2_000, "Maximum number of share sessions on this broker."
     ),
 )
 
@@ -129,9 +125,7 @@ GROUP_DEFINITIONS: Final = {
             validator=one_of("read_uncommitted", "read_committed"),
         ),
         boolean(
-            "share.renew.acknowledge.enable",
-            True,
-            "Whether consumers may renew acquisition locks.",
+            "share.renew.acknowledge.enable", True, "Whether consumers may renew acquisition locks."
         ),
     )
 }

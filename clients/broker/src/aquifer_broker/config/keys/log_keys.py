@@ -69,11 +69,7 @@ LOG_DEFINITIONS: Final = (
         validator=at_least(1),
     ),
     positive_int("log.roll.hours", 168, "`log.roll.ms` in hours."),
-    non_negative_int(
-        "log.roll.jitter.hours",
-        0,
-        "`log.roll.jitter.ms` in hours.",
-    ),
+    non_negative_int("log.roll.jitter.hours", 0, "`log.roll.jitter.ms` in hours."),
     define(
         "log.retention.minutes",
         ConfigType.INT,
@@ -88,15 +84,9 @@ LOG_DEFINITIONS: Final = (
         "`log.retention.ms` in hours.",
         validator=at_least(-1),
     ),
+    positive_long("log.retention.check.interval.ms", 300_000, "Interval between retention checks."),
     positive_long(
-        "log.retention.check.interval.ms",
-        300_000,
-        "Interval between retention checks.",
-    ),
-    positive_long(
-        "log.flush.scheduler.interval.ms",
-        LONG_MAX,
-        "Interval between checks for logs to flush.",
+        "log.flush.scheduler.interval.ms", LONG_MAX, "Interval between checks for logs to flush."
     ),
     positive_int(
         "log.flush.offset.checkpoint.interval.ms",

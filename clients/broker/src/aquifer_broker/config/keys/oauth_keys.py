@@ -40,14 +40,9 @@ OAUTH_DEFINITIONS: Final = (
         10_000,
         "Maximum delay after a failed read of the keys.",
     ),
-    optional_string(
-        "sasl.oauthbearer.expected.issuer",
-        "The `iss` claim that a token must have.",
-    ),
+    optional_string("sasl.oauthbearer.expected.issuer", "The `iss` claim that a token must have."),
     string_list(
-        "sasl.oauthbearer.expected.audience",
-        (),
-        "A token's `aud` claim must have one of these.",
+        "sasl.oauthbearer.expected.audience", (), "A token's `aud` claim must have one of these."
     ),
     boolean(
         "sasl.oauthbearer.allow.unverified.issuer",

@@ -33,9 +33,7 @@ REPLICATION_DEFINITIONS: Final = (
         "A follower that has not caught up for this long leaves the ISR.",
     ),
     positive_int(
-        "replica.fetch.wait.max.ms",
-        500,
-        "Longest time that a follower's fetch waits for records.",
+        "replica.fetch.wait.max.ms", 500, "Longest time that a follower's fetch waits for records."
     ),
     positive_int(
         "replica.fetch.max.bytes",
@@ -50,15 +48,9 @@ REPLICATION_DEFINITIONS: Final = (
         validator=at_least(1),
     ),
     positive_int(
-        "replica.fetch.backoff.ms",
-        1_000,
-        "Longest pause before a follower retries a failed fetch.",
+        "replica.fetch.backoff.ms", 1_000, "Longest pause before a follower retries a failed fetch."
     ),
-    positive_int(
-        "replica.socket.timeout.ms",
-        30_000,
-        "Deadline of a request to another broker.",
-    ),
+    positive_int("replica.socket.timeout.ms", 30_000, "Deadline of a request to another broker."),
     non_negative_long(
         "aquifer.shutdown.isr.wait.ms",
         0,

@@ -37,9 +37,7 @@ LISTENER_DEFINITIONS: Final = (
         "PEM file with the private key, if `ssl.keystore.location` has only certificates.",
     ),
     optional_string(
-        "ssl.key.password",
-        "Password of the private key in a PEM or JKS file.",
-        sensitive=True,
+        "ssl.key.password", "Password of the private key in a PEM or JKS file.", sensitive=True
     ),
     optional_string(
         "ssl.truststore.location",
@@ -55,9 +53,7 @@ LISTENER_DEFINITIONS: Final = (
                 "`PEM`, `PKCS12` or `JKS`. The broker detects the actual format from the file.",
             ),
             optional_string(
-                f"ssl.{store}.password",
-                f"Password of a PKCS12 or JKS {name}.",
-                sensitive=True,
+                f"ssl.{store}.password", f"Password of a PKCS12 or JKS {name}.", sensitive=True
             ),
             optional_string(
                 f"aquifer.ssl.{store}.password.file",

@@ -49,10 +49,7 @@ SUITE_DEFINITIONS: Final = (
         "aquifer.tls.certificate.file",
         "PEM certificate chain that this broker presents to services. Also enables mutual TLS on BrokerLogService.",
     ),
-    optional_string(
-        "aquifer.tls.key.file",
-        "PEM private key for `aquifer.tls.certificate.file`.",
-    ),
+    optional_string("aquifer.tls.key.file", "PEM private key for `aquifer.tls.certificate.file`."),
     optional_string(
         "aquifer.tls.server.name",
         "Name expected in the services' certificates; defaults to the endpoint's host.",
@@ -64,8 +61,7 @@ SUITE_DEFINITIONS: Final = (
         validator=one_of("required", "none"),
     ),
     optional_string(
-        "aquifer.token.file",
-        "File with the bearer token that this broker sends to the services.",
+        "aquifer.token.file", "File with the bearer token that this broker sends to the services."
     ),
     optional_string(
         "aquifer.auth.identities.file",
