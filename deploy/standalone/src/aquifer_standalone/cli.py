@@ -78,15 +78,7 @@ def _parser() -> argparse.ArgumentParser:
     _add_broker_commands(commands)
 
     demo = commands.add_parser("demo", help="tier a log to object storage and read it back")
-    demo.add_argument(
-        "--input", type=Path, metavar="FILE", help="text file to tier instead of Python's sources"
-    )
-    demo.add_argument("--data", type=Path, metavar="FOLDER", help="keep the data here afterwards")
-    demo.add_argument(
-        "--megabytes",
-        type=_count,
-        help="tier at least this much (default: 256, less for short lines)",
-    )
+    _add_demo_options(demo, "tier", "tier at least this much (default: 256, less for short lines)")
     demo.add_argument(
         "--store",
         choices=[store.value for store in Store if store is not Store.EXISTING],
@@ -110,19 +102,10 @@ def _parser() -> argparse.ArgumentParser:
     diskless = commands.add_parser(
         "demo-diskless", help="compare classic, leader-based and coordinated topics in three zones"
     )
-    diskless.add_argument(
-        "--input",
-        type=Path,
-        metavar="FILE",
-        help="text file to produce instead of Python's sources",
-    )
-    diskless.add_argument(
-        "--data", type=Path, metavar="FOLDER", help="keep the data here afterwards"
-    )
-    diskless.add_argument(
-        "--megabytes",
-        type=_count,
-        help="produce at least this much per topic (default: 128, less for short lines)",
+    _add_demo_options(
+        diskless,
+        "produce",
+        "produce at least this much per topic (default: 128, less for short lines)",
     )
     diskless.set_defaults(
         run=lambda a: asyncio.run(run_diskless_demo(a.input, a.data, a.megabytes))
@@ -136,6 +119,13 @@ def _parser() -> argparse.ArgumentParser:
     kafka.add_argument("--version", default=NEWEST, help="release of Apache Kafka")
     kafka.set_defaults(run=lambda a: asyncio.run(run_kafka_demo(a.data, a.megabytes, a.version)))
     return parser
+
+
+def _add_demo_options(parser: argparse.ArgumentParser, verb: str, size_help: str) -> None:
+    input_help = f"text file to {verb} instead of Python's sources"
+    parser.add_argument("--input", type=Path, metavar="FILE", help=input_help)
+    parser.add_argument("--data", type=Path, metavar="FOLDER", help="keep the data here afterwards")
+    parser.add_argument("--megabytes", type=_count, help=size_help)
 
 
 def _add_broker_commands(commands: "argparse._SubParsersAction[Parser]") -> None:
