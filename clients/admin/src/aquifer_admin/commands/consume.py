@@ -12,17 +12,10 @@ from aquifer_admin.kafka.commits import Commits, idle_group
 from aquifer_admin.kafka.consuming import Reader, Start, find_ranges
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal import kafka_options
 from aquifer_admin.terminal.bounds import MAX_INT32, MAX_INT64
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.errors import print_error
-from aquifer_admin.terminal.kafka_options import (
-    BootstrapOption,
-    ConfigOption,
-    PropertyOption,
-    TopicArgument,
-    at_most_one,
-    separator_bytes,
-)
 from aquifer_admin.terminal.moments import moment_ms
 from aquifer_admin.terminal.records import RecordFormat, RecordPrinter
 from aquifer_admin.terminal.render import Report, progress_by_count
@@ -34,7 +27,7 @@ app = typer.Typer()
 async def consume(
     session: Session,
     context: typer.Context,
-    topic: TopicArgument,
+    topic: kafka_options.TopicArgument,
     *,
     partition: Annotated[
         list[int] | None, typer.Option(min=0, max=MAX_INT32, help="Repeatable. Default: all.")
@@ -72,20 +65,22 @@ async def consume(
     offsets: Annotated[
         bool, typer.Option("--show-offsets", help="Print partition, offset and time first.")
     ] = False,
-    bootstrap: BootstrapOption = None,
-    command_config: ConfigOption = None,
-    kafka_property: PropertyOption = None,
+    bootstrap: kafka_options.BootstrapOption = None,
+    command_config: kafka_options.ConfigOption = None,
+    kafka_property: kafka_options.PropertyOption = None,
 ) -> Report:
     """Print a topic's records, one per line, up to the log end. With --json, each line is an object.
 
     Records are in order within a partition. A terminal shows control characters as escapes.
     """
-    at_most_one({"--offset": offset, "--since": since, "--from-beginning": from_beginning})
-    at_most_one({"--offset": offset, "--since": since, "--group": group})
+    kafka_options.at_most_one(
+        {"--offset": offset, "--since": since, "--from-beginning": from_beginning}
+    )
+    kafka_options.at_most_one({"--offset": offset, "--since": since, "--group": group})
     start = Start(timestamp_ms=max(0, moment_ms(since))) if since is not None else _start(offset)
     layout = RecordFormat(
         as_json=context.params["as_json"],
-        key_separator=separator_bytes(key_separator) or (b"\t" if keys else None),
+        key_separator=kafka_options.separator_bytes(key_separator) or (b"\t" if keys else None),
         offsets=offsets,
     )
     settings = ClientSettings.read(bootstrap, command_config, kafka_property)

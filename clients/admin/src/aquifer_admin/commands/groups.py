@@ -9,6 +9,7 @@ import typer
 from aquifer_core.errors import AquiferError
 from rich.console import RenderableType
 
+from aquifer_admin.kafka import resets
 from aquifer_admin.kafka.cluster import EARLIEST, LATEST, PartitionKey, by_topic, connect
 from aquifer_admin.kafka.failures import whole
 from aquifer_admin.kafka.group_copy import plan_copy
@@ -20,15 +21,6 @@ from aquifer_admin.kafka.groups import (
     read_all_groups,
     read_groups,
     total_lag,
-)
-from aquifer_admin.kafka.resets import (
-    NewGroup,
-    Reset,
-    Target,
-    apply_reset,
-    group_to_reset,
-    partitions_to_reset,
-    plan_reset,
 )
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output.documents import Document
@@ -162,7 +154,7 @@ async def reset_group(
         int | None, typer.Option(metavar="N", help="Forward by N offsets, or back if negative.")
     ] = None,
     create: Annotated[
-        NewGroup | None, typer.Option(help="Create the group if it does not exist.")
+        resets.NewGroup | None, typer.Option(help="Create the group if it does not exist.")
     ] = None,
     write: _Apply = False,
     dry_run: _DryRun = False,
@@ -180,13 +172,13 @@ async def reset_group(
         raise typer.BadParameter(f"give one of {', '.join(targets)}")
     end = EARLIEST if to_earliest else LATEST if to_latest else None
     timestamp_ms = end if to_time is None else max(0, moment_ms(to_time))
-    target = Target(timestamp_ms=timestamp_ms, offset=to_offset, shift=shift_by)
+    target = resets.Target(timestamp_ms=timestamp_ms, offset=to_offset, shift=shift_by)
     async with connect(session, admin_settings(session)) as cluster:
-        group = await group_to_reset(cluster, group_id, create)
-        keys = await partitions_to_reset(cluster, group, topic, partition)
-        plan = await plan_reset(cluster, group, keys, target)
+        group = await resets.group_to_reset(cluster, group_id, create)
+        keys = await resets.partitions_to_reset(cluster, group, topic, partition)
+        plan = await resets.plan_reset(cluster, group, keys, target)
         if write:
-            await apply_reset(cluster, group, plan)
+            await resets.apply_reset(cluster, group, plan)
     return _reset_report(group, plan, written=write)
 
 
@@ -230,7 +222,7 @@ async def copy_group(
     return Report(document=document, body=stacked(*parts))
 
 
-def _reset_report(group: Group, plan: Sequence[Reset], *, written: bool) -> Report:
+def _reset_report(group: Group, plan: Sequence[resets.Reset], *, written: bool) -> Report:
     rows: list[Document] = [asdict(reset) for reset in plan]
     title = "Reset" if written else "Dry run; nothing changes without --apply"
     parts = [table(title, _RESET, rows)]

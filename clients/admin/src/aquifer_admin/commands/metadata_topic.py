@@ -13,26 +13,18 @@ from aquifer_core.ids import TopicIdPartition
 
 from aquifer_admin.health.audit import audit_database
 from aquifer_admin.kafka.settings import ClientSettings, security_of
-from aquifer_admin.metadata_topic.apache_kafka import (
-    broker_node_addresses,
-    export_segments,
-    import_segments,
-)
+from aquifer_admin.metadata_topic import apache_kafka
 from aquifer_admin.metadata_topic.moving import Action, Move, PartitionKey
 from aquifer_admin.metadata_topic.topic import MetadataTopic
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.errors import UsageError
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata
+from aquifer_admin.terminal import kafka_options
 from aquifer_admin.terminal.bounds import MAX_REPLICAS
 from aquifer_admin.terminal.columns import ERROR, PARTITION, SEGMENT_ID, TOPIC, TOPIC_ID
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.findings import with_audit
-from aquifer_admin.terminal.kafka_options import (
-    ConfigOption,
-    PropertyOption,
-    RequiredBootstrapOption,
-)
 from aquifer_admin.terminal.render import Column, Report, stacked, stages, table
 
 if TYPE_CHECKING:
@@ -63,10 +55,10 @@ def add_to(app: typer.Typer) -> None:
 
 async def import_topic(
     session: Session,
-    bootstrap_server: RequiredBootstrapOption = None,
+    bootstrap_server: kafka_options.RequiredBootstrapOption = None,
     *,
-    command_config: ConfigOption = None,
-    kafka_property: PropertyOption = None,
+    command_config: kafka_options.ConfigOption = None,
+    kafka_property: kafka_options.PropertyOption = None,
     topic: TopicOption = None,
     write: ApplyOption = False,
 ) -> Report:
@@ -85,7 +77,7 @@ async def import_topic(
         report = _move_report("import", await nodes.to_postgresql(write=write), written=write)
         return with_audit(report, await audit_database(metadata, "") if write else [])
     with stages() as progress:
-        imported = await import_segments(
+        imported = await apache_kafka.import_segments(
             metadata, kafka, topic, progress, write=write, storage=session.storage
         )
     report = _report("import", _rows(imported.moves), written=write, refused=imported.refused)
@@ -94,10 +86,10 @@ async def import_topic(
 
 async def export_topic(
     session: Session,
-    bootstrap_server: RequiredBootstrapOption = None,
+    bootstrap_server: kafka_options.RequiredBootstrapOption = None,
     *,
-    command_config: ConfigOption = None,
-    kafka_property: PropertyOption = None,
+    command_config: kafka_options.ConfigOption = None,
+    kafka_property: kafka_options.PropertyOption = None,
     topic: TopicOption = None,
     replication_factor: Annotated[
         int,
@@ -134,7 +126,7 @@ async def export_topic(
     if (metadata_topic, partitions) != (None, None):
         raise typer.BadParameter("--metadata-topic and --partitions apply only to broker nodes")
     with stages() as progress:
-        exported = await export_segments(
+        exported = await apache_kafka.export_segments(
             metadata, kafka, topic, progress, replication_factor=replication_factor, write=write
         )
     notes = []
@@ -183,7 +175,7 @@ async def _node_cluster(
     metadata: Metadata, kafka: MetadataTopic, topic: str | None, settings: Mapping[str, object]
 ) -> "ClusterMove | None":
     """Prepares the move of the broker nodes; None if the brokers are not this metadata service's broker nodes."""
-    if not (addresses := await broker_node_addresses(metadata, kafka)):
+    if not (addresses := await apache_kafka.broker_node_addresses(metadata, kafka)):
         return None
     if topic is not None:
         raise typer.BadParameter("broker nodes move all topics together", param_hint="--topic")

@@ -24,18 +24,11 @@ from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output.documents import Document
 from aquifer_admin.services.blocking import in_thread
 from aquifer_admin.services.connection import Session
+from aquifer_admin.terminal import kafka_options
 from aquifer_admin.terminal.bounds import MAX_INT32
 from aquifer_admin.terminal.columns import PARTITION
 from aquifer_admin.terminal.command import command
 from aquifer_admin.terminal.errors import print_error
-from aquifer_admin.terminal.kafka_options import (
-    BootstrapOption,
-    ConfigOption,
-    PropertyOption,
-    TopicArgument,
-    at_most_one,
-    separator_bytes,
-)
 from aquifer_admin.terminal.render import Column, Report, progress_by_bytes, stacked, table
 
 _CHUNK_BYTES: Final = 256 << 10
@@ -78,7 +71,7 @@ app = typer.Typer()
 @command(app, "produce")
 async def produce(
     session: Session,
-    topic: TopicArgument,
+    topic: kafka_options.TopicArgument,
     file: Annotated[
         str, typer.Argument(metavar="[FILE]", help="Default: standard input.", show_default=False)
     ] = "-",
@@ -105,19 +98,19 @@ async def produce(
             help=f"Such as cp1252, or {RAW} to keep the bytes. Default: UTF-8, UTF-16 or UTF-32.",
         ),
     ] = None,
-    bootstrap: BootstrapOption = None,
-    command_config: ConfigOption = None,
-    kafka_property: PropertyOption = None,
+    bootstrap: kafka_options.BootstrapOption = None,
+    command_config: kafka_options.ConfigOption = None,
+    kafka_property: kafka_options.PropertyOption = None,
 ) -> Report:
     """Write one record for each line of a file or standard input. Text is stored as UTF-8.
 
     A file is checked first, so a bad line produces nothing.
     """
-    at_most_one({"--key": key, "--key-separator": key_separator})
+    kafka_options.at_most_one({"--key": key, "--key-separator": key_separator})
     layout = LineFormat(
         encoding=_encoding(encoding),
         key=None if key is None else key.encode(),
-        key_separator=separator_bytes(key_separator),
+        key_separator=kafka_options.separator_bytes(key_separator),
         tombstones=tombstones,
     )
     headers = [_header(text) for text in header or ()]

@@ -7,16 +7,9 @@ from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import ErrorReason, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.text.escaping import shortened
 
+from aquifer_admin.moves import operation
 from aquifer_admin.moves.execution import mark_drained
 from aquifer_admin.moves.load import BrokerLoad, drained_brokers, read_broker_loads
-from aquifer_admin.moves.operation import (
-    Cancellation,
-    Outcome,
-    Watcher,
-    cancel_moves,
-    carry_out,
-    preview,
-)
 from aquifer_admin.moves.plan import Goal
 from aquifer_admin.moves.proposal import Proposal, propose
 from aquifer_admin.output.values import counted
@@ -29,7 +22,7 @@ class Drain:
     """How far a drain has got, and what its brokers hold now."""
 
     proposal: Proposal
-    outcome: Outcome
+    outcome: operation.Outcome
     brokers: list[BrokerLoad]
 
 
@@ -37,7 +30,7 @@ async def drain_brokers(
     session: Session,
     broker_ids: Sequence[int],
     throttle: int | None,
-    watcher: Watcher | None,
+    watcher: operation.Watcher | None,
     *,
     apply: bool,
 ) -> Drain:
@@ -54,26 +47,26 @@ async def drain_brokers(
     if apply:
         for broker_id in _with_disk(brokers):
             await mark_drained(session.metadata, broker_id, drained=True)
-        outcome = await carry_out(session, proposal, watcher)
+        outcome = await operation.carry_out(session, proposal, watcher)
         loads = await read_broker_loads(session, await session.metadata.snapshot(), sizes=False)
         brokers = [load for load in loads if load.broker_id in broker_ids]
         if not (outcome.moving or outcome.errors):
             outcome = replace(outcome, errors=list(_late_replicas(brokers)))
     else:
-        outcome = await preview(session, snapshot, proposal)
+        outcome = await operation.preview(session, snapshot, proposal)
     return Drain(proposal=proposal, outcome=outcome, brokers=brokers)
 
 
 async def keep_brokers(
     session: Session, broker_ids: Sequence[int], *, apply: bool
-) -> tuple[Cancellation, list[int]]:
+) -> tuple[operation.Cancellation, list[int]]:
     """Undoes a drain. Returns its moves in progress, and the brokers that were marked as drained."""
     snapshot = await session.metadata.snapshot()
     kept = _with_disk(await _named(session, snapshot, broker_ids))
     marked = sorted(kept & drained_brokers(snapshot))
     for broker_id in marked if apply else ():
         await mark_drained(session.metadata, broker_id, drained=False)
-    cancelled = await cancel_moves(
+    cancelled = await operation.cancel_moves(
         session,
         snapshot,
         lambda move: bool(kept & {*move.original_replicas} - {*move.target_replicas}),

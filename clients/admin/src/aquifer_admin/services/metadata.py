@@ -39,17 +39,9 @@ from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
 from aquifer.metadata.v1.trash_service_pb2_grpc import TrashServiceStub
 from aquifer.metadata.v1.wal_metadata_service_pb2_grpc import WalMetadataServiceStub
 from aquifer_core.capabilities.task_pauses import TaskPause
+from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE, READ_REPLICA_OF
-from aquifer_core.cluster_metadata.topology import (
-    ClusterUpdate,
-    ConfigChange,
-    NewTopic,
-    PartitionResult,
-    TopicInfo,
-    TopicPartition,
-    TopicResult,
-)
 from aquifer_core.errors import AquiferError, InvalidRequestError, UnavailableError
 from aquifer_core.ids import RemoteLogSegmentId, TopicIdPartition
 from aquifer_core.journal.store import Shards
@@ -73,7 +65,7 @@ from aquifer_rpc.kafka_reports import ReportedBroker
 from aquifer_admin.services.calls import Stream, Unary
 from aquifer_admin.services.peer import Peer, if_supported
 
-Snapshot: TypeAlias = ClusterUpdate
+Snapshot: TypeAlias = topology.ClusterUpdate
 """The brokers, topics and dynamic configs of a cluster at one moment."""
 _GAPS_PER_REQUEST: Final = 10_000
 _COUNTING_S: Final = 600.0
@@ -89,7 +81,7 @@ class Metadata(Peer):
     """
 
     refuses_read_replica = False
-    _converted_topics: Mapping[bytes, TopicInfo] = {}
+    _converted_topics: Mapping[bytes, topology.TopicInfo] = {}
 
     def _bind(self) -> None:  # noqa: PLR0915 - a table
         access = AccessControlServiceStub(self.channel)
@@ -327,8 +319,8 @@ class Metadata(Peer):
         return update_from_pb(change).with_hosted(topics.values())
 
     async def create_topic(
-        self, new: NewTopic, topic_id: str | None, *, validate_only: bool = False
-    ) -> TopicResult:
+        self, new: topology.NewTopic, topic_id: str | None, *, validate_only: bool = False
+    ) -> topology.TopicResult:
         """Creates a topic. `topic_id` is an id to reuse, as the user typed it; the service checks it."""
         message = new_topic_to_pb(new)
         if topic_id is not None:
@@ -338,19 +330,21 @@ class Metadata(Peer):
 
     async def delete_topics(
         self, names: Sequence[str] = (), topic_ids: Sequence[str] = ()
-    ) -> list[TopicResult]:
+    ) -> list[topology.TopicResult]:
         """Deletes topics, and returns one result for each."""
         response = await self._delete_topics(names=names, topic_ids=topic_ids)
         return list(map(topic_result_from_pb, response.results))
 
-    async def add_partitions(self, name: str, total: int, *, validate_only: bool) -> TopicResult:
+    async def add_partitions(
+        self, name: str, total: int, *, validate_only: bool
+    ) -> topology.TopicResult:
         """Grows a topic to `total` partitions."""
         topics = [pb.NewPartitions(name=name, total_count=total)]
         response = await self._create_partitions(topics=topics, validate_only=validate_only)
         return topic_result_from_pb(response.results[0])
 
     async def alter_topic_configs(
-        self, name: str, changes: Iterable[ConfigChange], *, validate_only: bool = False
+        self, name: str, changes: Iterable[topology.ConfigChange], *, validate_only: bool = False
     ) -> tuple[dict[str, str], int]:
         """Returns the topic's explicit configs after the changes, and how many more the response had no room for."""
         response = await self._alter_configs(
@@ -378,8 +372,8 @@ class Metadata(Peer):
         return defaults if response.HasField("topic_defaults") else None
 
     async def reassign(
-        self, targets: Mapping[TopicPartition, Sequence[int]]
-    ) -> list[PartitionResult]:
+        self, targets: Mapping[topology.TopicPartition, Sequence[int]]
+    ) -> list[topology.PartitionResult]:
         """Starts reassignments, and returns one result for each. An empty target cancels one."""
         moves = []
         for name, replicas in targets.items():
@@ -395,7 +389,7 @@ class Metadata(Peer):
         response = await self._reassign_partitions(reassignments=moves, per_partition=True)
         return list(map(partition_result_from_pb, response.results))
 
-    async def elect_preferred_leaders(self, partitions: Iterable[TopicPartition]) -> int:
+    async def elect_preferred_leaders(self, partitions: Iterable[topology.TopicPartition]) -> int:
         """Returns the number of partitions whose leader has changed."""
         names = [pb.TopicPartition(topic=key.topic, partition=key.partition) for key in partitions]
         response = await self._elect_leaders(partitions=names, per_partition=True)

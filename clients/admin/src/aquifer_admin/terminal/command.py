@@ -26,12 +26,7 @@ from aquifer_admin.cluster.lookup import serves_only_apache_kafka
 from aquifer_admin.services.blocking import waking_on_signals
 from aquifer_admin.services.connection import ConnectionOptions, KafkaOptions, Session
 from aquifer_admin.services.peer import Role
-from aquifer_admin.terminal.kafka_options import (
-    ApacheBootstrapOption,
-    BootstrapOption,
-    ConfigOption,
-    PropertyOption,
-)
+from aquifer_admin.terminal import kafka_options
 from aquifer_admin.terminal.render import Report, emit, with_notices
 from aquifer_admin.terminal.units import seconds
 from aquifer_admin.trash.contents import hint_for
@@ -132,9 +127,9 @@ _SHARED: dict[str, tuple[Any, Any]] = {
     ),
 }
 _KAFKA: dict[str, tuple[Any, Any]] = {
-    "bootstrap": (ApacheBootstrapOption, None),
-    "command_config": (ConfigOption, None),
-    "properties": (PropertyOption, None),
+    "bootstrap": (kafka_options.ApacheBootstrapOption, None),
+    "command_config": (kafka_options.ConfigOption, None),
+    "properties": (kafka_options.PropertyOption, None),
 }
 _CONSENTS = ("yes", "write", "apply")
 _NODES_ONLY = "applies only to broker nodes, and this deployment has none"
@@ -184,7 +179,7 @@ def command(
     """
     options_given = _SHARED | (_KAFKA if asks_kafka or talks_kafka else {})
     if talks_kafka:
-        options_given["bootstrap"] = (BootstrapOption, None)
+        options_given["bootstrap"] = (kafka_options.BootstrapOption, None)
 
     def register(
         function: Callable[Concatenate[Session, P], Awaitable[Report]],

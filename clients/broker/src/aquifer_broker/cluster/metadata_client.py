@@ -6,22 +6,9 @@ from typing import Any, Final
 
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer.metadata.v1.cluster_metadata_service_pb2_grpc import ClusterMetadataServiceStub
+from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.lag import EndOffsets, LagKind, LagSummary
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
-from aquifer_core.cluster_metadata.topology import (
-    BrokerInfo,
-    ClusterUpdate,
-    ConfigChange,
-    Coordination,
-    GroupOffset,
-    IsrChange,
-    Lease,
-    NewPartitions,
-    NewTopic,
-    PartitionResult,
-    ReplicaReport,
-    TopicResult,
-)
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_core.ids import KafkaUuid
 from aquifer_rpc.channel import Channel
@@ -80,7 +67,7 @@ class GrpcClusterMetadata:
             return answer.lease_ms
         return None
 
-    async def register_broker(self, broker: BrokerInfo) -> Lease:
+    async def register_broker(self, broker: topology.BrokerInfo) -> topology.Lease:
         defaults = broker.topic_defaults
         request = pb.RegisterBrokerRequest(
             broker=convert.broker_to_pb(broker),
@@ -90,7 +77,7 @@ class GrpcClusterMetadata:
         answer = await call_unary(
             self._stub.RegisterBroker, request, deadline_s=_LEADERSHIP_DEADLINE_S
         )
-        return Lease(
+        return topology.Lease(
             cluster_id=answer.cluster_id, broker_epoch=answer.broker_epoch, lease_ms=answer.lease_ms
         )
 
@@ -109,7 +96,7 @@ class GrpcClusterMetadata:
 
     async def watch(
         self, from_version: int, *, on_part: Callable[[], None] | None = None
-    ) -> AsyncIterator[ClusterUpdate]:
+    ) -> AsyncIterator[topology.ClusterUpdate]:
         request = watch_request(from_version, with_hidden=True)
         stream = call_stream(self._stub.WatchClusterMetadata, request, deadline_s=FOREVER)
         async with aclosing(whole_changes(stream, on_part)) as changes:
@@ -125,8 +112,8 @@ class GrpcClusterMetadata:
         return {key: int(value) for key, value in answer.topic_defaults.configs.items()}
 
     async def create_topics(
-        self, topics: Sequence[NewTopic], *, validate_only: bool = False
-    ) -> list[TopicResult]:
+        self, topics: Sequence[topology.NewTopic], *, validate_only: bool = False
+    ) -> list[topology.TopicResult]:
         request = pb.CreateTopicsRequest(
             topics=map(convert.new_topic_to_pb, topics), validate_only=validate_only
         )
@@ -134,13 +121,13 @@ class GrpcClusterMetadata:
 
     async def delete_topics(
         self, names: Sequence[str], topic_ids: Sequence[KafkaUuid] = ()
-    ) -> list[TopicResult]:
+    ) -> list[topology.TopicResult]:
         request = pb.DeleteTopicsRequest(names=names, topic_ids=map(str, topic_ids))
         return await self._change_topics(self._stub.DeleteTopics, request)
 
     async def create_partitions(
-        self, topics: Sequence[NewPartitions], *, validate_only: bool = False
-    ) -> list[TopicResult]:
+        self, topics: Sequence[topology.NewPartitions], *, validate_only: bool = False
+    ) -> list[topology.TopicResult]:
         request = pb.CreatePartitionsRequest(
             topics=map(convert.new_partitions_to_pb, topics), validate_only=validate_only
         )
@@ -150,7 +137,7 @@ class GrpcClusterMetadata:
         self,
         resource: ConfigResource,
         name: str,
-        changes: Sequence[ConfigChange],
+        changes: Sequence[topology.ConfigChange],
         *,
         validate_only: bool = False,
     ) -> None:
@@ -162,7 +149,9 @@ class GrpcClusterMetadata:
         )
         await call_unary(self._stub.AlterConfigs, request, deadline_s=self._deadline_s)
 
-    async def change_isrs(self, changes: Sequence[IsrChange]) -> list[PartitionResult]:
+    async def change_isrs(
+        self, changes: Sequence[topology.IsrChange]
+    ) -> list[topology.PartitionResult]:
         request = pb.AlterPartitionsRequest(changes=map(convert.isr_change_to_pb, changes))
         response = await call_unary(
             self._stub.AlterPartitions, request, deadline_s=_LEADERSHIP_DEADLINE_S
@@ -170,7 +159,7 @@ class GrpcClusterMetadata:
         return [convert.partition_result_from_pb(result) for result in response.results]
 
     async def report_replicas(
-        self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
+        self, broker_id: int, broker_epoch: int, reports: Sequence[topology.ReplicaReport]
     ) -> None:
         request = pb.ReportReplicasRequest(
             broker_id=broker_id,
@@ -181,7 +170,7 @@ class GrpcClusterMetadata:
 
     async def elect_leaders(
         self, partitions: Sequence[tuple[str, int]], *, unclean: bool
-    ) -> list[PartitionResult]:
+    ) -> list[topology.PartitionResult]:
         request = pb.ElectLeadersRequest(
             partitions=_partitions(partitions), unclean=unclean, per_partition=True
         )
@@ -190,7 +179,7 @@ class GrpcClusterMetadata:
 
     async def reassign(
         self, targets: Mapping[tuple[str, int], tuple[int, ...]]
-    ) -> list[PartitionResult]:
+    ) -> list[topology.PartitionResult]:
         request = pb.ReassignPartitionsRequest(
             reassignments=[
                 pb.PartitionReassignment(topic=topic, partition=partition, replicas=replicas)
@@ -216,7 +205,10 @@ class GrpcClusterMetadata:
         return ProducerIdBlock(first_id=answer.first_producer_id, count=answer.count)
 
     async def commit_offsets(
-        self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
+        self,
+        group_id: str,
+        offsets: Sequence[topology.GroupOffset],
+        coordination: topology.Coordination,
     ) -> None:
         request = pb.CommitOffsetsRequest(
             group_id=group_id,
@@ -231,7 +223,7 @@ class GrpcClusterMetadata:
 
     async def fetch_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
-    ) -> list[GroupOffset]:
+    ) -> list[topology.GroupOffset]:
         named = _partitions(partitions)
         found = await read_offsets(self._stub, group_id, named, _OFFSETS_DEADLINE_S)
         return [convert.group_offset_from_pb(offset) for offset in found]
@@ -245,7 +237,7 @@ class GrpcClusterMetadata:
         self,
         group_id: str,
         partitions: Sequence[tuple[str, int]] | None,
-        coordination: Coordination,
+        coordination: topology.Coordination,
     ) -> None:
         for page in pages(_partitions(partitions)):
             request = pb.DeleteOffsetsRequest(
@@ -270,7 +262,7 @@ class GrpcClusterMetadata:
         return [convert.due_offsets_from_pb(due) for due in found]
 
     async def expire_offsets(
-        self, group_id: str, expiry: OffsetExpiry, coordination: Coordination
+        self, group_id: str, expiry: OffsetExpiry, coordination: topology.Coordination
     ) -> int:
         deleted = 0
         for topics in pages(expiry.topics):
@@ -291,7 +283,7 @@ class GrpcClusterMetadata:
     async def list_groups(self) -> list[str]:
         return await read_group_ids(self._stub, _OFFSETS_DEADLINE_S)
 
-    async def _change_topics(self, method: Any, request: Any) -> list[TopicResult]:
+    async def _change_topics(self, method: Any, request: Any) -> list[topology.TopicResult]:
         """Makes a call that is not idempotent, and so is not retried."""
         await self._channel.until_connected()
         answer = await call_unary(method, request, deadline_s=self._deadline_s, retry=False)

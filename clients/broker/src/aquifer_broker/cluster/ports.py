@@ -5,24 +5,11 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
+from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.access import AccessStore
 from aquifer_core.cluster_metadata.groups import GroupStateStore
 from aquifer_core.cluster_metadata.lag import EndOffsets, LagKind, LagSummary
 from aquifer_core.cluster_metadata.offset_expiry import DueOffsets, OffsetExpiry
-from aquifer_core.cluster_metadata.topology import (
-    BrokerInfo,
-    ClusterUpdate,
-    ConfigChange,
-    Coordination,
-    GroupOffset,
-    IsrChange,
-    Lease,
-    NewPartitions,
-    NewTopic,
-    PartitionResult,
-    ReplicaReport,
-    TopicResult,
-)
 from aquifer_core.cluster_metadata.transactions import TransactionLog
 from aquifer_core.ids import KafkaUuid
 
@@ -51,13 +38,16 @@ class OffsetStore(Protocol):
     """
 
     async def commit_offsets(
-        self, group_id: str, offsets: Sequence[GroupOffset], coordination: Coordination
+        self,
+        group_id: str,
+        offsets: Sequence[topology.GroupOffset],
+        coordination: topology.Coordination,
     ) -> None:
         """Stores offsets atomically."""
 
     async def fetch_offsets(
         self, group_id: str, partitions: Sequence[tuple[str, int]] | None
-    ) -> list[GroupOffset]:
+    ) -> list[topology.GroupOffset]:
         """Reads the offsets that exist. With `partitions` None, it reads all of the group's."""
 
     async def has_offsets(self, group_id: str) -> bool:
@@ -67,7 +57,7 @@ class OffsetStore(Protocol):
         self,
         group_id: str,
         partitions: Sequence[tuple[str, int]] | None,
-        coordination: Coordination,
+        coordination: topology.Coordination,
     ) -> None:
         """Deletes the given offsets, or the whole group for None or an empty list. Idempotent."""
 
@@ -75,7 +65,7 @@ class OffsetStore(Protocol):
         """Lists the offsets of all groups that `expire_offsets` could change."""
 
     async def expire_offsets(
-        self, group_id: str, expiry: OffsetExpiry, coordination: Coordination
+        self, group_id: str, expiry: OffsetExpiry, coordination: topology.Coordination
     ) -> int:
         """Applies `expiry` and drops offsets of deleted topics; returns how many were deleted. Idempotent."""
 
@@ -111,7 +101,7 @@ class ClusterMetadata(OffsetStore, Protocol):
             PreconditionError: A process with other locks has the id (STALE_BROKER_EPOCH).
         """
 
-    async def register_broker(self, broker: BrokerInfo) -> Lease:
+    async def register_broker(self, broker: topology.BrokerInfo) -> topology.Lease:
         """Registers this incarnation; idempotent.
 
         Raises:
@@ -134,7 +124,7 @@ class ClusterMetadata(OffsetStore, Protocol):
 
     def watch(
         self, from_version: int, *, on_part: Callable[[], None] | None = None
-    ) -> AsyncIterator[ClusterUpdate]:
+    ) -> AsyncIterator[topology.ClusterUpdate]:
         """Streams the cluster's changes: a snapshot first when `from_version` is 0 or too old, then every change; runs until the stream fails.
 
         `on_part` is called as a large change arrives, before it is complete.
@@ -147,25 +137,25 @@ class ClusterMetadata(OffsetStore, Protocol):
         """
 
     async def create_topics(
-        self, topics: Sequence[NewTopic], *, validate_only: bool = False
-    ) -> list[TopicResult]:
+        self, topics: Sequence[topology.NewTopic], *, validate_only: bool = False
+    ) -> list[topology.TopicResult]:
         """Creates topics, and returns their results in the order given."""
 
     async def delete_topics(
         self, names: Sequence[str], topic_ids: Sequence[KafkaUuid] = ()
-    ) -> list[TopicResult]:
+    ) -> list[topology.TopicResult]:
         """Deletes topics, and returns the results for the names and then those for the ids."""
 
     async def create_partitions(
-        self, topics: Sequence[NewPartitions], *, validate_only: bool = False
-    ) -> list[TopicResult]:
+        self, topics: Sequence[topology.NewPartitions], *, validate_only: bool = False
+    ) -> list[topology.TopicResult]:
         """Adds partitions, and returns the topics' results in the order given."""
 
     async def alter_configs(
         self,
         resource: ConfigResource,
         name: str,
-        changes: Sequence[ConfigChange],
+        changes: Sequence[topology.ConfigChange],
         *,
         validate_only: bool = False,
     ) -> None:
@@ -176,22 +166,24 @@ class ClusterMetadata(OffsetStore, Protocol):
             InvalidConfigurationError: a key or value is invalid.
         """
 
-    async def change_isrs(self, changes: Sequence[IsrChange]) -> list[PartitionResult]:
+    async def change_isrs(
+        self, changes: Sequence[topology.IsrChange]
+    ) -> list[topology.PartitionResult]:
         """Applies ISR changes in one transaction; results in the order given. Idempotent."""
 
     async def report_replicas(
-        self, broker_id: int, broker_epoch: int, reports: Sequence[ReplicaReport]
+        self, broker_id: int, broker_epoch: int, reports: Sequence[topology.ReplicaReport]
     ) -> None:
         """Reports the state of this broker's replicas. Idempotent."""
 
     async def elect_leaders(
         self, partitions: Sequence[tuple[str, int]], *, unclean: bool
-    ) -> list[PartitionResult]:
+    ) -> list[topology.PartitionResult]:
         """Holds preferred or unclean elections; results in the order given."""
 
     async def reassign(
         self, targets: Mapping[tuple[str, int], tuple[int, ...]]
-    ) -> list[PartitionResult]:
+    ) -> list[topology.PartitionResult]:
         """Starts reassignments, or cancels those with an empty target; results in the order given."""
 
     async def summarize_lag(

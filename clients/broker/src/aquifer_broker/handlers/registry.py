@@ -3,68 +3,28 @@
 from functools import partial
 
 from aquifer_broker.coordination.assigned.values import GroupType
+from aquifer_broker.handlers import metadata
+from aquifer_broker.handlers.admin import configs, controller, leadership, log_dirs, topics
 from aquifer_broker.handlers.admin.acls import AclHandlers
 from aquifer_broker.handlers.admin.client_quotas import ClientQuotaHandlers
 from aquifer_broker.handlers.admin.config_resources import ListConfigResourcesHandler
-from aquifer_broker.handlers.admin.configs import (
-    AlterConfigsHandler,
-    DescribeConfigsHandler,
-    IncrementalAlterConfigsHandler,
-)
-from aquifer_broker.handlers.admin.controller import (
-    DescribeQuorumHandler,
-    refuse_voter_change,
-    update_features,
-)
 from aquifer_broker.handlers.admin.delegation_tokens import refuse_token_request
-from aquifer_broker.handlers.admin.leadership import (
-    AlterPartitionReassignmentsHandler,
-    ElectLeadersHandler,
-    ListPartitionReassignmentsHandler,
-    UnregisterBrokerHandler,
-)
-from aquifer_broker.handlers.admin.log_dirs import (
-    AlterReplicaLogDirsHandler,
-    DescribeLogDirsHandler,
-)
 from aquifer_broker.handlers.admin.records import DeleteRecordsHandler, OffsetForLeaderEpochHandler
 from aquifer_broker.handlers.admin.scram_credentials import ScramCredentialHandlers
 from aquifer_broker.handlers.admin.topic_creation import TopicCreation
-from aquifer_broker.handlers.admin.topics import (
-    CreatePartitionsHandler,
-    CreateTopicsHandler,
-    DeleteTopicsHandler,
-)
 from aquifer_broker.handlers.authorization.guard import authorized
 from aquifer_broker.handlers.fetch.backoff import FetchBackoff
 from aquifer_broker.handlers.fetch.forwarding import LeaderForwarding
 from aquifer_broker.handlers.fetch.handler import FetchHandler
 from aquifer_broker.handlers.fetch.list_offsets import ListOffsetsHandler
 from aquifer_broker.handlers.fetch.session_cache import SessionCache
+from aquifer_broker.handlers.groups import classic, offsets
 from aquifer_broker.handlers.groups.admin import (
     DeleteGroupsHandler,
     DescribeGroupsHandler,
     ListGroupsHandler,
 )
-from aquifer_broker.handlers.groups.classic import (
-    FindCoordinatorHandler,
-    HeartbeatHandler,
-    JoinGroupHandler,
-    LeaveGroupHandler,
-    SyncGroupHandler,
-)
 from aquifer_broker.handlers.groups.heartbeats import GroupDescribeHandler, GroupHeartbeatHandler
-from aquifer_broker.handlers.groups.offsets import (
-    OffsetCommitHandler,
-    OffsetDeleteHandler,
-    OffsetFetchHandler,
-)
-from aquifer_broker.handlers.metadata import (
-    ApiVersionsHandler,
-    DescribeClusterHandler,
-    DescribeTopicPartitionsHandler,
-    MetadataHandler,
-)
 from aquifer_broker.handlers.produce.handler import ProduceHandler
 from aquifer_broker.handlers.read_only import refusals
 from aquifer_broker.handlers.services import BrokerServices
@@ -122,19 +82,19 @@ def _handlers(
         ApiKey.PRODUCE: ProduceHandler(services),
         ApiKey.FETCH: FetchHandler(services, sessions),
         ApiKey.LIST_OFFSETS: LeaderForwarding(services, ListOffsetsHandler(services)),
-        ApiKey.METADATA: MetadataHandler(services, creation),
-        ApiKey.OFFSET_COMMIT: OffsetCommitHandler(services),
-        ApiKey.OFFSET_FETCH: OffsetFetchHandler(services),
-        ApiKey.FIND_COORDINATOR: FindCoordinatorHandler(services),
-        ApiKey.JOIN_GROUP: JoinGroupHandler(services),
-        ApiKey.HEARTBEAT: HeartbeatHandler(services),
-        ApiKey.LEAVE_GROUP: LeaveGroupHandler(services),
-        ApiKey.SYNC_GROUP: SyncGroupHandler(services),
+        ApiKey.METADATA: metadata.MetadataHandler(services, creation),
+        ApiKey.OFFSET_COMMIT: offsets.OffsetCommitHandler(services),
+        ApiKey.OFFSET_FETCH: offsets.OffsetFetchHandler(services),
+        ApiKey.FIND_COORDINATOR: classic.FindCoordinatorHandler(services),
+        ApiKey.JOIN_GROUP: classic.JoinGroupHandler(services),
+        ApiKey.HEARTBEAT: classic.HeartbeatHandler(services),
+        ApiKey.LEAVE_GROUP: classic.LeaveGroupHandler(services),
+        ApiKey.SYNC_GROUP: classic.SyncGroupHandler(services),
         ApiKey.DESCRIBE_GROUPS: DescribeGroupsHandler(services),
         ApiKey.LIST_GROUPS: ListGroupsHandler(services),
-        ApiKey.API_VERSIONS: ApiVersionsHandler(),
-        ApiKey.CREATE_TOPICS: CreateTopicsHandler(services, creation),
-        ApiKey.DELETE_TOPICS: DeleteTopicsHandler(services),
+        ApiKey.API_VERSIONS: metadata.ApiVersionsHandler(),
+        ApiKey.CREATE_TOPICS: topics.CreateTopicsHandler(services, creation),
+        ApiKey.DELETE_TOPICS: topics.DeleteTopicsHandler(services),
         ApiKey.DELETE_RECORDS: LeaderForwarding(services, DeleteRecordsHandler(services)),
         ApiKey.INIT_PRODUCER_ID: InitProducerIdHandler(services),
         ApiKey.OFFSET_FOR_LEADER_EPOCH: LeaderForwarding(
@@ -145,30 +105,32 @@ def _handlers(
         ApiKey.END_TXN: EndTxnHandler(services),
         ApiKey.WRITE_TXN_MARKERS: WriteTxnMarkersHandler(services),
         ApiKey.TXN_OFFSET_COMMIT: TxnOffsetCommitHandler(services),
-        ApiKey.DESCRIBE_CONFIGS: DescribeConfigsHandler(services),
-        ApiKey.ALTER_CONFIGS: AlterConfigsHandler(services),
-        ApiKey.ALTER_REPLICA_LOG_DIRS: AlterReplicaLogDirsHandler(services),
-        ApiKey.DESCRIBE_LOG_DIRS: DescribeLogDirsHandler(services),
-        ApiKey.CREATE_PARTITIONS: CreatePartitionsHandler(services),
+        ApiKey.DESCRIBE_CONFIGS: configs.DescribeConfigsHandler(services),
+        ApiKey.ALTER_CONFIGS: configs.AlterConfigsHandler(services),
+        ApiKey.ALTER_REPLICA_LOG_DIRS: log_dirs.AlterReplicaLogDirsHandler(services),
+        ApiKey.DESCRIBE_LOG_DIRS: log_dirs.DescribeLogDirsHandler(services),
+        ApiKey.CREATE_PARTITIONS: topics.CreatePartitionsHandler(services),
         ApiKey.DELETE_GROUPS: DeleteGroupsHandler(services),
-        ApiKey.UNREGISTER_BROKER: UnregisterBrokerHandler(services),
-        ApiKey.ELECT_LEADERS: ElectLeadersHandler(services),
-        ApiKey.INCREMENTAL_ALTER_CONFIGS: IncrementalAlterConfigsHandler(services),
-        ApiKey.ALTER_PARTITION_REASSIGNMENTS: AlterPartitionReassignmentsHandler(services),
-        ApiKey.LIST_PARTITION_REASSIGNMENTS: ListPartitionReassignmentsHandler(services),
-        ApiKey.OFFSET_DELETE: OffsetDeleteHandler(services),
-        ApiKey.DESCRIBE_QUORUM: DescribeQuorumHandler(services),
-        ApiKey.UPDATE_FEATURES: update_features,
-        ApiKey.ADD_RAFT_VOTER: refuse_voter_change,
-        ApiKey.REMOVE_RAFT_VOTER: refuse_voter_change,
-        ApiKey.DESCRIBE_CLUSTER: DescribeClusterHandler(services),
+        ApiKey.UNREGISTER_BROKER: leadership.UnregisterBrokerHandler(services),
+        ApiKey.ELECT_LEADERS: leadership.ElectLeadersHandler(services),
+        ApiKey.INCREMENTAL_ALTER_CONFIGS: configs.IncrementalAlterConfigsHandler(services),
+        ApiKey.ALTER_PARTITION_REASSIGNMENTS: leadership.AlterPartitionReassignmentsHandler(
+            services
+        ),
+        ApiKey.LIST_PARTITION_REASSIGNMENTS: leadership.ListPartitionReassignmentsHandler(services),
+        ApiKey.OFFSET_DELETE: offsets.OffsetDeleteHandler(services),
+        ApiKey.DESCRIBE_QUORUM: controller.DescribeQuorumHandler(services),
+        ApiKey.UPDATE_FEATURES: controller.update_features,
+        ApiKey.ADD_RAFT_VOTER: controller.refuse_voter_change,
+        ApiKey.REMOVE_RAFT_VOTER: controller.refuse_voter_change,
+        ApiKey.DESCRIBE_CLUSTER: metadata.DescribeClusterHandler(services),
         ApiKey.DESCRIBE_PRODUCERS: DescribeProducersHandler(services),
         ApiKey.DESCRIBE_TRANSACTIONS: DescribeTransactionsHandler(services),
         ApiKey.LIST_TRANSACTIONS: ListTransactionsHandler(services),
         ApiKey.CONSUMER_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.CONSUMER),
         ApiKey.CONSUMER_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.CONSUMER),
         ApiKey.LIST_CONFIG_RESOURCES: ListConfigResourcesHandler(services),
-        ApiKey.DESCRIBE_TOPIC_PARTITIONS: DescribeTopicPartitionsHandler(services),
+        ApiKey.DESCRIBE_TOPIC_PARTITIONS: metadata.DescribeTopicPartitionsHandler(services),
         ApiKey.SHARE_GROUP_HEARTBEAT: GroupHeartbeatHandler(services, GroupType.SHARE),
         ApiKey.SHARE_GROUP_DESCRIBE: GroupDescribeHandler(services, GroupType.SHARE),
         ApiKey.SHARE_FETCH: shares.fetch,

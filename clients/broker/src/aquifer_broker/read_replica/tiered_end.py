@@ -16,11 +16,7 @@ from aquifer_core.segment import RemoteLogSegmentMetadata
 from aquifer_broker.log.tail.remote_only import TieredEnd
 from aquifer_broker.read_replica.damage import Damage, DamagedPartitions, is_loss
 from aquifer_broker.read_replica.listed_lineage import listed_lineage
-from aquifer_broker.tiering.restore.remote_part import (
-    fetch_lineage,
-    fetch_producer_snapshot,
-    find_remote_part,
-)
+from aquifer_broker.tiering.restore import remote_part
 
 _TRIED_IN_A_ROW: Final = 32
 
@@ -114,14 +110,14 @@ class _Load:
 
     async def _segments(self) -> Sequence[RemoteLogSegmentMetadata]:
         if self._listing is None:
-            self._listing = (await find_remote_part(self.metadata, self.tip)).finished
+            self._listing = (await remote_part.find_remote_part(self.metadata, self.tip)).finished
         return self._listing
 
     async def _stored_lineage(
         self, segment: RemoteLogSegmentMetadata
     ) -> Sequence[LeaderEpochEntry] | None:
         try:
-            return await fetch_lineage(
+            return await remote_part.fetch_lineage(
                 self.metadata, self.storage, segment, self.extent.start_offset
             )
         except AquiferError as error:
@@ -164,7 +160,7 @@ class _Load:
     async def _stable_offset(self, segment: RemoteLogSegmentMetadata) -> int | None:
         """Returns the last stable offset of a log that ends with this segment; None without a valid snapshot."""
         try:
-            snapshot = await fetch_producer_snapshot(self.storage, segment)
+            snapshot = await remote_part.fetch_producer_snapshot(self.storage, segment)
         except AquiferError as error:
             self._note_loss(segment, error)
             return None

@@ -16,15 +16,11 @@ from aquifer_standalone.life import launcher_argv
 from aquifer_standalone.ports import LOOPBACK, LoopbackPort
 from aquifer_standalone.programs import run_program
 from aquifer_standalone.readiness import postgres_ready
-from aquifer_standalone.servers.postgres_programs import (
-    programs_of_data,
-    record_programs,
-    wheel_programs,
-)
+from aquifer_standalone.servers import postgres_programs
 from aquifer_standalone.spec import ProcessSpec
 from aquifer_standalone.unprivileged import UnprivilegedUser, unprivileged_user
 
-_BINARIES = wheel_programs()
+_BINARIES = postgres_programs.wheel_programs()
 _USER = "aquifer"
 _INITDB_TIMEOUT_S = 120.0
 
@@ -89,7 +85,7 @@ class EmbeddedPostgres:
         Raises:
             InvalidConfigurationError: the data needs a version that is not installed.
         """
-        programs = self._programs or programs_of_data(self.root) or _BINARIES
+        programs = self._programs or postgres_programs.programs_of_data(self.root) or _BINARIES
         user = unprivileged_user(self._data_dir, (programs / "postgres", programs / "initdb"))
         settings = {**_SETTINGS, "port": str(self._port.number)}
         if not self._fsync:
@@ -125,7 +121,7 @@ class EmbeddedPostgres:
             await self._initdb(programs, user, fresh, password_file)
         finally:
             password_file.unlink()
-        record_programs(self.root, programs)
+        postgres_programs.record_programs(self.root, programs)
         fresh.rename(self._data_dir)
 
     async def _initdb(

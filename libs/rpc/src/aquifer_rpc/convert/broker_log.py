@@ -3,19 +3,12 @@
 from aquifer.broker.v1 import broker_log_service_pb2 as pb
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochEntry
-from aquifer_core.remote_log.local_log import (
-    ActiveSegment,
-    LogChange,
-    LogChanges,
-    LogDescription,
-    LogQuery,
-    RolledSegment,
-)
+from aquifer_core.remote_log import local_log
 
 from aquifer_rpc.convert._partition import lineage_to_pb, tip_from_pb, tip_to_pb
 
 
-def log_query_to_pb(query: LogQuery) -> pb.DescribeLog:
+def log_query_to_pb(query: local_log.LogQuery) -> pb.DescribeLog:
     return pb.DescribeLog(
         topic_id_partition=tip_to_pb(query.topic_id_partition),
         segments_from_offset=query.segments_from_offset,
@@ -25,8 +18,8 @@ def log_query_to_pb(query: LogQuery) -> pb.DescribeLog:
     )
 
 
-def log_query_from_pb(message: pb.DescribeLog) -> LogQuery:
-    return LogQuery(
+def log_query_from_pb(message: pb.DescribeLog) -> local_log.LogQuery:
+    return local_log.LogQuery(
         topic_id_partition=tip_from_pb(message.topic_id_partition),
         segments_from_offset=message.segments_from_offset,
         max_segments=message.max_segments,
@@ -35,7 +28,9 @@ def log_query_from_pb(message: pb.DescribeLog) -> LogQuery:
     )
 
 
-def log_description_to_pb(tip: TopicIdPartition, log: LogDescription | None) -> pb.LogDescription:
+def log_description_to_pb(
+    tip: TopicIdPartition, log: local_log.LogDescription | None
+) -> pb.LogDescription:
     """A description to its message; None: the broker does not host the log."""
     if log is None:
         return pb.LogDescription(topic_id_partition=tip_to_pb(tip), missing=True)
@@ -72,11 +67,11 @@ def log_description_to_pb(tip: TopicIdPartition, log: LogDescription | None) -> 
     )
 
 
-def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
+def log_description_from_pb(log: pb.LogDescription) -> local_log.LogDescription | None:
     """A description from its message, without the retention preview, which only the CLI reads."""
     if log.missing:
         return None
-    return LogDescription(
+    return local_log.LogDescription(
         topic_id_partition=tip_from_pb(log.topic_id_partition),
         released_offset=log.released_offset,
         layout=log.layout if log.HasField("layout") else None,
@@ -95,7 +90,7 @@ def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
             LeaderEpochEntry(entry.epoch, entry.start_offset) for entry in log.leader_epochs
         ),
         segments=tuple(
-            RolledSegment(
+            local_log.RolledSegment(
                 base_offset=segment.base_offset,
                 end_offset=segment.end_offset,
                 size_bytes=segment.size_bytes,
@@ -113,7 +108,7 @@ def log_description_from_pb(log: pb.LogDescription) -> LogDescription | None:
     )
 
 
-def log_changes_to_pb(page: LogChanges) -> pb.ListLogChangesResponse:
+def log_changes_to_pb(page: local_log.LogChanges) -> pb.ListLogChangesResponse:
     changes = [
         pb.LogChange(
             topic_id_partition=tip_to_pb(change.topic_id_partition),
@@ -127,9 +122,9 @@ def log_changes_to_pb(page: LogChanges) -> pb.ListLogChangesResponse:
     return pb.ListLogChangesResponse(changes=changes, cursor=page.cursor, has_more=page.has_more)
 
 
-def log_changes_from_pb(page: pb.ListLogChangesResponse) -> LogChanges:
+def log_changes_from_pb(page: pb.ListLogChangesResponse) -> local_log.LogChanges:
     changes = tuple(
-        LogChange(
+        local_log.LogChange(
             topic_id_partition=tip_from_pb(change.topic_id_partition),
             layout=change.layout,
             last_stable_offset=change.last_stable_offset,
@@ -138,10 +133,10 @@ def log_changes_from_pb(page: pb.ListLogChangesResponse) -> LogChanges:
         )
         for change in page.changes
     )
-    return LogChanges(changes=changes, cursor=page.cursor, has_more=page.has_more)
+    return local_log.LogChanges(changes=changes, cursor=page.cursor, has_more=page.has_more)
 
 
-def _active_to_pb(active: ActiveSegment) -> pb.ActiveSegment:
+def _active_to_pb(active: local_log.ActiveSegment) -> pb.ActiveSegment:
     return pb.ActiveSegment(
         size_bytes=active.size_bytes,
         max_bytes=active.max_bytes,
@@ -151,8 +146,8 @@ def _active_to_pb(active: ActiveSegment) -> pb.ActiveSegment:
     )
 
 
-def _active_from_pb(active: pb.ActiveSegment) -> ActiveSegment:
-    return ActiveSegment(
+def _active_from_pb(active: pb.ActiveSegment) -> local_log.ActiveSegment:
+    return local_log.ActiveSegment(
         size_bytes=active.size_bytes,
         max_bytes=active.max_bytes,
         roll_after_ms=active.roll_after_ms,

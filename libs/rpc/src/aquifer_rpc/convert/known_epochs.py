@@ -11,18 +11,14 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_core.leader_epoch import LeaderEpochCache, LeaderEpochEntry
 from aquifer_core.remote_log.local_log import LogDescription, LogQuery
 
-from aquifer_rpc.convert.broker_log import (
-    log_description_from_pb,
-    log_description_to_pb,
-    log_query_to_pb,
-)
+from aquifer_rpc.convert import broker_log
 
 Epochs = tuple[LeaderEpochEntry, ...]
 
 
 def query_with_known_epochs(query: LogQuery, known: Epochs) -> pb.DescribeLog:
     """Builds the request of a caller that has these epochs from an earlier description, by any broker."""
-    message = log_query_to_pb(query)
+    message = broker_log.log_query_to_pb(query)
     if known:
         message.known_epochs.CopyFrom(_identity(known, len(known)))
     return message
@@ -33,11 +29,11 @@ def description_without_known_epochs(
 ) -> pb.LogDescription:
     """Builds a description. It has all epochs unless they begin with the known ones."""
     if log is None or not 0 < known.count <= len(log.leader_epochs):
-        return log_description_to_pb(tip, log)
+        return broker_log.log_description_to_pb(tip, log)
     if _identity(log.leader_epochs, known.count) != known:
-        return log_description_to_pb(tip, log)
+        return broker_log.log_description_to_pb(tip, log)
     later = log.leader_epochs[known.count :]
-    message = log_description_to_pb(tip, replace(log, leader_epochs=later))
+    message = broker_log.log_description_to_pb(tip, replace(log, leader_epochs=later))
     message.omits_known_epochs = True
     return message
 
@@ -46,7 +42,7 @@ def description_with_known_epochs(
     message: pb.LogDescription, known: Epochs
 ) -> LogDescription | None:
     """Reads the response to `query_with_known_epochs`."""
-    log = log_description_from_pb(message)
+    log = broker_log.log_description_from_pb(message)
     if log is None or not message.omits_known_epochs:
         return log
     epochs = LeaderEpochCache(known)

@@ -26,15 +26,9 @@ from opentelemetry.sdk.trace.export import ConsoleSpanExporter, SpanExporter
 
 from aquifer_rpc.request_context import use_propagator
 from aquifer_rpc.settings import TelemetrySettings
-from aquifer_rpc.telemetry import semconv, variables
+from aquifer_rpc.telemetry import sampling, semconv, variables
 from aquifer_rpc.telemetry.ended_series import ForgettingReader
 from aquifer_rpc.telemetry.otlp_exporters import metric_exporter, span_exporter
-from aquifer_rpc.telemetry.sampling import (
-    FailureKeepingProcessor,
-    SamplingRule,
-    WorkSampler,
-    foreground,
-)
 from aquifer_rpc.telemetry.zeroes import start_at_zero
 
 logger = structlog.get_logger(__name__)
@@ -80,7 +74,7 @@ def telemetry(
             )
             trace.set_tracer_provider(traces)
             stack.callback(_bounded, traces.shutdown, timeout_s, "traces")
-            stack.enter_context(foreground())
+            stack.enter_context(sampling.foreground())
         yield
 
 
@@ -142,7 +136,7 @@ def _tracer_provider(
     length = variables.number("OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT", SPAN_ATTRIBUTE.most)
     provider = TracerProvider(
         resource=resource,
-        sampler=WorkSampler(SamplingRule.of(settings)),
+        sampler=sampling.WorkSampler(sampling.SamplingRule.of(settings)),
         shutdown_on_exit=False,
         span_limits=SpanLimits(max_attribute_length=int(length)),
     )
@@ -154,7 +148,7 @@ def _tracer_provider(
     )
     for exporter in exporters:
         provider.add_span_processor(
-            FailureKeepingProcessor(
+            sampling.FailureKeepingProcessor(
                 exporter,
                 max_queue_size=int(queue),
                 schedule_delay_millis=delay_ms,

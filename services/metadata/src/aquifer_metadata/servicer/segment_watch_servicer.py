@@ -12,13 +12,8 @@ from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
 from aquifer_rpc.server.response_size import DEFAULT_MESSAGE_BYTES
 
+from aquifer_metadata.domain import segment_watch
 from aquifer_metadata.domain.metadata_topic import SegmentOwnership
-from aquifer_metadata.domain.segment_watch import (
-    Cursor,
-    PartitionUpdate,
-    SegmentWatch,
-    SegmentWatches,
-)
 
 _RESPONSE_BYTES: Final = 1 << 20
 _MAX_UPDATE_BYTES: Final = DEFAULT_MESSAGE_BYTES - 1024
@@ -28,7 +23,7 @@ _MAX_ERROR_LENGTH: Final = 500
 class SegmentWatchServicer(SegmentWatchServiceServicer):
     """Serves `SegmentWatches`. `DatabaseGuard` adds the history to each response, once it has checked the database."""
 
-    def __init__(self, watches: SegmentWatches, ownership: SegmentOwnership) -> None:
+    def __init__(self, watches: segment_watch.SegmentWatches, ownership: SegmentOwnership) -> None:
         self._watches = watches
         self._ownership = ownership
 
@@ -58,8 +53,8 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
                     incoming.exception()
 
     async def _apply(
-        self, request: pb.WatchSegmentsRequest, watch: SegmentWatch
-    ) -> list[PartitionUpdate]:
+        self, request: pb.WatchSegmentsRequest, watch: segment_watch.SegmentWatch
+    ) -> list[segment_watch.PartitionUpdate]:
         """Changes the set of partitions, and returns the errors of those that are refused."""
         added = [partition.id for topic in request.added for partition in topic.partitions]
         WATCH_REQUEST.check(max(len(added), len(request.added)) + len(request.removed))
@@ -73,13 +68,13 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
                 await self._add(topic, watch)
             except (InvalidRequestError, PreconditionError) as error:
                 refused += [
-                    PartitionUpdate(partition.id, error=error.message)
+                    segment_watch.PartitionUpdate(partition.id, error=error.message)
                     for partition in topic.partitions
                     if partition.id not in watch
                 ]
         return refused
 
-    async def _add(self, topic: pb.WatchedTopic, watch: SegmentWatch) -> None:
+    async def _add(self, topic: pb.WatchedTopic, watch: segment_watch.SegmentWatch) -> None:
         check_topic_names(topic.name)
         topic_id, name = convert.uuid_from_pb(topic.topic_id, "topic_id"), topic.name
         await self._ownership.check([TopicIdPartition(topic_id, name, 0)], write=False)
@@ -89,7 +84,7 @@ class SegmentWatchServicer(SegmentWatchServiceServicer):
 
 
 def _next_request(
-    requests: AsyncIterator[pb.WatchSegmentsRequest], watch: SegmentWatch
+    requests: AsyncIterator[pb.WatchSegmentsRequest], watch: segment_watch.SegmentWatch
 ) -> asyncio.Task[pb.WatchSegmentsRequest | None]:
     async def receive() -> pb.WatchSegmentsRequest | None:
         return await anext(requests, None)
@@ -99,16 +94,16 @@ def _next_request(
     return task
 
 
-def _cursor(partition: pb.WatchedPartition) -> Cursor | None:
+def _cursor(partition: pb.WatchedPartition) -> segment_watch.Cursor | None:
     if not partition.HasField("cursor"):
         return None
     cursor = partition.cursor
     is_loading = cursor.HasField("loaded_version")
-    return Cursor(cursor.version, cursor.loaded_version if is_loading else None)
+    return segment_watch.Cursor(cursor.version, cursor.loaded_version if is_loading else None)
 
 
 def _responses(
-    updates: Iterable[PartitionUpdate], watch: SegmentWatch
+    updates: Iterable[segment_watch.PartitionUpdate], watch: segment_watch.SegmentWatch
 ) -> Iterator[pb.WatchSegmentsResponse]:
     """Packs updates into at least one response. A partition with a segment that fits no response is removed."""
     response, size_bytes = pb.WatchSegmentsResponse(), 0
@@ -127,7 +122,7 @@ def _responses(
     yield response
 
 
-def _parts(update: PartitionUpdate) -> Iterator[pb.PartitionUpdate]:
+def _parts(update: segment_watch.PartitionUpdate) -> Iterator[pb.PartitionUpdate]:
     """Converts an update, in several messages if it is large. Only the last one moves the cursor."""
     part, size_bytes = pb.PartitionUpdate(id=update.id, reset=update.reset), 0
     for change in map(convert.partition_change_to_pb, update.changes):

@@ -10,16 +10,7 @@ from aquifer_core.text.amounts import as_bytes, as_duration
 from aquifer_core.text.escaping import shortened
 from rich.console import RenderableType
 
-from aquifer_admin.commands.link.shared import (
-    LinkArgument,
-    LoginOption,
-    SourceOption,
-    app,
-    checklist_table,
-    omissions,
-    topics_table,
-    words,
-)
+from aquifer_admin.commands.link import shared
 from aquifer_admin.links.definition import LinkOptions, alter_link, create_link
 from aquifer_admin.links.status import LinkStatus, is_checked, link_status, read_link, read_links
 from aquifer_admin.services.connection import Session
@@ -85,13 +76,13 @@ SharedAccessOption = Annotated[
 ]
 
 
-@command(app, "create")
+@command(shared.app, "create")
 async def create(
     session: Session,
-    name: LinkArgument,
+    name: shared.LinkArgument,
     *,
-    source: SourceOption = None,
-    command_config: LoginOption = None,
+    source: shared.SourceOption = None,
+    command_config: shared.LoginOption = None,
     topics: PatternOption = None,
     exclude: ExcludeOption = None,
     groups: GroupsOption = None,
@@ -126,13 +117,13 @@ async def create(
     return with_notices(_report([link_status(found)]), notices)
 
 
-@command(app, "alter")
+@command(shared.app, "alter")
 async def alter(
     session: Session,
-    name: LinkArgument,
+    name: shared.LinkArgument,
     *,
-    source: SourceOption = None,
-    command_config: LoginOption = None,
+    source: shared.SourceOption = None,
+    command_config: shared.LoginOption = None,
     topics: PatternOption = None,
     exclude: ExcludeOption = None,
     groups: GroupsOption = None,
@@ -162,8 +153,8 @@ async def alter(
     )
 
 
-@command(app, "list", hidden=True)
-@command(app, "status")
+@command(shared.app, "list", hidden=True)
+@command(shared.app, "status")
 async def status(
     session: Session,
     name: Annotated[
@@ -182,13 +173,13 @@ def _either(patterns: Sequence[str] | None) -> str | None:
 
 
 def _kinds(given: Sequence[str] | None) -> list[str] | None:
-    return [kind for kind in words(given) if kind != "none"] if given else None
+    return [kind for kind in shared.words(given) if kind != "none"] if given else None
 
 
 def _report(links: Sequence[LinkStatus]) -> Report:
     parts: list[RenderableType] = []
     for link in links:
-        parts.append(topics_table(link))
+        parts.append(shared.topics_table(link))
         if link.name:
             rate = link.max_bytes_per_second
             scope = f" but not {shortened(link.excluded_topics)}" if link.excluded_topics else ""
@@ -198,8 +189,8 @@ def _report(links: Sequence[LinkStatus]) -> Report:
                 f"It copies the topics that match {shortened(link.pattern)}{scope}{f', at up to {as_bytes(rate)}/s' if rate else ''}."
                 f" Its manager has read {as_bytes(link.broker_bytes)} from brokers and {as_bytes(link.bucket_bytes)} from the bucket."
             )
-        parts += omissions(link)
-        parts += [] if link.checklist is None else [checklist_table(link.checklist)]
+        parts += shared.omissions(link)
+        parts += [] if link.checklist is None else [shared.checklist_table(link.checklist)]
         parts += finding_lines(link.findings)
     has_error = any(finding.is_error for link in links for finding in link.findings)
     return Report(

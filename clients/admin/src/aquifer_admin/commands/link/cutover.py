@@ -11,19 +11,7 @@ import typer
 from aquifer_core.cluster_metadata._links import ACCEPTABLE, named
 from aquifer_core.errors import AquiferError, ErrorReason, InvalidRequestError, PreconditionError
 
-from aquifer_admin.commands.link.shared import (
-    LinkArgument,
-    LoginOption,
-    SourceOption,
-    TopicsArgument,
-    WaitOption,
-    app,
-    checklist_table,
-    not_copied,
-    omissions,
-    topics_table,
-    words,
-)
+from aquifer_admin.commands.link import shared
 from aquifer_admin.links.definition import read_or_revive
 from aquifer_admin.links.fences import lift_all, unfenced
 from aquifer_admin.links.promotion import Promoter, Result, chosen_topics
@@ -43,11 +31,11 @@ _UNPROVEN: Final = "Only three quiet seconds suggest that the producers had stop
 _UNREAD: Final = "The source could not be read afterwards, so it is unknown whether it has later records; see `aquifer link status`."
 
 
-@command(app, "catch-up")
+@command(shared.app, "catch-up")
 async def catch_up(
     session: Session,
-    name: LinkArgument,
-    topics: TopicsArgument = None,
+    name: shared.LinkArgument,
+    topics: shared.TopicsArgument = None,
     *,
     for_s: Annotated[
         float | None,
@@ -58,7 +46,7 @@ async def catch_up(
             help="Go on for this long, or until the topics are promoted.",
         ),
     ] = None,
-    wait_s: WaitOption = None,
+    wait_s: shared.WaitOption = None,
 ) -> Report:
     """Copy without pauses until the topics have what the source has now, up to its open transactions; exit code 1 if they do not get there. It promotes nothing."""
     timeout_s = session.options.timeout_s
@@ -72,17 +60,17 @@ async def catch_up(
     rows = [asdict(row) for row in after.topics if row.topic in names]
     return Report(
         document={"ok": not blockers, "link": name, "topics": rows, "blockers": list(blockers)},
-        body=stacked(topics_table(after, names)),
+        body=stacked(shared.topics_table(after, names)),
         exit_code=int(bool(blockers)),
         errors=[f"not caught up: {blocker}" for blocker in blockers],
     )
 
 
-@command(app, "promote")
+@command(shared.app, "promote")
 async def promote_topics(
     session: Session,
-    name: LinkArgument,
-    topics: TopicsArgument = None,
+    name: shared.LinkArgument,
+    topics: shared.TopicsArgument = None,
     *,
     force: Annotated[
         bool,
@@ -118,16 +106,16 @@ async def promote_topics(
             "--dry-run", help="Let the copies catch up, and show what would hold up the promotion."
         ),
     ] = False,
-    source: SourceOption = None,
-    command_config: LoginOption = None,
-    wait_s: WaitOption = None,
+    source: shared.SourceOption = None,
+    command_config: shared.LoginOption = None,
+    wait_s: shared.WaitOption = None,
     yes: YesOption = False,
 ) -> Report:
     """Make topics writable here, once nothing on the checklist is open. That cannot be undone, so a terminal is asked.
 
     The topics are promoted together or not at all. Exit code 1 says what stood in the way, or that the promotion is final and what it lacks.
     """
-    accepted = words(accept or ())
+    accepted = shared.words(accept or ())
     for is_wrong, text in (
         (
             (source or command_config) and not fence,
@@ -182,8 +170,8 @@ async def promote_topics(
             confirm(
                 _FORCE,
                 stacked(
-                    topics_table(before, names),
-                    *([checklist_table(before.checklist)] if before.checklist else ()),
+                    shared.topics_table(before, names),
+                    *([shared.checklist_table(before.checklist)] if before.checklist else ()),
                 ),
             )
         elif has_copies and is_interactive() and not yes:
@@ -191,7 +179,9 @@ async def promote_topics(
                 return await _outcome(session, before, names, ready)
             now = link_status(await read_link(metadata, name))
             subject = stacked(
-                topics_table(now, names), *omissions(now), checklist_table(ready.checklist or ())
+                shared.topics_table(now, names),
+                *shared.omissions(now),
+                shared.checklist_table(ready.checklist or ()),
             )
             question = "" if fence or clients_stopped else "Have all their clients stopped? "
             confirm(
@@ -208,13 +198,13 @@ async def promote_topics(
     )
 
 
-@command(app, "unfence")
+@command(shared.app, "unfence")
 async def unfence(
     session: Session,
-    name: LinkArgument,
+    name: shared.LinkArgument,
     *,
-    source: SourceOption = None,
-    command_config: LoginOption = None,
+    source: shared.SourceOption = None,
+    command_config: shared.LoginOption = None,
 ) -> Report:
     """Allow writes at the source again to the topics that this link has fenced and not promoted."""
     link = (await read_link(session.metadata, name)).link
@@ -228,10 +218,10 @@ async def unfence(
     return Report(document={"link": name, "unfenced_topics": lifted}, body=stacked(f"{text}."))
 
 
-@command(app, "delete")
+@command(shared.app, "delete")
 async def delete(
     session: Session,
-    name: LinkArgument,
+    name: shared.LinkArgument,
     *,
     force: Annotated[
         bool,
@@ -258,7 +248,8 @@ async def delete(
             )
     if (copies := [row.topic for row in before.topics if row.state == "copying"]) and not yes:
         confirm(
-            f"Delete {counted(len(copies), 'topic')} with the link?", topics_table(before, copies)
+            f"Delete {counted(len(copies), 'topic')} with the link?",
+            shared.topics_table(before, copies),
         )
     deleted = list((await session.metadata.delete_link(name=name, force=force)).topics)
     report = Report(
@@ -324,9 +315,9 @@ async def _outcome(
         for what in result.left_behind or ()
     )
     notices += [_UNREAD] * (result.outcome == "promoted" and result.left_behind is None)
-    body = [topics_table(after, names), *omissions(after)]
+    body = [shared.topics_table(after, names), *shared.omissions(after)]
     if is_dry_run and result.checklist is not None:
-        body.append(checklist_table(result.checklist))
+        body.append(shared.checklist_table(result.checklist))
     report = Report(
         document={
             "ok": not errors,
@@ -336,7 +327,7 @@ async def _outcome(
             "blockers": list(result.blockers),
             "checklist": None if result.checklist is None else list(map(asdict, result.checklist)),
             "left_behind": None if result.left_behind is None else list(result.left_behind),
-            "not_copied": not_copied(after),
+            "not_copied": shared.not_copied(after),
             "not_checked": list(after.not_checked),
         },
         body=stacked(*body),

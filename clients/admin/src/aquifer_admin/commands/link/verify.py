@@ -11,15 +11,7 @@ import typer
 from aquifer_core.cluster_metadata._links import ACLS, GROUPS, QUOTAS, Check, LinkPatterns, named
 from aquifer_core.errors import AquiferError, UnavailableError
 
-from aquifer_admin.commands.link.shared import (
-    LAG,
-    LinkArgument,
-    LoginOption,
-    SourceOption,
-    TopicsArgument,
-    app,
-    checklist_table,
-)
+from aquifer_admin.commands.link import shared
 from aquifer_admin.kafka.cluster import KafkaCluster, PartitionKey, Results, connect
 from aquifer_admin.kafka.failures import extended
 from aquifer_admin.kafka.settings import ClientSettings
@@ -53,16 +45,16 @@ _COMPARED: Final = (
     PARTITION,
     Column(key="start_offset", header="FROM", justify="right"),
     Column(key="end_offset", header="UNTIL", justify="right"),
-    LAG,
+    shared.LAG,
     _DIFFERENCE,
 )
 
 
-@command(app, "verify")
+@command(shared.app, "verify")
 async def verify(
     session: Session,
-    name: LinkArgument,
-    topics: TopicsArgument = None,
+    name: shared.LinkArgument,
+    topics: shared.TopicsArgument = None,
     *,
     last: Annotated[
         int | None,
@@ -82,8 +74,8 @@ async def verify(
             help="Read the source at most this fast, such as 50MiB/s.",
         ),
     ] = None,
-    source: SourceOption = None,
-    command_config: LoginOption = None,
+    source: shared.SourceOption = None,
+    command_config: shared.LoginOption = None,
     target: Annotated[
         str | None,
         typer.Option(
@@ -238,7 +230,7 @@ def _verdict(
         columns = (Column(key="subject", header="FOR"), Column(key="expected", header="EXPECTED"))
         tables.append(table("ACLs and quotas", (*columns, _DIFFERENCE), access_rows))
     if items:
-        tables.append(checklist_table(items))
+        tables.append(shared.checklist_table(items))
     return Report(
         document={
             "ok": not differing,

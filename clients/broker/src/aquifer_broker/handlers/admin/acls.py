@@ -5,15 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from aquifer_core.bounds.access import ACL_COMPARISONS, ACL_MATCHES
-from aquifer_core.cluster_metadata.access import (
-    WILDCARD,
-    AccessChange,
-    Acl,
-    Operation,
-    PatternType,
-    Permission,
-    ResourceType,
-)
+from aquifer_core.cluster_metadata import access
 from aquifer_core.errors import AquiferError, InvalidRequestError
 from kio.schema.errors import ErrorCode
 
@@ -56,7 +48,7 @@ class AclHandlers:
         if not self._is_enabled:
             return {"results": [_DISABLED for _ in call.body.creations]}
         acls = [
-            Acl(
+            access.Acl(
                 creation.resource_type,
                 creation.resource_name,
                 creation.resource_pattern_type,
@@ -68,7 +60,7 @@ class AclHandlers:
             for creation in call.body.creations
         ]
         distinct = dict.fromkeys(acls)
-        failures: dict[Acl, Answer] = {}
+        failures: dict[access.Acl, Answer] = {}
         for acl in distinct:
             try:
                 acl.validate()
@@ -77,7 +69,7 @@ class AclHandlers:
         valid = [acl for acl in distinct if acl not in failures]
         try:
             await self._cache.refresh()
-            await self._cache.alter(AccessChange(added_acls=valid))
+            await self._cache.alter(access.AccessChange(added_acls=valid))
         except AquiferError as error:
             failures |= dict.fromkeys(valid, failure_of(error))
         return {"results": [failures.get(acl, Sparse()) for acl in acls]}
@@ -91,7 +83,7 @@ class AclHandlers:
             stored = (await self._cache.refresh()).acls
             matches = await asyncio.to_thread(_matching_each, filters, stored)
             removed = sorted({acl for found in matches for acl in found})
-            await self._cache.alter(AccessChange(removed_acls=removed))
+            await self._cache.alter(access.AccessChange(removed_acls=removed))
         except AquiferError as error:
             return {"filter_results": [failure_of(error)] * len(filters)}
         return {
@@ -101,10 +93,12 @@ class AclHandlers:
         }
 
 
-def _described(wanted: Any, stored: Iterable[Acl]) -> Answer:
+def _described(wanted: Any, stored: Iterable[access.Acl]) -> Answer:
     entries: dict[tuple[int, str, int], list[Answer]] = {}
     for acl in sorted(_matching(wanted, stored)):
-        entries.setdefault(acl[:3], []).append(dict(zip(Acl._fields[3:], acl[3:], strict=True)))
+        entries.setdefault(acl[:3], []).append(
+            dict(zip(access.Acl._fields[3:], acl[3:], strict=True))
+        )
     return Sparse(
         resources=[
             {"resource_type": kind, "resource_name": name, "pattern_type": pattern, "acls": acls}
@@ -113,15 +107,15 @@ def _described(wanted: Any, stored: Iterable[Acl]) -> Answer:
     )
 
 
-def _matching_each(filters: Sequence[Any], stored: Sequence[Acl]) -> list[list[Acl]]:
+def _matching_each(filters: Sequence[Any], stored: Sequence[access.Acl]) -> list[list[access.Acl]]:
     """The matches of each filter. One that names a resource or principal searches only their ACLs."""
-    by_name: dict[str, list[Acl]] = {}
-    by_principal: dict[str, list[Acl]] = {}
+    by_name: dict[str, list[access.Acl]] = {}
+    by_principal: dict[str, list[access.Acl]] = {}
     for acl in stored:
         by_name.setdefault(acl.resource_name, []).append(acl)
         by_principal.setdefault(acl.principal, []).append(acl)
 
-    def candidates(wanted: Any) -> Sequence[Acl]:
+    def candidates(wanted: Any) -> Sequence[access.Acl]:
         choices = [stored]
         if wanted.resource_name_filter is not None and wanted.pattern_type_filter != _MATCH:
             choices.append(by_name.get(wanted.resource_name_filter, ()))
@@ -137,12 +131,12 @@ def _matching_each(filters: Sequence[Any], stored: Sequence[Acl]) -> list[list[A
     return matches
 
 
-def _matching(wanted: Any, acls: Iterable[Acl]) -> list[Acl]:
+def _matching(wanted: Any, acls: Iterable[access.Acl]) -> list[access.Acl]:
     if (
-        wanted.resource_type_filter not in (_ANY, *ResourceType)
-        or wanted.pattern_type_filter not in (_ANY, _MATCH, *PatternType)
-        or wanted.operation not in (_ANY, *Operation)
-        or wanted.permission_type not in (_ANY, *Permission)
+        wanted.resource_type_filter not in (_ANY, *access.ResourceType)
+        or wanted.pattern_type_filter not in (_ANY, _MATCH, *access.PatternType)
+        or wanted.operation not in (_ANY, *access.Operation)
+        or wanted.permission_type not in (_ANY, *access.Permission)
     ):
         raise InvalidRequestError(
             "the filter has an unknown resource type, pattern type, operation or permission"
@@ -160,9 +154,9 @@ def _matching(wanted: Any, acls: Iterable[Acl]) -> list[Acl]:
     ]
 
 
-def _matches_name(name: str | None, pattern_type: int, acl: Acl) -> bool:
+def _matches_name(name: str | None, pattern_type: int, acl: access.Acl) -> bool:
     if name is None or pattern_type != _MATCH:
         return name in (None, acl.resource_name)
-    if acl.pattern_type == PatternType.PREFIXED:
+    if acl.pattern_type == access.PatternType.PREFIXED:
         return name.startswith(acl.resource_name)
-    return acl.resource_name in (name, WILDCARD)
+    return acl.resource_name in (name, access.WILDCARD)

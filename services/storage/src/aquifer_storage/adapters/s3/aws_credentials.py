@@ -21,14 +21,8 @@ from aquifer_core.ports import Clock
 from aquifer_core.runtime.clock import SystemClock
 from aquifer_core.text.redaction import quotable, without_url_passwords
 from aquifer_rpc.telemetry.semconv import CREDENTIALS_SPAN
+from minio.credentials import providers
 from minio.credentials.credentials import Credentials
-from minio.credentials.providers import (
-    EnvAWSProvider,
-    IamAwsProvider,
-    Provider,
-    StaticProvider,
-    WebIdentityProvider,
-)
 from opentelemetry import trace
 
 from aquifer_storage.adapters.s3.errors import RETRY_AFTER_MS
@@ -47,7 +41,7 @@ _Fetch = Callable[[urllib3.PoolManager], Credentials]
 
 def aws_provider(
     source: str, endpoint: str | None, *, ca_file: str | None = None, clock: Clock | None = None
-) -> Provider:
+) -> providers.Provider:
     """Create the provider for a source without contacting it.
 
     Raises:
@@ -58,8 +52,8 @@ def aws_provider(
         case "environment":
             _variable("AWS_ACCESS_KEY_ID")
             _variable("AWS_SECRET_ACCESS_KEY")
-            found = EnvAWSProvider().retrieve()
-            return StaticProvider(found.access_key, found.secret_key, found.session_token)
+            found = providers.EnvAWSProvider().retrieve()
+            return providers.StaticProvider(found.access_key, found.secret_key, found.session_token)
         case "web_identity":
             url = _endpoint(endpoint, "AWS_ENDPOINT_URL_STS", "https://sts.<region>.amazonaws.com")
             fetch = partial(_web_identity, url, Path(_variable("AWS_WEB_IDENTITY_TOKEN_FILE")))
@@ -88,7 +82,7 @@ def default_region(source: str) -> str:
     return found if found and source != "static" else "us-east-1"
 
 
-class RefreshingCredentials(Provider):
+class RefreshingCredentials(providers.Provider):
     """Temporary credentials, renewed at half their lifetime by one worker thread while the others keep using them."""
 
     def __init__(self, source: str, fetch: _Fetch, ca_file: str | None, clock: Clock) -> None:
@@ -155,7 +149,7 @@ class RefreshingCredentials(Provider):
 
 
 def _web_identity(url: str, token_file: Path, http: urllib3.PoolManager) -> Credentials:
-    return WebIdentityProvider(
+    return providers.WebIdentityProvider(
         jwt_provider_func=lambda: {"access_token": _token(token_file)},
         sts_endpoint=url,
         role_arn=os.environ.get("AWS_ROLE_ARN"),
@@ -173,7 +167,9 @@ def _container(url: str, http: urllib3.PoolManager) -> Credentials:
     )
     if not token.isprintable():  # The HTTP client's error would quote it.
         raise ValueError("AWS_CONTAINER_AUTHORIZATION_TOKEN must hold one token on one line")
-    return IamAwsProvider(http_client=http).fetch(url, {"Authorization": token} if token else None)
+    return providers.IamAwsProvider(http_client=http).fetch(
+        url, {"Authorization": token} if token else None
+    )
 
 
 def _instance(url: str, http: urllib3.PoolManager) -> Credentials:
@@ -191,7 +187,7 @@ def _instance(url: str, http: urllib3.PoolManager) -> Credentials:
         "/latest/meta-data/iam/security-credentials/",
     )
     role = text("GET", roles, headers)
-    return IamAwsProvider(http_client=http).fetch(url + roles + role, {**headers})
+    return providers.IamAwsProvider(http_client=http).fetch(url + roles + role, {**headers})
 
 
 def _token(file: Path) -> str:

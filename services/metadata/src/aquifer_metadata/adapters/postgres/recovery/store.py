@@ -37,15 +37,7 @@ from aquifer_metadata.adapters.postgres.recovery.manifest_cache import ManifestC
 from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, record_rebuild
 from aquifer_metadata.adapters.postgres.recovery.restore import restore
 from aquifer_metadata.adapters.postgres.recovery.state import RecoveryState, load_state, save_state
-from aquifer_metadata.domain.recovery.ports import (
-    Export,
-    JournalPart,
-    LogReport,
-    RecoveryStatus,
-    ReportResult,
-    RestoreOptions,
-    RestoreResult,
-)
+from aquifer_metadata.domain.recovery import ports
 from aquifer_metadata.domain.rollback import OUTDATED
 
 # Every manager asks for this once a second.
@@ -73,10 +65,10 @@ class SqlRecoveryStore:
         self._cache = ManifestCache()
         self._exporting = asyncio.Lock()
 
-    async def status(self) -> RecoveryStatus:
+    async def status(self) -> ports.RecoveryStatus:
         [row] = await self.database.read(lambda connection: _STATUS.rows(connection, {}))
         cluster_id, version, idle_versions, manifest_sequence, outdated, awaited, live = row
-        return RecoveryStatus(
+        return ports.RecoveryStatus(
             cluster_id=cluster_id,
             version=version,
             revision=version - idle_versions,
@@ -88,17 +80,17 @@ class SqlRecoveryStore:
 
     async def export(
         self, cluster_id: str, stored_sequence: int, *, skip_unchanged: bool = False
-    ) -> Export:
+    ) -> ports.Export:
         """Commits the sequence number before it reads the snapshot, so a manifest is newer than any backup with a lower number."""
         async with self._exporting:
             if skip_unchanged and (same := await self._unchanged(cluster_id, stored_sequence)):
                 return same
             return await self._export(cluster_id, stored_sequence)
 
-    async def _unchanged(self, cluster_id: str, stored_sequence: int) -> Export | None:
+    async def _unchanged(self, cluster_id: str, stored_sequence: int) -> ports.Export | None:
         """Returns an export without data if the stored manifest is the last export, and a new one would have the same content."""
 
-        async def work(connection: AsyncConnection) -> Export | None:
+        async def work(connection: AsyncConnection) -> ports.Export | None:
             values = {"has_grace": self.has_grace}
             last = (await connection.execute(_LAST_EXPORT, values)).one_or_none()
             if last is None or last[:3] != (cluster_id, stored_sequence, False):
@@ -110,7 +102,7 @@ class SqlRecoveryStore:
             # A decision that lacks its markers belongs in the manifest.
             if await prepared_transactions(connection):
                 return None
-            return Export(
+            return ports.Export(
                 stored_sequence,
                 settled_version=self._cache.settled_version,
                 used_percent=encoded.used_percent,
@@ -119,7 +111,7 @@ class SqlRecoveryStore:
 
         return await self.database.snapshot(work)
 
-    async def _export(self, cluster_id: str, stored_sequence: int) -> Export:
+    async def _export(self, cluster_id: str, stored_sequence: int) -> ports.Export:
         async def advance(connection: AsyncConnection) -> RecoveryState:
             changes = await change_log.begin(connection)
             if changes.cluster_id != cluster_id:
@@ -151,11 +143,11 @@ class SqlRecoveryStore:
             raise PreconditionError(OUTDATED, reason=ErrorReason.NOT_READY)
         sequence, prepared = state.manifest_sequence, await self.database.snapshot(snapshot)
         if prepared is None or not (self._cache.has_topics or stored_sequence):
-            return Export(sequence)
+            return ports.Export(sequence)
         decisions, heads = await await_markers(self.database, prepared)
         encoded = self._cache.encoded(decisions)
         if encoded.used_percent >= 100:
-            return Export(sequence, used_percent=encoded.used_percent)
+            return ports.Export(sequence, used_percent=encoded.used_percent)
         await self.database.execute(
             update(tables.cluster_recovery)
             .where(tables.cluster_recovery.c.manifest_sequence == sequence)
@@ -163,7 +155,7 @@ class SqlRecoveryStore:
         )
         data, settled_version = b"".join(encoded.members), self._cache.settled_version
         first_head = heads.pop(FIRST_SHARD, 0)
-        return Export(
+        return ports.Export(
             sequence,
             data,
             first_head,
@@ -172,10 +164,10 @@ class SqlRecoveryStore:
             other_journal_sequences=heads,
         )
 
-    async def restore(self, data: bytes, options: RestoreOptions) -> RestoreResult:
+    async def restore(self, data: bytes, options: ports.RestoreOptions) -> ports.RestoreResult:
         stored = await asyncio.to_thread(manifest.decode, data) if options.sequence else None
 
-        async def work(connection: AsyncConnection) -> RestoreResult:
+        async def work(connection: AsyncConnection) -> ports.RestoreResult:
             result = await restore(connection, stored, options)
             if result.version:  # 0 if nothing was restored
                 await record_rebuild(connection)
@@ -185,7 +177,7 @@ class SqlRecoveryStore:
         self.signal.changed(CLUSTER)
         return result
 
-    async def restore_journal(self, part: JournalPart) -> None:
+    async def restore_journal(self, part: ports.JournalPart) -> None:
         async def work(connection: AsyncConnection) -> None:
             changes = await change_log.begin(connection)
             if await store_part(connection, part):
@@ -194,8 +186,8 @@ class SqlRecoveryStore:
         await self.database.write(work)
         self.signal.changed(CLUSTER)
 
-    async def report(self, report: LogReport) -> ReportResult:
-        async def work(connection: AsyncConnection) -> ReportResult | str:
+    async def report(self, report: ports.LogReport) -> ports.ReportResult:
+        async def work(connection: AsyncConnection) -> ports.ReportResult | str:
             changes = await change_log.begin(connection)
             state = await load_state(connection)
             if state.awaited_brokers:
@@ -212,7 +204,7 @@ class SqlRecoveryStore:
                 & ~exists().where(tables.broker.c.broker_id == report.broker_id)
             )
             recovered = bool(await connection.scalar(first_start))
-            return ReportResult(
+            return ports.ReportResult(
                 awaited_brokers=state.awaited_brokers,
                 recovered=recovered,
                 adopted_strays=await adopted_strays(connection)
@@ -227,7 +219,7 @@ class SqlRecoveryStore:
         return result
 
     async def _record(
-        self, changes: ClusterTransaction, state: RecoveryState, report: LogReport
+        self, changes: ClusterTransaction, state: RecoveryState, report: ports.LogReport
     ) -> None:
         connection = changes.connection
         if state.cluster_id_unknown and report.cluster_id:
@@ -263,7 +255,7 @@ async def _arrived(changes: ClusterTransaction, state: RecoveryState, awaited: i
     await save_state(changes.connection, state)
 
 
-def _check_cluster_id(changes: ClusterTransaction, report: LogReport) -> None:
+def _check_cluster_id(changes: ClusterTransaction, report: ports.LogReport) -> None:
     if report.cluster_id not in ("", changes.cluster_id):
         raise InvalidConfigurationError(
             f"log.dirs belongs to cluster {report.cluster_id!r}, but the metadata service has cluster"
@@ -271,7 +263,7 @@ def _check_cluster_id(changes: ClusterTransaction, report: LogReport) -> None:
         )
 
 
-async def _newer_log(connection: AsyncConnection, report: LogReport) -> str:
+async def _newer_log(connection: AsyncConnection, report: ports.LogReport) -> str:
     """Describes a log that is newer than the database, if any. On disks without a database position, nothing else reveals a rollback."""
     columns = tables.topic_partition.c
     # A partition without an ISR takes its next epoch from its replicas' logs.
