@@ -31,9 +31,8 @@ def check_unused_factor(factor: int) -> None:
         InvalidRequestError: No topic could have it (INVALID_REPLICATION_FACTOR).
     """
     if factor < 1 and factor != -1:
-        raise InvalidRequestError(
-            f"replication factor {factor} is not valid; use 1 or more, or -1 for the default",
-            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+        raise _invalid_factor(
+            f"replication factor {factor} is not valid; use 1 or more, or -1 for the default"
         )
     REPLICAS.check(factor)
 
@@ -55,9 +54,8 @@ def check_can_replicate(
         if broker.broker_id in replicas and broker.is_stateless
     ]
     if stateless:
-        raise InvalidRequestError(
-            f"brokers {stateless} are stateless and keep no replicas; choose brokers with a disk",
-            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+        raise _invalid_factor(
+            f"brokers {stateless} are stateless and keep no replicas; choose brokers with a disk"
         )
     if len(replicas) == 1 or (max_replicas or 1) > 1:
         return
@@ -67,9 +65,8 @@ def check_can_replicate(
         if broker.broker_id in replicas and REPLICATION_FEATURE not in broker.features
     ]
     if outdated:
-        raise InvalidRequestError(
-            f"brokers {outdated} registered without support for replication; upgrade and restart them, or use 1 replica",
-            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+        raise _invalid_factor(
+            f"brokers {outdated} registered without support for replication; upgrade and restart them, or use 1 replica"
         )
 
 
@@ -142,10 +139,7 @@ def check_assignments(
         check_replica_count(len(replicas), max_replicas)
         check_replicas(partition, replicas, known)
     if len({len(replicas) for replicas in assignments.values()}) > 1:
-        raise InvalidRequestError(
-            "assigned partitions have unequal numbers of replicas",
-            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
-        )
+        raise _invalid_factor("assigned partitions have unequal numbers of replicas")
 
 
 def check_replicas(partition: int, replicas: Sequence[int], known: frozenset[int]) -> None:
@@ -155,8 +149,11 @@ def check_replicas(partition: int, replicas: Sequence[int], known: frozenset[int
         InvalidRequestError: the replicas are invalid (INVALID_REPLICATION_FACTOR).
     """
     if not replicas or len(set(replicas)) != len(replicas) or not known.issuperset(replicas):
-        raise InvalidRequestError(
+        raise _invalid_factor(
             f"replicas {list(replicas)} of partition {partition} must be distinct known brokers"
-            f" (known: {shortened(str(sorted(known)))})",
-            reason=ErrorReason.INVALID_REPLICATION_FACTOR,
+            f" (known: {shortened(str(sorted(known)))})"
         )
+
+
+def _invalid_factor(message: str) -> InvalidRequestError:
+    return InvalidRequestError(message, reason=ErrorReason.INVALID_REPLICATION_FACTOR)
