@@ -7,12 +7,7 @@ from pathlib import Path
 from typing import Final
 
 import structlog
-from aquifer_core.cluster_metadata.access import (
-    AccessChange,
-    AccessState,
-    AccessStore,
-    ScramCredential,
-)
+from aquifer_core.cluster_metadata import access
 from aquifer_core.cluster_metadata.acl_index import AclIndex
 from aquifer_core.errors import AquiferError, DeadlineExceededError, UnavailableError
 
@@ -35,16 +30,16 @@ class AccessCache:
     """
 
     def __init__(self, log_dirs: Sequence[Path], *, allow_by_default: bool) -> None:
-        self.state = AccessState(version=0, suspended=True)
+        self.state = access.AccessState(version=0, suspended=True)
         self.index = AclIndex((), default=False)
-        self._verifiers: dict[tuple[str, str], ScramCredential] = {}
+        self._verifiers: dict[tuple[str, str], access.ScramCredential] = {}
         self._checkpoints = [log_dir / _CHECKPOINT for log_dir in log_dirs]
         self._allow_by_default = allow_by_default
         self._is_loaded = False
         self._syncing = asyncio.Lock()
-        self.store: AccessStore
+        self.store: access.AccessStore
 
-    def verifier(self, name: str, mechanism: str) -> ScramCredential | None:
+    def verifier(self, name: str, mechanism: str) -> access.ScramCredential | None:
         """A stored credential that is in force."""
         return self._verifiers.get((name, mechanism))
 
@@ -63,7 +58,7 @@ class AccessCache:
         await self.refresh()
         await view.wait_until(lambda: view.version != version, _POLL_S)
 
-    async def latest(self) -> AccessState:
+    async def latest(self) -> access.AccessState:
         """The stored state, or the cached one if the metadata service does not respond promptly."""
         if not self._is_loaded:
             return await self.refresh()
@@ -72,13 +67,13 @@ class AccessCache:
                 await self.refresh()
         return self.state
 
-    async def alter(self, change: AccessChange) -> None:
+    async def alter(self, change: access.AccessChange) -> None:
         """Stores a change. On return it is in force on this broker, unless metadata has failed since."""
         await self.store.alter(change)
         with suppress(AquiferError):  # an error would tell the client that nothing was stored
             await self.refresh()
 
-    async def refresh(self) -> AccessState:
+    async def refresh(self) -> access.AccessState:
         """Brings the cache up to date."""
         async with self._syncing:
             seen = self.state.version if self._is_loaded else await on_disk(self._read_version)
@@ -87,7 +82,7 @@ class AccessCache:
                 await on_disk(self._write_version, state.version)
             return self.state
 
-    async def _adopt(self, state: AccessState) -> None:
+    async def _adopt(self, state: access.AccessState) -> None:
         if state.suspended:
             self.index, self._verifiers = AclIndex((), default=False), {}
             logger.error(

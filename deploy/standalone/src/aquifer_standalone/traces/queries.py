@@ -5,16 +5,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import grpc
-from aquifer_admin.traces import protocol
+from aquifer_admin.traces import protocol, values
 from aquifer_admin.traces.protocol import Query, Req, Res, Search
-from aquifer_admin.traces.values import (
-    Activity,
-    Records,
-    RelatedTrace,
-    SpanRow,
-    TraceDetail,
-    TraceSummary,
-)
 
 from aquifer_standalone.traces.store import Extent, KeptTrace, TraceStore
 
@@ -44,7 +36,7 @@ def query_handler(store: TraceStore) -> grpc.GenericRpcHandler:
     return grpc.method_handlers_generic_handler(protocol.SERVICE, dict(methods))
 
 
-def _recent(store: TraceStore, search: Search) -> list[TraceSummary]:
+def _recent(store: TraceStore, search: Search) -> list[values.TraceSummary]:
     matches = (
         kept
         for kept in store
@@ -56,7 +48,7 @@ def _recent(store: TraceStore, search: Search) -> list[TraceSummary]:
     return [_summary(kept, search.topic) for kept in _newest_of_each_activity(matches, limit)]
 
 
-def _detail(store: TraceStore, trace_id: str) -> list[TraceDetail]:
+def _detail(store: TraceStore, trace_id: str) -> list[values.TraceDetail]:
     if (kept := store.get(trace_id.lower())) is None:
         return []
     rows, size_bytes = [], 0
@@ -65,7 +57,7 @@ def _detail(store: TraceStore, trace_id: str) -> list[TraceDetail]:
         if size_bytes > _MAX_DETAIL_BYTES:
             break
         rows.append(
-            SpanRow(
+            values.SpanRow(
                 span_id=span.span_id,
                 depth=depth,
                 name=span.name,
@@ -78,10 +70,10 @@ def _detail(store: TraceStore, trace_id: str) -> list[TraceDetail]:
             )
         )
     omitted = kept.omitted_spans + len(kept.trace.spans) - len(rows)
-    return [TraceDetail(summary=_summary(kept), spans=tuple(rows), omitted_spans=omitted)]
+    return [values.TraceDetail(summary=_summary(kept), spans=tuple(rows), omitted_spans=omitted)]
 
 
-def _related(store: TraceStore, trace_id: str) -> list[RelatedTrace]:
+def _related(store: TraceStore, trace_id: str) -> list[values.RelatedTrace]:
     if (own := store.get(trace_id.lower())) is None:
         return []
     extents: defaultdict[tuple[str, int | None], list[Extent]] = defaultdict(list)
@@ -103,7 +95,7 @@ def _related(store: TraceStore, trace_id: str) -> list[RelatedTrace]:
     shared = {kept: what for kept in store if kept is not own and (what := shared_with(kept))}
     topic = next((extent.records.topic for extent in own.extents), None)
     return [
-        RelatedTrace(summary=_summary(kept, topic), shared=shared[kept])
+        values.RelatedTrace(summary=_summary(kept, topic), shared=shared[kept])
         for kept in reversed(_newest_of_each_activity(shared, _MAX_RELATED))
     ]
 
@@ -124,7 +116,7 @@ def _overlap(one: Extent, other: Extent) -> str:
 def _newest_of_each_activity(traces: Iterable[KeptTrace], limit: int) -> list[KeptTrace]:
     """Returns up to `limit` traces, newest first, taking them from the activities in turn."""
     newest = sorted(traces, key=lambda kept: -kept.start_ns)
-    seen: Counter[Activity] = Counter()
+    seen: Counter[values.Activity] = Counter()
     turns = {}
     for kept in newest:
         turns[kept] = seen[kept.activity]
@@ -133,11 +125,11 @@ def _newest_of_each_activity(traces: Iterable[KeptTrace], limit: int) -> list[Ke
     return [kept for kept in newest if kept in chosen]
 
 
-def _summary(kept: KeptTrace, topic: str | None = None) -> TraceSummary:
+def _summary(kept: KeptTrace, topic: str | None = None) -> values.TraceSummary:
     spans = kept.trace.spans.values()
     # Spans that name each other as parents leave no root.
     first = next(iter(kept.trace.roots() or spans))
-    return TraceSummary(
+    return values.TraceSummary(
         trace_id=kept.trace_id,
         name=first.name,
         service=first.service,
@@ -150,7 +142,7 @@ def _summary(kept: KeptTrace, topic: str | None = None) -> TraceSummary:
     )
 
 
-def _records(kept: KeptTrace, topic: str | None) -> tuple[Records, ...]:
+def _records(kept: KeptTrace, topic: str | None) -> tuple[values.Records, ...]:
     """Leaves out a bare topic or partition that another span describes better."""
     named = [extent.records for extent in kept.extents]
     topics = {records.topic for records in named if records.partition is not None}

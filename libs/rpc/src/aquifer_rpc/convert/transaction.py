@@ -3,11 +3,7 @@
 from typing import Final
 
 from aquifer.metadata.v1 import transaction_service_pb2 as pb
-from aquifer_core.cluster_metadata.transactions import (
-    ProducerIdentity,
-    Transaction,
-    TransactionPhase,
-)
+from aquifer_core.cluster_metadata import transactions
 from aquifer_core.errors import InvalidRequestError
 
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
@@ -26,15 +22,15 @@ _SCALARS: Final = (
 )
 
 
-def producer_to_pb(producer: ProducerIdentity) -> pb.ProducerIdentity:
+def producer_to_pb(producer: transactions.ProducerIdentity) -> pb.ProducerIdentity:
     return pb.ProducerIdentity(producer_id=producer.producer_id, epoch=producer.epoch)
 
 
-def producer_from_pb(message: pb.ProducerIdentity) -> ProducerIdentity:
-    return ProducerIdentity(message.producer_id, message.epoch)
+def producer_from_pb(message: pb.ProducerIdentity) -> transactions.ProducerIdentity:
+    return transactions.ProducerIdentity(message.producer_id, message.epoch)
 
 
-def transaction_to_pb(value: Transaction) -> pb.Transaction:
+def transaction_to_pb(value: transactions.Transaction) -> pb.Transaction:
     return pb.Transaction(
         producer=producer_to_pb(value.producer),
         previous_producer=producer_to_pb(value.previous_producer),
@@ -45,14 +41,14 @@ def transaction_to_pb(value: Transaction) -> pb.Transaction:
     )
 
 
-def transaction_from_pb(message: pb.Transaction) -> Transaction:
+def transaction_from_pb(message: pb.Transaction) -> transactions.Transaction:
     try:
-        phase = TransactionPhase(message.phase)
+        phase = transactions.TransactionPhase(message.phase)
     except ValueError:
         raise InvalidRequestError(
-            f"transaction.phase is {message.phase!r}; use one of {', '.join(TransactionPhase)}"
+            f"transaction.phase is {message.phase!r}; use one of {', '.join(transactions.TransactionPhase)}"
         ) from None
-    return Transaction(
+    return transactions.Transaction(
         producer=producer_from_pb(message.producer),
         previous_producer=producer_from_pb(message.previous_producer),
         marker_producer=producer_from_pb(message.marker_producer),

@@ -13,14 +13,7 @@ from typing import Final, Protocol
 
 import structlog
 from aquifer_core._concurrency.fan_out import gather_all
-from aquifer_core.cluster_metadata.wal import (
-    PinReason,
-    WalCatalog,
-    WalFile,
-    WalFileId,
-    WalReport,
-    WalSummary,
-)
+from aquifer_core.cluster_metadata import wal
 from aquifer_core.errors import (
     AquiferError,
     CorruptDataError,
@@ -41,13 +34,13 @@ _FOOTERS_AT_ONCE: Final = 16
 class StoredWal(Protocol):
     """One cluster's files in the object store."""
 
-    async def scan(self) -> list[WalFile]:
+    async def scan(self) -> list[wal.WalFile]:
         """Lists the files, without their partitions."""
 
-    async def partitions(self, file: WalFileId) -> tuple[TopicIdPartition, ...]:
+    async def partitions(self, file: wal.WalFileId) -> tuple[TopicIdPartition, ...]:
         """The partitions in a file's footer."""
 
-    async def delete_each(self, files: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
+    async def delete_each(self, files: Sequence[wal.WalFileId]) -> Mapping[wal.WalFileId, str]:
         """Deletes files, and returns the cause for each that is left. Idempotent."""
 
 
@@ -61,11 +54,11 @@ class WalFileManager:
 
     def __init__(
         self,
-        catalog: WalCatalog,
+        catalog: wal.WalCatalog,
         *,
         store_of: Callable[[str], StoredWal],
         brokers: Callable[[], Sequence[Broker]],
-        reports: Callable[[str, Sequence[TopicIdPartition]], AsyncGenerator[WalReport, None]],
+        reports: Callable[[str, Sequence[TopicIdPartition]], AsyncGenerator[wal.WalReport, None]],
     ) -> None:
         """`store_of` takes a cluster id; `reports` takes a broker's address."""
         self._catalog = catalog
@@ -74,12 +67,12 @@ class WalFileManager:
         self._reports = reports
         self._applied: dict[TopicIdPartition, int] = {}
         """The hash of the files in each pinning partition's last applied report."""
-        self.summary: WalSummary | None = None
-        self.deletions: Deletions[WalFileId] = Deletions("WAL files of leader-based topics")
+        self.summary: wal.WalSummary | None = None
+        self.deletions: Deletions[wal.WalFileId] = Deletions("WAL files of leader-based topics")
         self.deleted_files = 0
         self.unreadable_files = 0
 
-    async def register(self, file: WalFile) -> None:
+    async def register(self, file: wal.WalFile) -> None:
         """Records a file that a broker has uploaded."""
         await self._catalog.add(file)
 
@@ -92,7 +85,7 @@ class WalFileManager:
         readers = (self._record(store, unknown) for _ in range(_FOOTERS_AT_ONCE))
         self.unreadable_files = sum(await gather_all(readers))
 
-    async def _record(self, store: StoredWal, files: Iterator[WalFile]) -> int:
+    async def _record(self, store: StoredWal, files: Iterator[wal.WalFile]) -> int:
         """Adds files to the catalog with the partitions in their footers. Returns how many footers were unreadable."""
         unreadable = 0
         for file in files:
@@ -116,7 +109,7 @@ class WalFileManager:
             return
         led: defaultdict[int, dict[TopicIdPartition, int]] = defaultdict(dict)
         for pins in await self._catalog.pins():
-            if pins.reason is PinReason.NOT_RELEASED:
+            if pins.reason is wal.PinReason.NOT_RELEASED:
                 led[pins.leader][pins.topic_id_partition] = pins.files
         self._applied = {
             tip: self._applied[tip]
@@ -148,7 +141,7 @@ class WalFileManager:
             logger.warning("wal_reports_failed", broker_id=broker.broker_id, error=error.message)
 
     async def _delete(self, store: StoredWal) -> None:
-        async def delete(batch: Sequence[WalFileId]) -> Mapping[WalFileId, str]:
+        async def delete(batch: Sequence[wal.WalFileId]) -> Mapping[wal.WalFileId, str]:
             left = await store.delete_each(batch)
             if gone := [file_id for file_id in batch if file_id not in left]:
                 await self._catalog.remove(gone)

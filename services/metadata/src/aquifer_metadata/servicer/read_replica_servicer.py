@@ -22,11 +22,7 @@ from aquifer_rpc.convert.read_replica import (
 from aquifer_rpc.replica_reports import source_findings
 from aquifer_rpc.telemetry.findings import FindingsGauge
 
-from aquifer_metadata.domain.read_replica.ports import (
-    ReadReplicaSource,
-    ReadReplicaStore,
-    RecentReport,
-)
+from aquifer_metadata.domain.read_replica import ports
 from aquifer_metadata.domain.topic_names import check_topic_name
 from aquifer_metadata.servicer.kafka_cluster_servicer import checked_cluster_id
 
@@ -37,7 +33,7 @@ _MAX_EPOCH: Final = 1 << 30
 class ReplicaSourceServicer(ReplicaSourceServiceServicer):
     """Serves `ReadReplicaSource`."""
 
-    def __init__(self, source: ReadReplicaSource) -> None:
+    def __init__(self, source: ports.ReadReplicaSource) -> None:
         self._source = source
 
     async def ListSourceTopics(
@@ -96,7 +92,7 @@ def _partitions_of(
 
 
 def _ends_in(
-    recent: RecentReport, indexes: Mapping[tuple[str, int], int]
+    recent: ports.RecentReport, indexes: Mapping[tuple[str, int], int]
 ) -> Iterator[pb.SourceEnd]:
     """Yields the log ends of the wanted partitions that a broker leads. The report of a stop repeats earlier ones, and has none."""
     report, owned = KafkaBrokerReport.FromString(recent.report), set(map(str, recent.topic_ids))
@@ -121,7 +117,7 @@ def _has_leaders_end(replica: ReportedReplica) -> bool:
 class ReadReplicaServicer(ReadReplicaServiceServicer):
     """Serves `ReadReplicaStore`."""
 
-    def __init__(self, store: ReadReplicaStore) -> None:
+    def __init__(self, store: ports.ReadReplicaStore) -> None:
         self._store = store
         self._findings: FindingsGauge | None = None
 

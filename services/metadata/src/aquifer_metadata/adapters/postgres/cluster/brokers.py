@@ -30,19 +30,11 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from aquifer_metadata.adapters.postgres.cluster import broker_claims, deleted_topics
+from aquifer_metadata.adapters.postgres.cluster import broker_claims, deleted_topics, rows
 from aquifer_metadata.adapters.postgres.cluster import change_log as cluster_log
 from aquifer_metadata.adapters.postgres.cluster.compaction import check_may_register
 from aquifer_metadata.adapters.postgres.cluster.defaults import brokers_changed
 from aquifer_metadata.adapters.postgres.cluster.partitions import apply_transition
-from aquifer_metadata.adapters.postgres.cluster.rows import (
-    IS_COORDINATED,
-    broker_from_row,
-    broker_values,
-    load_broker_defaults,
-    load_brokers,
-    load_partitions,
-)
 from aquifer_metadata.adapters.postgres.cluster.updates.home_moves import move_homes
 from aquifer_metadata.adapters.postgres.cluster.updates.membership import (
     MembershipChanges,
@@ -153,7 +145,7 @@ class SqlBrokerStore:
             await check_same_kind(connection, broker_)
             if existing is not None:
                 _refuse_older(existing, broker_)
-                stateless.check_successor(broker_, broker_from_row(existing))
+                stateless.check_successor(broker_, rows.broker_from_row(existing))
             else:
                 registered = await connection.execute(select(func.count()).select_from(broker))
                 BROKERS.check(registered.scalar_one() + 1)
@@ -220,7 +212,7 @@ class SqlBrokerStore:
                     metadata={"brokerId": str(broker_id)},
                 )
             hosted = topic_partition.c.replicas.contains([broker_id])
-            if replicas := await load_partitions(connection, hosted, ~IS_COORDINATED):
+            if replicas := await rows.load_partitions(connection, hosted, ~rows.IS_COORDINATED):
                 raise InvalidRequestError(
                     f"broker {broker_id} still has replicas ({len(replicas)}, including {replicas[0].label}); reassign them first"
                 )
@@ -265,7 +257,7 @@ class SqlBrokerStore:
             changes = await cluster_log.begin(connection)
             gone = (await connection.scalars(overdue.with_for_update())).all()
             if gone:
-                brokers = await load_brokers(connection)
+                brokers = await rows.load_brokers(connection)
                 await _end_leases(changes, gone, orderly=False)
                 await move_homes(changes, brokers_before=brokers)
             await changes.finish()
@@ -281,7 +273,7 @@ class SqlBrokerStore:
         query = select(broker, cluster.c.cluster_id).join(cluster, true())
         query = query.where(broker.c.broker_id == announced.broker_id)
         for row in await self._database.reserved.rows(query):
-            is_same = broker_values(broker_from_row(row)) == broker_values(announced)
+            is_same = rows.broker_values(rows.broker_from_row(row)) == rows.broker_values(announced)
             if is_same and (renewed := await self._renewals.renew(row.broker_id, row.broker_epoch)):
                 return Lease(
                     cluster_id=row.cluster_id,
@@ -308,15 +300,15 @@ class SqlBrokerStore:
         self, changes: cluster_log.ClusterTransaction, existing: Row[Any], announced: BrokerInfo
     ) -> Lease:
         """Handles a repeated registration: updates the broker, keeping its epoch."""
-        brokers = await load_brokers(changes.connection)
+        brokers = await rows.load_brokers(changes.connection)
         await changes.connection.execute(
             update(broker)
             .where(broker.c.broker_id == announced.broker_id)
-            .values(**broker_values(announced))
+            .values(**rows.broker_values(announced))
         )
-        if broker_values(broker_from_row(existing)) != broker_values(announced):
+        if rows.broker_values(rows.broker_from_row(existing)) != rows.broker_values(announced):
             changes.broker_ids.add(announced.broker_id)
-        if may_move_partitions(brokers, await load_brokers(changes.connection)):
+        if may_move_partitions(brokers, await rows.load_brokers(changes.connection)):
             await apply_transition(
                 changes,
                 topic_partition.c.replicas.contains([announced.broker_id]),
@@ -332,13 +324,13 @@ class SqlBrokerStore:
         announced: BrokerInfo,
     ) -> Lease:
         broker_epoch = changes.version + 1
-        brokers = await load_brokers(changes.connection)
-        before = None if existing is None else await load_broker_defaults(changes.connection)
+        brokers = await rows.load_brokers(changes.connection)
+        before = None if existing is None else await rows.load_broker_defaults(changes.connection)
         replaced = (
             [] if existing is None else [*existing.replaced_incarnations, existing.incarnation]
         )
         values = {
-            **broker_values(announced),
+            **rows.broker_values(announced),
             "replaced_incarnations": replaced[-_REMEMBERED_INCARNATIONS:],
             "topic_defaults": announced.topic_defaults,
             "broker_epoch": broker_epoch,
@@ -374,7 +366,7 @@ class SqlBrokerStore:
 async def _end_leases(
     changes: cluster_log.ClusterTransaction, gone: Collection[int], *, orderly: bool
 ) -> None:
-    brokers = await load_brokers(changes.connection)
+    brokers = await rows.load_brokers(changes.connection)
     await changes.connection.execute(
         update(broker).where(broker.c.broker_id.in_(gone)).values(alive=False)
     )

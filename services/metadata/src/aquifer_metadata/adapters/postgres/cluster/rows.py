@@ -8,17 +8,10 @@ from dataclasses import asdict, replace
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 
+from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata.gaps import Gap
 from aquifer_core.cluster_metadata.moves import DRAINED_CONFIG
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_OF, is_replica_topic
-from aquifer_core.cluster_metadata.topology import (
-    BrokerInfo,
-    Endpoint,
-    LogEnd,
-    PartitionInfo,
-    TopicInfo,
-    TopicPartition,
-)
 from aquifer_core.config._linked import LINKED
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
@@ -105,7 +98,7 @@ class StoredPartition(NamedTuple):
 
     key: PartitionKey
     topic: str
-    state: PartitionInfo
+    state: topology.PartitionInfo
     unclean: bool
     diskless: bool
     coordinated: bool = False
@@ -139,7 +132,9 @@ def has_text_of(column: ColumnElement[str], texts: Iterable[str]) -> ColumnEleme
 
 
 def names_one_of(
-    topic_name: ColumnElement[str], partition: ColumnElement[int], named: Collection[TopicPartition]
+    topic_name: ColumnElement[str],
+    partition: ColumnElement[int],
+    named: Collection[topology.TopicPartition],
 ) -> ColumnElement[bool]:
     """Matches columns against any number of partitions."""
     topics = literal([key.topic for key in named], ARRAY(Text))
@@ -147,12 +142,12 @@ def names_one_of(
     return tuple_(topic_name, partition).in_(select(func.unnest(topics), func.unnest(numbers)))
 
 
-def broker_from_row(row: Row[Any]) -> BrokerInfo:
+def broker_from_row(row: Row[Any]) -> topology.BrokerInfo:
     """Converts a row of `broker`."""
-    return BrokerInfo(
+    return topology.BrokerInfo(
         broker_id=row.broker_id,
         incarnation=row.incarnation,
-        endpoints=tuple(Endpoint(**endpoint) for endpoint in row.endpoints),
+        endpoints=tuple(topology.Endpoint(**endpoint) for endpoint in row.endpoints),
         rack=row.rack,
         broker_log_address=row.broker_log_address,
         log_dirs=tuple(row.log_dirs),
@@ -162,7 +157,7 @@ def broker_from_row(row: Row[Any]) -> BrokerInfo:
     )
 
 
-def broker_values(value: BrokerInfo) -> dict[str, Any]:
+def broker_values(value: topology.BrokerInfo) -> dict[str, Any]:
     """Column values of a broker registration."""
     return {
         "broker_id": value.broker_id,
@@ -178,11 +173,11 @@ def broker_values(value: BrokerInfo) -> dict[str, Any]:
     }
 
 
-def partition_from_row(row: Sequence[Any]) -> PartitionInfo:
+def partition_from_row(row: Sequence[Any]) -> topology.PartitionInfo:
     """Converts a row that begins with the columns of `topic_partition`. Reading them by name would take twice as long."""
     _, number, replicas, isr, leader, leader_epoch, partition_epoch, *rest = row
     target, original, offline, last_known_isr, log_ends, is_recovering, shard, *_ = rest
-    return PartitionInfo(
+    return topology.PartitionInfo(
         partition=number,
         replicas=tuple(replicas),
         isr=tuple(isr),
@@ -193,13 +188,13 @@ def partition_from_row(row: Sequence[Any]) -> PartitionInfo:
         original_replicas=tuple(original),
         offline_replicas=tuple(offline),
         last_known_isr=tuple(last_known_isr),
-        log_ends={int(broker_id): LogEnd(**end) for broker_id, end in log_ends.items()},
+        log_ends={int(broker_id): topology.LogEnd(**end) for broker_id, end in log_ends.items()},
         leader_recovering=is_recovering,
         shard=shard,
     )
 
 
-def partition_values(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any]:
+def partition_values(topic_id: uuid.UUID, value: topology.PartitionInfo) -> dict[str, Any]:
     """Returns a partition's column values."""
     return {
         "topic_id": topic_id,
@@ -221,7 +216,7 @@ def partition_values(topic_id: uuid.UUID, value: PartitionInfo) -> dict[str, Any
 
 async def load_brokers(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
-) -> tuple[BrokerInfo, ...]:
+) -> tuple[topology.BrokerInfo, ...]:
     """Returns the brokers that meet conditions, sorted by id."""
     rows = await connection.execute(select(broker).where(*conditions).order_by(broker.c.broker_id))
     return tuple(broker_from_row(row) for row in rows)
@@ -253,7 +248,7 @@ async def live_broker_epochs(connection: AsyncConnection) -> dict[int, int]:
 
 async def load_topics(
     connection: AsyncConnection, *conditions: ColumnElement[bool]
-) -> tuple[TopicInfo, ...]:
+) -> tuple[topology.TopicInfo, ...]:
     """Returns the topics that meet conditions on the topic table, with their partitions, sorted by name."""
     return await _with_partitions(connection, await load_bare_topics(connection, *conditions))
 
@@ -262,7 +257,7 @@ async def load_hosted_topics(
     connection: AsyncConnection,
     topic_ids: Iterable[uuid.UUID],
     if_deleted: Iterable[uuid.UUID] = (),
-) -> tuple[TopicInfo, ...]:
+) -> tuple[topology.TopicInfo, ...]:
     """Returns those of the topics that brokers host, with their partitions. One of `if_deleted` counts only while it is hidden."""
     ids, key = list(topic_ids), hosted_topic.c.topic_id
     is_named = has_id_of(key, [*ids, *if_deleted])
@@ -272,9 +267,9 @@ async def load_hosted_topics(
 
 
 async def _with_partitions(
-    connection: AsyncConnection, topics: Mapping[uuid.UUID, TopicInfo]
-) -> tuple[TopicInfo, ...]:
-    partitions: dict[uuid.UUID, list[PartitionInfo]] = {}
+    connection: AsyncConnection, topics: Mapping[uuid.UUID, topology.TopicInfo]
+) -> tuple[topology.TopicInfo, ...]:
+    partitions: dict[uuid.UUID, list[topology.PartitionInfo]] = {}
     for step in _in_steps(topics):
         query = select(topic_partition).where(has_id_of(topic_partition.c.topic_id, step))
         partitions |= await _load_states(connection, query)
@@ -287,7 +282,7 @@ async def _with_partitions(
 
 async def load_bare_topics(
     connection: AsyncConnection, *conditions: ColumnElement[bool], among: FromClause = topic
-) -> dict[uuid.UUID, TopicInfo]:
+) -> dict[uuid.UUID, topology.TopicInfo]:
     """Returns the topics that meet conditions on `among`, without their partitions, by id in the order of names."""
     is_hidden = among.c.get("is_hidden", false())
     query = select(among.c.topic_id, among.c.name, among.c.configs, is_hidden).where(*conditions)
@@ -300,9 +295,9 @@ async def load_bare_topics(
     for topic_id, *gap in await connection.execute(recorded.order_by(*offset_gap.primary_key)):
         gaps[topic_id].append(Gap(*gap))
 
-    def convert(row: Sequence[Any]) -> tuple[uuid.UUID, TopicInfo]:
+    def convert(row: Sequence[Any]) -> tuple[uuid.UUID, topology.TopicInfo]:
         topic_id, name, configs, is_hidden = row
-        return topic_id, TopicInfo(
+        return topic_id, topology.TopicInfo(
             topic_id=from_uuid(topic_id),
             name=name,
             partitions=(),
@@ -316,9 +311,9 @@ async def load_bare_topics(
 
 async def load_named_partitions(
     connection: AsyncConnection, numbers: Mapping[uuid.UUID, Collection[int]]
-) -> Mapping[uuid.UUID, Sequence[PartitionInfo]]:
+) -> Mapping[uuid.UUID, Sequence[topology.PartitionInfo]]:
     """Returns those of the named partitions that exist, by topic id and sorted by number."""
-    found: dict[uuid.UUID, list[PartitionInfo]] = {}
+    found: dict[uuid.UUID, list[topology.PartitionInfo]] = {}
     keys = ((topic_id, number) for topic_id in numbers for number in sorted(numbers[topic_id]))
     for step in _in_steps(keys):
         topic_ids, partitions = zip(*step, strict=True)
@@ -334,8 +329,8 @@ async def load_named_partitions(
 
 async def _load_states(
     connection: AsyncConnection, query: Select[Any]
-) -> defaultdict[uuid.UUID, list[PartitionInfo]]:
-    states: defaultdict[uuid.UUID, list[PartitionInfo]] = defaultdict(list)
+) -> defaultdict[uuid.UUID, list[topology.PartitionInfo]]:
+    states: defaultdict[uuid.UUID, list[topology.PartitionInfo]] = defaultdict(list)
     async for rows in _partition_pages(connection, query):
         for row in rows:
             states[row[0]].append(partition_from_row(row))
@@ -381,7 +376,7 @@ async def load_partitions(
     )
 
     def stored(
-        topic_id: uuid.UUID, name: str, is_hidden: bool, state: PartitionInfo
+        topic_id: uuid.UUID, name: str, is_hidden: bool, state: topology.PartitionInfo
     ) -> StoredPartition:
         configs = topics[topic_id]
         is_diskless = may_have_placeholders(configs)
@@ -434,7 +429,7 @@ async def load_some_configs(
 
 
 async def insert_partitions(
-    connection: AsyncConnection, partitions: Iterable[tuple[uuid.UUID, PartitionInfo]]
+    connection: AsyncConnection, partitions: Iterable[tuple[uuid.UUID, topology.PartitionInfo]]
 ) -> None:
     """Adds partitions, each given with its topic's id."""
     for step in _in_steps(partitions):
@@ -442,14 +437,14 @@ async def insert_partitions(
 
 
 async def update_partitions(
-    connection: AsyncConnection, changed: Collection[tuple[PartitionKey, PartitionInfo]]
+    connection: AsyncConnection, changed: Collection[tuple[PartitionKey, topology.PartitionInfo]]
 ) -> None:
     """Writes the changed state of partitions, many to a statement, since a broker's deadline waits for it."""
     for step in _in_steps((topic_id, state) for (topic_id, _), state in changed):
         await connection.execute(_UPDATE_PARTITIONS, {"rows": _as_json(step)})
 
 
-def _as_json(partitions: Iterable[tuple[uuid.UUID, PartitionInfo]]) -> str:
+def _as_json(partitions: Iterable[tuple[uuid.UUID, topology.PartitionInfo]]) -> str:
     return json.dumps([partition_values(*partition) for partition in partitions], default=str)
 
 

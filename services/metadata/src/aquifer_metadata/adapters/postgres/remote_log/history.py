@@ -11,11 +11,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from aquifer_metadata.adapters.postgres.engine.database import Database
-from aquifer_metadata.adapters.postgres.remote_log.rows import (
-    Columns,
-    partition_key,
-    segment_at_event,
-)
+from aquifer_metadata.adapters.postgres.remote_log import rows
 
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _GONE: Final = int(RemoteLogSegmentState.DELETE_SEGMENT_FINISHED)
@@ -59,7 +55,7 @@ class RemoteLogHistoryReader:
         self._database = database
 
     async def highest_deleted_offset(self, tip: TopicIdPartition, leader_epoch: int) -> int | None:
-        values = partition_key(tip).values | {"leader_epoch": leader_epoch}
+        values = rows.partition_key(tip).values | {"leader_epoch": leader_epoch}
         offset: int | None = await self._database.scalar(_HIGHEST_DELETED, values)
         return offset
 
@@ -71,9 +67,9 @@ class RemoteLogHistoryReader:
         Raises:
             OffsetOutOfRangeError: the history does not reach back that far.
         """
-        values = partition_key(tip).values | {"timestamp_ms": timestamp_ms}
+        values = rows.partition_key(tip).values | {"timestamp_ms": timestamp_ms}
 
-        async def work(connection: AsyncConnection) -> list[Columns]:
+        async def work(connection: AsyncConnection) -> list[rows.Columns]:
             start_ms = await connection.scalar(_HISTORY_FROM, values)
             if start_ms is not None and timestamp_ms < start_ms:
                 raise OffsetOutOfRangeError(
@@ -83,4 +79,4 @@ class RemoteLogHistoryReader:
             return list((await connection.execute(_AT, values)).mappings())
 
         for row in await self._database.snapshot(work):
-            yield segment_at_event(tip, row)
+            yield rows.segment_at_event(tip, row)

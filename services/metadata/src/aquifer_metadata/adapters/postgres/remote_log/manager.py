@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 
+from aquifer_core import ports
 from aquifer_core.capabilities._bulk_deletion import DeletionStep
 from aquifer_core.capabilities.log_start import RecordedLogStart
 from aquifer_core.capabilities.partition_summary import PartitionSummary
@@ -10,14 +11,6 @@ from aquifer_core.capabilities.segment_run import SegmentRun
 from aquifer_core.capabilities.task_pauses import PauseTarget, TaskPause
 from aquifer_core.errors import UnavailableError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
-from aquifer_core.ports import (
-    Clock,
-    PartitionChange,
-    RemoteLogMetadataManager,
-    RetentionPlan,
-    RetentionPolicy,
-    SegmentEvent,
-)
 from aquifer_core.segment import (
     RemoteLogSegmentMetadata,
     RemoteLogSegmentMetadataUpdate,
@@ -47,7 +40,7 @@ from aquifer_metadata.adapters.postgres.remote_log.writes import OnLogStart, Rem
 _DAY_MS = 24 * 3600 * 1000
 
 
-class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
+class PostgresRemoteLogMetadataManager(ports.RemoteLogMetadataManager):
     """Segment metadata in PostgreSQL; the process keeps no state.
 
     Any number of processes may share a database. The caller closes the database and the signal.
@@ -58,7 +51,7 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         database: Database,
         signal: ChangeSignal,
         *,
-        clock: Clock,
+        clock: ports.Clock,
         trace_id: Callable[[], str],
         page_size: int = 500,
         watch_poll_s: float = 1.0,
@@ -188,9 +181,9 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
         self,
         topic_id_partition: TopicIdPartition,
         lineage: Mapping[int, int],
-        policy: RetentionPolicy,
+        policy: ports.RetentionPolicy,
         now_ms: int,
-    ) -> RetentionPlan:
+    ) -> ports.RetentionPlan:
         return await self._retention.plan(topic_id_partition, lineage, policy, now_ms)
 
     async def partition_summaries(
@@ -259,10 +252,10 @@ class PostgresRemoteLogMetadataManager(RemoteLogMetadataManager):
 
     def watch_partition(
         self, topic_id_partition: TopicIdPartition, from_version: int = 0
-    ) -> AsyncIterator[PartitionChange]:
+    ) -> AsyncIterator[ports.PartitionChange]:
         return self._watch.changes(topic_id_partition, from_version)
 
-    async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[SegmentEvent]:
+    async def segment_history(self, segment_id: RemoteLogSegmentId) -> list[ports.SegmentEvent]:
         return await self._reads.history(segment_id)
 
     async def close(self) -> None:
