@@ -21,7 +21,7 @@ class KafkaCluster(Cluster):
 
     def __init__(self):
         super().__init__(Layout(disks=0, stateless=1, coordinators=0))
-        self.kafka, self.has_kafka = Controller(), True
+        self.kafka, self.has_kafka = Controller(outdated=[1]), True
         self.services.append(_REPLICA_METADATA)
         self.names = [*self.services, *KAFKA_BROKERS, _REPLICA]
         self.hosts = {name: f"10.0.0.{n}" for n, name in enumerate([*self.names, _SUCCESSOR], 1)}
@@ -43,7 +43,7 @@ class KafkaCluster(Cluster):
 
     def replace_kafka(self):
         """Puts a broker node with an empty disk in the place of Kafka and its read replica, which must be down."""
-        self.kafka, self.has_kafka = Controller(), False
+        self.kafka, self.has_kafka = Controller(outdated=[1]), False
         self.services.remove(_REPLICA_METADATA)
         self.disks, self.brokers, self.down = [_SUCCESSOR], [_SUCCESSOR], []
         self.names = self.services + self.brokers

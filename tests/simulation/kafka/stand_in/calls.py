@@ -7,7 +7,10 @@ from contextlib import suppress
 import grpc.aio
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1 import remote_log_metadata_service_pb2 as metadata_pb
-from aquifer.metadata.v1.kafka_cluster_service_pb2 import ClaimKafkaTopicsRequest
+from aquifer.metadata.v1.kafka_cluster_service_pb2 import (
+    ClaimKafkaTopicsRequest,
+    RecordEmptyTransactionIndexesRequest,
+)
 from aquifer.metadata.v1.kafka_cluster_service_pb2_grpc import KafkaClusterServiceStub
 from aquifer.metadata.v1.remote_log_metadata_service_pb2_grpc import RemoteLogMetadataServiceStub
 from aquifer.metadata.v1.segment_watch_service_pb2_grpc import SegmentWatchServiceStub
@@ -43,6 +46,7 @@ class Calls:
 
     def __init__(self, controller, broker_id, metadata, storage):
         self.cluster_id, self.broker_id, self.claimed = controller.cluster_id, broker_id, set()
+        self.is_outdated = broker_id in controller.outdated
         self._files = controller.files[broker_id]
         self._channels = [grpc.aio.insecure_channel(each) for each in (metadata, storage)]
         self.clusters = KafkaClusterServiceStub(self._channels[0])
@@ -86,6 +90,13 @@ class Calls:
             update["custom_metadata"] = segment.custom_metadata
         request = metadata_pb.UpdateRemoteLogSegmentMetadataRequest(update=update)
         await self.ask(self._segments.UpdateRemoteLogSegmentMetadata, request)
+
+    async def record_empty_index(self, segment):
+        """The plugin does not repeat this after a failure."""
+        ids = [segment.segment_id.id]
+        request = RecordEmptyTransactionIndexesRequest(cluster_id=self.cluster_id, segment_ids=ids)
+        with suppress(*FAILURES):
+            await self.ask(self.clusters.RecordEmptyTransactionIndexes, request)
 
     async def update_all(self, segments, state, reason, leader_epoch=None):
         """Records a step of a partition's deletion in one call, or one by one if the service declines that."""

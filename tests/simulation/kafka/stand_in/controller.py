@@ -24,9 +24,13 @@ class PluginFiles:
 
 
 class Controller:
-    """A cluster of two brokers, each with a replica of every partition. `brokers` are those that run."""
+    """A cluster of two brokers, each with a replica of every partition. `brokers` are those that run.
 
-    def __init__(self):
+    The brokers in `outdated` do not mark the segments that have no transaction index, like Kafka 3.9.
+    """
+
+    def __init__(self, outdated=()):
+        self.outdated = outdated
         self.cluster_id, self.topics, self.brokers = str(KafkaUuid.random()), {}, {}
         self.files = {each: PluginFiles() for each in BROKER_IDS}
 

@@ -99,7 +99,7 @@ class Leader:
             segment_size_bytes=len(local.data),
             state=COPYING,
             segment_leader_epochs=self.partition.epochs(local.base, local.end),
-            txn_index_empty=True,
+            txn_index_empty=not self._calls.is_outdated,
         )
         epochs = self.partition.epochs(end=local.end)
         await self._calls.add(segment)
@@ -111,6 +111,8 @@ class Leader:
                 await self._calls.delete(segment)
             raise
         await self._update(segment, COPIED)
+        if not segment.txn_index_empty:
+            await self._calls.record_empty_index(segment)
 
     async def _update(self, segment, state):
         await self._calls.update(segment, state)

@@ -12,6 +12,7 @@ from simulation.kafka.stand_in.log import now_ms
 _INTERVAL_S, _MIN_PAUSE_S = 5, 0.5
 _RELEASE = "4.4.0"
 _SHIELDS = (
+    "KAFKA-16780",
     "KAFKA-20732",
     "discarded-producer-snapshot",
     "outdated-copied-offset",
