@@ -1,17 +1,21 @@
 """A `read_committed` consumer of a long history loads few indexes, and sees no aborted record, on every release (KAFKA-16780)."""
 
 import asyncio
+import io
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
 from aquifer_standalone.kafka.installation import NEWEST, VERSIONS
+from aquifer_standalone.stack import BUCKET
 from confluent_kafka import Producer
 from fixtures.apache_kafka.cluster import SETTLE_S, KafkaTopic, tiered_configs
 from fixtures.apache_kafka.own_suite import own_suite, release
 from fixtures.apache_kafka.reads import remote_reads
 from fixtures.apache_kafka.replicas import lead, reassign
-from fixtures.clients.kafka_traffic import Record, consume
+from fixtures.clients.kafka_traffic import Record, consume, records_of
 from fixtures.polling import eventually
+from fixtures.stack.scrub import stored_objects
 from history.apache.releases import released_plugin
 
 pytestmark = [pytest.mark.wide, pytest.mark.timeout(900)]
@@ -47,7 +51,9 @@ async def write_history(topic, between=None):
 
 async def assert_is_read_cheaply(topic, committed):
     async def is_recorded():
-        return sum(not each.txn_index_empty for each in await topic.segments()) == 1
+        # A change of leader can leave an unfinished copy.
+        finished = [e for e in await topic.segments() if e.state.name == "COPY_SEGMENT_FINISHED"]
+        return sum(not each.txn_index_empty for each in finished) == 1
 
     await eventually(is_recorded, timeout_s=SETTLE_S, interval_s=0.2)
     bootstrap, end = topic.suite.bootstrap, (await topic.offsets()).end
@@ -59,6 +65,13 @@ async def assert_is_read_cheaply(topic, committed):
     assert [
         r.value for r in await asyncio.to_thread(consume, bootstrap, topic.name, end)
     ] == committed
+
+
+def upgrade(suite, name, version):
+    """The stopped broker will start with that release."""
+    child, jvm = suite.stack.supervisor.child(name), suite.cluster.settings.jvm
+    argv = release(version).argv("kafka.Kafka", child.spec.argv[-1], jvm=jvm)
+    child.spec = replace(child.spec, argv=argv)
 
 
 async def committed_fetch(topic, offset):
@@ -92,11 +105,88 @@ async def test_segments_of_an_earlier_jar_are_recorded_after_an_upgrade(
         committed = await write_history(topic)
         assert not any(each.txn_index_empty for each in await topic.segments())
 
-        child = suite.stack.supervisor.child("kafka-1")
         async with suite.stopped("kafka-1"):
             next(tmp_path.rglob(kafka_plugin.name)).write_bytes(kafka_plugin.read_bytes())
-            jvm = suite.cluster.settings.jvm
-            argv = release(version).argv("kafka.Kafka", child.spec.argv[-1], jvm=jvm)
-            child.spec = replace(child.spec, argv=argv)
+            upgrade(suite, "kafka-1", version)
         await topic.until_led_by(1)
         await assert_is_read_cheaply(topic, committed)
+
+
+async def abort_around(topic, name, records):
+    """Writes a record, then plain ones, and aborts the first."""
+    settings = {"transactional.id": name, "transaction.timeout.ms": 600_000}
+    producer = Producer({"bootstrap.servers": topic.suite.cluster.address(1), **settings})
+    await asyncio.to_thread(producer.init_transactions, SETTLE_S)
+    producer.begin_transaction()
+    producer.produce(topic.name, b"aborted", partition=0)
+    await asyncio.to_thread(producer.flush, SETTLE_S)
+    await records()
+    end = (await topic.offsets()).end
+    await asyncio.to_thread(producer.abort_transaction, SETTLE_S)
+    await topic.until_offsets(end=end + 1)
+
+
+@pytest.mark.parametrize("version", [VERSIONS[-1], NEWEST])
+async def test_a_segment_that_was_missing_for_a_while_keeps_its_aborts(
+    version, kafka_plugin, tmp_path
+):
+    with own_suite(tmp_path, version, kafka_plugin) as suite:
+        topic = KafkaTopic(suite, "restored", 1)
+        await topic.create_on(tiered_configs(), [(1,)])
+        await abort_around(topic, "id", lambda: topic.produce(records_of(1)))
+        await topic.produce(records_of(2))
+        await topic.until_cold()
+        [marker] = [each for each in await topic.segments() if each.start_offset == 2]
+        [key] = [k for k in stored_objects(suite) if k.endswith(f"{marker.segment_id.id}.manifest")]
+        store = suite.stack.s3.target.client()
+        manifest = store.get_object(BUCKET, key).read()
+        assert await committed_fetch(topic, 0) == [0]
+
+        # Kafka then has the segment's other indexes, as if the object had vanished between its reads.
+        async with suite.stopped("kafka-1"), suite.stopped("storage"):
+            store.remove_object(BUCKET, key)
+            [cached] = tmp_path.rglob(f"remote-log-index-cache/2_{marker.segment_id.id}.txnindex")
+            cached.unlink()
+        await topic.until_led_by(1)
+        while not (found := await topic.fetched(0, isolation_level=1)).error_code:
+            assert not found.records
+
+        store.put_object(BUCKET, key, io.BytesIO(manifest), len(manifest))
+        await suite.restart("storage")
+        assert await eventually(lambda: committed_fetch(topic, 0), timeout_s=SETTLE_S) == [0]
+
+
+async def test_the_search_for_aborts_does_not_follow_what_an_election_gave_up(
+    kafka_plugin, tmp_path
+):
+    """The new lineage has the abort at offset 3, and the old one its first abort at 13."""
+    with own_suite(tmp_path, VERSIONS[-1], kafka_plugin, brokers=3) as suite:
+        # The transactions' coordinator must stay available.
+        await KafkaTopic(suite, "__transaction_state", 1).create_on(
+            {"cleanup.policy": "compact"}, [(1,)]
+        )
+        topic = KafkaTopic(suite, "unclean", 1)
+        await topic.create_on(
+            {**tiered_configs(), "unclean.leader.election.enable": "true"}, [(2, 3)]
+        )
+
+        async with AsyncExitStack() as stack:
+
+            async def diverge():
+                await topic.produce(records_of(2))
+                async with suite.stopped("kafka-3"):
+                    await topic.produce(records_of(8))
+                    await abort_around(topic, "lost", lambda: topic.produce(records_of(1)))
+                    await topic.produce(records_of(2))
+                    await topic.until_cold()
+                    await stack.enter_async_context(suite.stopped("kafka-2"))
+                await topic.until_led_by(3)
+
+            await abort_around(topic, "kept", diverge)
+            await topic.produce(records_of(20))
+            await topic.until_offsets(local_start=23)
+            assert await committed_fetch(topic, 0) == [0]
+            async with suite.stopped("kafka-3"):
+                upgrade(suite, "kafka-3", NEWEST)
+            await topic.until_led_by(3)
+            assert await committed_fetch(topic, 0) == [0]

@@ -254,6 +254,26 @@ class ReportedLog(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class DivergedLineageEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
     LOCAL_LOG_START_OFFSET_FIELD_NUMBER: _builtins.int
@@ -267,6 +287,8 @@ class ReportedLog(_message.Message):
     GAP_START_OFFSET_FIELD_NUMBER: _builtins.int
     GAP_END_OFFSET_FIELD_NUMBER: _builtins.int
     LATEST_EPOCHS_FIELD_NUMBER: _builtins.int
+    DIVERGED_LINEAGE_FIELD_NUMBER: _builtins.int
+    FUTURE_TIMESTAMP_MS_FIELD_NUMBER: _builtins.int
     leader_epoch: _builtins.int
     """The last epoch in its checkpoint."""
     log_start_offset: _builtins.int
@@ -291,9 +313,15 @@ class ReportedLog(_message.Message):
     """Start of the first tiered offsets that metadata knows neither as copied nor as deleted."""
     gap_end_offset: _builtins.int
     """The offset after them; 0 without a gap."""
+    future_timestamp_ms: _builtins.int
+    """The highest timestamp in the active segment, but only if it is over an hour in the future."""
     @_builtins.property
     def latest_epochs(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """Start offset by leader epoch, from the epoch of `highest_remote_offset` on; at most the last 64, or 8 from release 0.4.0."""
+
+    @_builtins.property
+    def diverged_lineage(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """Start offset by leader epoch for the whole log, but only if remote segments may have records that an election has given up."""
 
     def __init__(
         self,
@@ -311,10 +339,12 @@ class ReportedLog(_message.Message):
         gap_start_offset: _builtins.int = ...,
         gap_end_offset: _builtins.int = ...,
         latest_epochs: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        diverged_lineage: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        future_timestamp_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_offset", b"active_offset", "copy_lag_bytes", b"copy_lag_bytes", "copy_lag_ms", b"copy_lag_ms", "copy_lag_segments", b"copy_lag_segments", "gap_end_offset", b"gap_end_offset", "gap_start_offset", b"gap_start_offset", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "latest_epochs", b"latest_epochs", "leader_epoch", b"leader_epoch", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "log_start_offset", b"log_start_offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active_offset", b"active_offset", "copy_lag_bytes", b"copy_lag_bytes", "copy_lag_ms", b"copy_lag_ms", "copy_lag_segments", b"copy_lag_segments", "diverged_lineage", b"diverged_lineage", "future_timestamp_ms", b"future_timestamp_ms", "gap_end_offset", b"gap_end_offset", "gap_start_offset", b"gap_start_offset", "highest_remote_offset", b"highest_remote_offset", "last_stable_offset", b"last_stable_offset", "latest_epochs", b"latest_epochs", "leader_epoch", b"leader_epoch", "local_log_start_offset", b"local_log_start_offset", "local_only_bytes", b"local_only_bytes", "log_start_offset", b"log_start_offset"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

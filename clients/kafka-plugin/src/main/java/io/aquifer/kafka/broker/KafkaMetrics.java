@@ -43,6 +43,11 @@ public final class KafkaMetrics {
         return live.isPresent() ? live : ofPartition("kafka.log:type=Log,name=" + name, partition);
     }
 
+    /** The highest timestamp in a log's active segment. */
+    public static OptionalLong newestActiveTimestamp(TopicPartition partition) {
+        return liveLog(partition, false).map(LiveLogs::newestActiveTimestamp).orElse(OptionalLong.empty());
+    }
+
     /** The {@code UnifiedLog} that a partition uses now, or else the future one in another log directory. */
     static Optional<Object> liveLog(TopicPartition partition, boolean isFuture) {
         return namesOf("kafka.cluster:type=Partition,name=" + PARTITION_GAUGE, partition)

@@ -56,6 +56,15 @@ final class LiveLogs {
         }
     }
 
+    /** The highest timestamp in a log's active segment. No shield depends on it. */
+    static OptionalLong newestActiveTimestamp(Object log) {
+        try {
+            return OptionalLong.of((Long) call(call(log, "activeSegment"), "maxTimestampSoFar"));
+        } catch (ReflectiveOperationException | RuntimeException | LinkageError error) {
+            return OptionalLong.empty();
+        }
+    }
+
     /** Why a log could not be reached, if the cause lasts as long as this release of Kafka; otherwise empty. */
     static String mismatch() {
         return mismatch;

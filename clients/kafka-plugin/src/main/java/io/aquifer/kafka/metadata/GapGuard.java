@@ -5,6 +5,7 @@ import io.aquifer.kafka.broker.LogDirs;
 import io.aquifer.kafka.metadata.Gaps.Gap;
 import io.aquifer.kafka.telemetry.LogThrottle;
 import java.io.IOException;
+import java.nio.file.Path;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
@@ -68,6 +69,16 @@ final class GapGuard {
     /** Where a search for aborted transactions may go on from a found segment. It skips nothing while any tiered offsets are unknown. */
     RemoteLogSegmentMetadata skipWithoutTxnIndex(RemoteLogSegmentMetadata found, long offset) throws RemoteStorageException {
         return gaps() == Gaps.NONE ? view.skipWithoutTxnIndex(found, offset) : found;
+    }
+
+    /** The offset at which the replica's next leader epoch starts. */
+    long endOfEpoch(int epoch) {
+        try {
+            Optional<Path> folder = logDirs.folder(partition.topicPartition());
+            return folder.isEmpty() ? Long.MAX_VALUE : LocalReplica.read(folder.get()).endOfEpoch(epoch);
+        } catch (IOException error) {
+            throw unreadable(error);
+        }
     }
 
     /** Every known segment, because Kafka may delete a topic's segments from this listing. It fails only instead of being empty. */

@@ -174,17 +174,22 @@ public final class MetadataClient implements AutoCloseable {
         return found;
     }
 
-    /** The first finished segment at or after the offset, in an unbroken chain, that may have a transaction index. */
+    /**
+     * The first finished segment at or after the offset, in an unbroken chain, that may have a transaction index. The chain ends where
+     * the epoch does in this replica, or Kafka would go on after records that an election has given up, and miss the aborts before.
+     */
     public Optional<RemoteLogSegmentMetadata> findWithTxnIndex(TopicIdPartition partition, int epoch, long offset)
             throws RemoteStorageException {
         PartitionView view = loaded(partition, false);
         GapGuard guard = guarded(partition, false);
         txnIndexChecks.hurry(partition);
         Optional<RemoteLogSegmentMetadata> found = guard.find(epoch, offset);
+        long next = offset;
         while (found.isPresent() && view.lacksTxnIndex(found.get())) {
-            found = guard.find(epoch, found.get().endOffset() + 1);
+            next = found.get().endOffset() + 1;
+            found = guard.find(epoch, next);
         }
-        return found;
+        return found.isPresent() && next < guard.endOfEpoch(epoch) ? found : Optional.empty();
     }
 
     /** Highest copied offset of the epoch. A gap does not fail it: too low a value makes Kafka keep and copy more. */

@@ -1,5 +1,6 @@
 package io.aquifer.kafka.metadata;
 
+import io.aquifer.kafka.broker.LocalReplica;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashMap;
@@ -7,6 +8,8 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
+import java.util.TreeSet;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
@@ -111,6 +114,14 @@ final class PartitionContents {
     long highest(int epoch) {
         EpochIndex index = epochs.get(epoch);
         return Math.max(highestFromService.getOrDefault(epoch, -1L), index == null ? -1 : index.highest());
+    }
+
+    /** Whether a copy was ever finished beyond the end of its epoch in a replica, or in a later epoch that the replica lacks. */
+    boolean hasLeft(LocalReplica replica) {
+        Set<Integer> own = new TreeSet<>(replica.epochsByStart().values());
+        int oldest = own.stream().findFirst().orElse(Integer.MAX_VALUE);
+        return epochs.entrySet().stream().filter(each -> each.getKey() >= oldest)
+                .anyMatch(each -> !own.contains(each.getKey()) || each.getValue().highest() >= replica.endOfEpoch(each.getKey()));
     }
 
     /** What is known of the segments' transaction indexes. */

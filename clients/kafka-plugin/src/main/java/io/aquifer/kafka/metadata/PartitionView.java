@@ -1,5 +1,6 @@
 package io.aquifer.kafka.metadata;
 
+import io.aquifer.kafka.broker.LocalReplica;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.TimeUnit;
@@ -135,6 +136,11 @@ final class PartitionView {
     /** Number of segments that are not deleted. */
     synchronized int size() {
         return shown.size();
+    }
+
+    /** See {@link PartitionContents#hasLeft}. */
+    synchronized boolean hasLeft(LocalReplica replica) {
+        return shown.hasLeft(replica);
     }
 
     /** Whether the segment is known to have no transaction index. */

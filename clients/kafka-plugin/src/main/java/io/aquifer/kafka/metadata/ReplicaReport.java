@@ -27,6 +27,7 @@ final class ReplicaReport {
     private static final String OUTSIDE = "Kafka's copy task fails outside the plugin; find `Error occurred while copying`"
             + " or `Custom metadata size` in the broker's log";
     private static final int LATEST_EPOCHS = 64;
+    private static final long FUTURE_MS = 3_600_000;
 
     private final TopicIdPartition partition;
     private final boolean isLeader;
@@ -105,6 +106,11 @@ final class ReplicaReport {
         Long from = view.isReady() ? files.epochsByStart().floorKey(next - 1) : null;
         files.epochsByStart().tailMap(from == null ? 0 : from, true).descendingMap().entrySet().stream().limit(LATEST_EPOCHS)
                 .forEach(each -> log.putLatestEpochs(each.getValue(), each.getKey()));
+        if (view.hasLeft(files)) {
+            files.epochsByStart().forEach((start, epoch) -> log.putDivergedLineage(epoch, start));
+        }
+        KafkaMetrics.newestActiveTimestamp(named).stream().filter(timestamp -> timestamp > System.currentTimeMillis() + FUTURE_MS)
+                .forEach(log::setFutureTimestampMs);
         try {
             if (view.isReady()) {
                 guard.firstGap().filter(gap -> gap.end() > logStart)

@@ -15,12 +15,15 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentState;
 
 /** Which segments of a partition are known to have no transaction index. Not thread-safe; guarded by its view. */
 final class TransactionIndexes {
-    private static final long RETRY_NANOS = TimeUnit.SECONDS.toNanos(30);
+    private static final long MIN_BACKOFF_NANOS = TimeUnit.SECONDS.toNanos(10);
+    /** A segment may be lost for good. */
+    private static final long MAX_BACKOFF_NANOS = TimeUnit.HOURS.toNanos(1);
 
     /** The segments that are known to be empty, unless Kafka's own value says so. */
     private final Set<Uuid> empty = new HashSet<>();
     private final Map<Uuid, RemoteLogSegmentMetadata> unchecked = new LinkedHashMap<>();
     private final Map<Uuid, RemoteLogSegmentMetadata> postponed = new LinkedHashMap<>();
+    private long backoffNanos = MIN_BACKOFF_NANOS;
     private long retryNanos;
     /** The last result of {@link #endOfRun} and the offset from which it holds, or null after a change. */
     private RemoteLogSegmentMetadata runEnd;
@@ -52,6 +55,7 @@ final class TransactionIndexes {
         if (unchecked.isEmpty() && !postponed.isEmpty() && System.nanoTime() - retryNanos > 0) {
             unchecked.putAll(postponed);
             postponed.clear();
+            backoffNanos = Math.min(2 * backoffNanos, MAX_BACKOFF_NANOS);
         }
         return unchecked.isEmpty() ? List.of() : unchecked.values().stream().limit(limit).toList();
     }
@@ -67,13 +71,18 @@ final class TransactionIndexes {
             empty.add(segment.remoteLogSegmentId().id());
             runEnd = null;
         }
+        if (uncheckedCount() == 0) {
+            backoffNanos = MIN_BACKOFF_NANOS;
+        }
     }
 
     /** Postpones a check that has failed, so that it does not hold up the others. */
     void checkLater(RemoteLogSegmentMetadata segment) {
         if (take(segment.remoteLogSegmentId().id())) {
+            if (postponed.isEmpty()) {
+                retryNanos = System.nanoTime() + backoffNanos;
+            }
             postponed.put(segment.remoteLogSegmentId().id(), segment);
-            retryNanos = System.nanoTime() + RETRY_NANOS;
         }
     }
 

@@ -81,12 +81,18 @@ public final class PreviousManager implements AutoCloseable {
     }
 
     /**
-     * Whether the manager has the segment, and no transaction index for it. Its interface has one error for a missing segment and a
-     * missing index, so an index that every segment has must be there both before and after.
+     * Reads the transaction index; empty if the manager has the segment without one. Its interface has one error for a missing segment
+     * and a missing index, so that error counts only if it repeats between two reads of an index that every segment has.
      */
-    public boolean lacksTransactionIndex(RemoteLogSegmentMetadata metadata) throws RemoteStorageException, IOException {
-        return hasBytes(metadata, IndexType.LEADER_EPOCH) && !hasBytes(metadata, IndexType.TRANSACTION)
-                && hasBytes(metadata, IndexType.LEADER_EPOCH);
+    public Optional<byte[]> transactionIndex(RemoteLogSegmentMetadata metadata) throws RemoteStorageException, IOException {
+        for (int attempt = 0; attempt < 2; attempt++) {
+            try (InputStream index = fetchIndex(metadata, IndexType.TRANSACTION)) {
+                return Optional.of(index.readAllBytes());
+            } catch (RemoteResourceNotFoundException error) {
+                fetchIndex(metadata, IndexType.LEADER_EPOCH).close();
+            }
+        }
+        return Optional.empty();
     }
 
     /** Deletes a segment; succeeds if the manager does not have it. */
@@ -104,14 +110,6 @@ public final class PreviousManager implements AutoCloseable {
             manager.close();
         } catch (IOException | RuntimeException error) {
             LOG.warn("Closing the previous RemoteStorageManager failed", error);
-        }
-    }
-
-    private boolean hasBytes(RemoteLogSegmentMetadata metadata, IndexType type) throws RemoteStorageException, IOException {
-        try (InputStream index = fetchIndex(metadata, type)) {
-            return index.read() >= 0;
-        } catch (RemoteResourceNotFoundException error) {
-            return false;
         }
     }
 

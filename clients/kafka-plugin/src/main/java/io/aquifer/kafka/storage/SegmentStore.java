@@ -24,6 +24,7 @@ import io.aquifer.kafka.telemetry.Subject;
 import io.aquifer.kafka.telemetry.Telemetry;
 import io.grpc.Status.Code;
 import java.io.ByteArrayInputStream;
+import java.io.IOException;
 import java.io.InputStream;
 import java.time.Duration;
 import java.util.Optional;
@@ -114,30 +115,33 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
                 prefetched("range " + first + "-" + last, segment, FOREGROUND_WAIT, () -> fetch(segment, first, (long) last)), start, end);
     }
 
-    /** Reads a whole index. */
+    /**
+     * Reads a whole index. A transaction index is only ever "not found" if its segment is proven to have none, because Kafka then
+     * stores an empty one on its disk, and would show the aborted records even after a missing object has been restored.
+     */
     public InputStream fetchIndex(RemoteLogSegmentMetadata segment, IndexType type) throws RemoteStorageException {
         bottlenecks.reading();
         try (Operation operation = telemetry.beginIndexRead(Subject.of(segment))) {
             operation.reading(type.name());
             long startNanos = System.nanoTime();
+            Optional<byte[]> transactions;
             try {
                 Optional<PreviousManager> owner = previousFor(operation, segment, true);
-                InputStream index = owner.isPresent()
-                        ? owner.get().fetchIndex(segment, type)
-                        : InterruptGrace.finished(new ByteArrayInputStream(client.fetchIndex(operation, segment, type)));
-                if (type == IndexType.TRANSACTION) {
-                    bottlenecks.loadedIndexes(segment.remoteLogSegmentId().id());
+                if (type != IndexType.TRANSACTION) {
+                    return owner.isPresent()
+                            ? owner.get().fetchIndex(segment, type)
+                            : InterruptGrace.finished(new ByteArrayInputStream(client.fetchIndex(operation, segment, type)));
                 }
-                return index;
+                transactions = InterruptGrace.finished(transactionIndex(operation, segment, owner));
             } catch (Exception error) {
-                RemoteStorageException failure = operation.failed(StorageErrors.of(
-                        "fetching the " + type + " index of " + segment.remoteLogSegmentId(), error));
-                if (type == IndexType.TRANSACTION && failure instanceof RemoteResourceNotFoundException) {
-                    bottlenecks.loadedIndexes(segment.remoteLogSegmentId().id());
-                    throw InterruptGrace.finished(failure);
-                }
-                throw throttle.delay(startNanos, readFailed(segment, failure));
+                RemoteStorageException failure = readFailed(segment, operation.failed(StorageErrors.of(
+                        "fetching the " + type + " index of " + segment.remoteLogSegmentId(), error)));
+                boolean looksEmpty = type == IndexType.TRANSACTION && failure instanceof RemoteResourceNotFoundException;
+                throw throttle.delay(startNanos, looksEmpty ? new RemoteStorageException(failure.getMessage(), failure) : failure);
             }
+            bottlenecks.loadedIndexes(segment.remoteLogSegmentId().id());
+            return new ByteArrayInputStream(transactions.orElseThrow(() ->
+                    new RemoteResourceNotFoundException(segment.remoteLogSegmentId() + " has no transaction index")));
         }
     }
 
@@ -156,8 +160,7 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
     public boolean lacksTransactionIndex(RemoteLogSegmentMetadata segment) throws RemoteStorageException {
         try (Operation operation = begin("checkTxnIndex", segment)) {
             try {
-                Optional<PreviousManager> owner = previousFor(operation, segment, false);
-                return owner.isPresent() ? owner.get().lacksTransactionIndex(segment) : client.lacksTransactionIndex(operation, segment);
+                return transactionIndex(operation, segment, previousFor(operation, segment, false)).map(index -> index.length == 0).orElse(true);
             } catch (Exception error) {
                 throw operation.failed(StorageErrors.of("checking the transaction index of " + segment.remoteLogSegmentId(), error));
             }
@@ -217,6 +220,12 @@ public final class SegmentStore implements StorageLink, AutoCloseable {
     private Optional<CustomMetadata> copy(Operation operation, RemoteLogSegmentMetadata segment, LogSegmentData data) throws Exception {
         CopyLogSegmentDataResponse answer = client.copy(operation, segment, data);
         return answer.hasCustomMetadata() ? Optional.of(new CustomMetadata(answer.getCustomMetadata().toByteArray())) : Optional.empty();
+    }
+
+    /** Empty if the segment is there, and was stored without one. */
+    private Optional<byte[]> transactionIndex(Operation operation, RemoteLogSegmentMetadata segment, Optional<PreviousManager> owner)
+            throws RpcException, RemoteStorageException, IOException {
+        return owner.isPresent() ? owner.get().transactionIndex(segment) : client.transactionIndex(operation, segment);
     }
 
     private byte[] prefetchedIndex(RemoteLogSegmentMetadata segment, IndexType type, Duration wait) throws RemoteStorageException {

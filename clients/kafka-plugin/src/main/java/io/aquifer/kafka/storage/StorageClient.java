@@ -23,6 +23,7 @@ import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.time.Duration;
+import java.util.Optional;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.kafka.server.log.remote.storage.LogSegmentData;
 import org.apache.kafka.server.log.remote.storage.RemoteLogSegmentMetadata;
@@ -128,13 +129,13 @@ public final class StorageClient implements AutoCloseable {
         });
     }
 
-    /** Whether the segment's manifest lists no transaction index, or an empty one. A missing or corrupt segment proves nothing. */
-    public boolean lacksTransactionIndex(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
+    /** Reads the transaction index; empty if the segment's manifest lists none. */
+    public Optional<byte[]> transactionIndex(Operation operation, RemoteLogSegmentMetadata metadata) throws RpcException {
         try {
-            return fetchIndex(operation, metadata, IndexType.TRANSACTION).length == 0;
+            return Optional.of(fetchIndex(operation, metadata, IndexType.TRANSACTION));
         } catch (RpcException error) {
-            if (error.isNotFound() || error.code() == Code.DATA_LOSS) {
-                return error.reason().equals("INDEX_NOT_FOUND");
+            if (error.isNotFound() && error.reason().equals("INDEX_NOT_FOUND")) {
+                return Optional.empty();
             }
             throw error;
         }

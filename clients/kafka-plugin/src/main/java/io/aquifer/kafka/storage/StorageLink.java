@@ -24,9 +24,9 @@ public interface StorageLink {
     void prepareReplica(RemoteLogSegmentMetadata segment) throws RemoteStorageException;
 
     /**
-     * Whether the segment is proven to have no aborted transaction. False if it is missing or corrupt.
+     * Whether the segment is proven to have no aborted transaction.
      *
-     * @throws RemoteStorageException the answer is not known yet.
+     * @throws RemoteStorageException it cannot be read, so the answer is not known.
      */
     boolean lacksTransactionIndex(RemoteLogSegmentMetadata segment) throws RemoteStorageException;
 

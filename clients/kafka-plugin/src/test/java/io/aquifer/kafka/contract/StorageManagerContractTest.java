@@ -129,6 +129,13 @@ class StorageManagerContractTest {
     }
 
     @Test
+    void aMissingSegmentDoesNotLookFreeOfAbortedTransactions() throws Exception {
+        BuiltSegment segment = BuiltSegment.of(folder, 10);
+        Exception error = assertThrows(RemoteStorageException.class, () -> manager.fetchIndex(segment.metadata(), IndexType.TRANSACTION));
+        assertEquals(RemoteStorageException.class, error.getClass());
+    }
+
+    @Test
     void aMissingSegmentIsNotFound() throws Exception {
         BuiltSegment segment = BuiltSegment.of(folder, 10);
         assertThrows(RemoteResourceNotFoundException.class, () -> manager.fetchLogSegment(segment.metadata(), 0));
