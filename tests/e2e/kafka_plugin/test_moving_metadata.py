@@ -141,7 +141,7 @@ async def _expire_and_import(mover: Mover, suite: KafkaSuite) -> None:
 
 async def _delete_and_import(mover: Mover, suite: KafkaSuite) -> None:
     """The import counts Aquifer's own segments as such, and removes them once Kafka's manager has deleted their topic."""
-    topic = KafkaTopic(suite, "deleted", 1)
+    topic = KafkaTopic(suite, "imported-then-deleted", 1)
     await topic.create_on(tiered_configs(), [[1]])
     await topic.produce(records_of(4))
     await topic.until_offsets(local_start=3, tiered=2)

@@ -226,6 +226,35 @@ async def test_a_record_from_the_future_holds_back_what_has_expired(make):
     await operator.until(lambda status: topic.name not in str(status["findings"]), "status")
 
 
+async def test_a_record_from_the_future_keeps_the_active_segment_from_rolling(make):
+    topic = await make(
+        dated(365), segment_index_bytes="1200", segment_ms="1", retention_ms="1", **ALL_LOCAL
+    )
+    await topic.produce(dated(-1, 0))
+    assert "only once it is full" in await eventually(
+        lambda: text_with(topic, "dated"), timeout_s=SETTLE_S
+    )
+    operator = Operator(topic.suite)
+    await operator.until_finding("retention_stuck", topic.name, *operator.asking)
+    await after_a_run(make)
+    assert topic.local_bases() == [0]
+
+
+async def text_with(topic, word):
+    return next(
+        (row["text"] for row in await answers(topic, 0, LOCAL) if word in row["text"]), None
+    )
+
+
+async def test_an_empty_cleanup_policy_does_not_keep_remote_segments(cluster, make):
+    if cluster.cluster.settings.installation.release < (4, 2):
+        pytest.skip("Kafka tiers such a topic since 4.2")
+    topic = await make(dated(-10, 0), cleanup_policy="", retention_ms=str(20 * DAY_MS))
+    await says(topic, 0, REMOTE, "RETENTION_NOT_REACHED")
+    await topic.alter(retention_ms=str(DAY_MS))
+    await topic.until_offsets(log_start=1)
+
+
 async def test_a_fetch_ends_as_predicted(cluster, make, key_ring):
     topic = await make(records_of(7))
     await topic.until_offsets(local_start=6)

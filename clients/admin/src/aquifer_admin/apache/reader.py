@@ -102,6 +102,9 @@ def _cluster(
         answers = asked if topic_id in described else None
         info = described.get(topic_id) or _reported_topic(held[topic_id], leaders)
         configs = answers.settings.get(info.name) if answers else None
+        if configs and configs.get(REMOTE_STORAGE_ENABLE) == "true":
+            # Kafka expires remote segments even if the policy is empty.
+            configs = {**configs, "cleanup.policy": configs.get("cleanup.policy") or "delete"}
         if configs is None and topic_id in held:
             info = replace(info, configs={**info.configs, REMOTE_STORAGE_ENABLE: "true"})
         replicas: Mapping[int, Sequence[Replica]] = held.get(topic_id, {})

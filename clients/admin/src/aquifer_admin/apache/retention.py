@@ -1,6 +1,6 @@
 """Predicts which segments Apache Kafka's retention deletes."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
 from aquifer_core.segment import RemoteLogSegmentMetadata
 
@@ -18,16 +18,16 @@ def first_kept(
     return None
 
 
-def in_lineage(
-    segments: Sequence[RemoteLogSegmentMetadata], latest_epochs: Mapping[int, int]
-) -> list[RemoteLogSegmentMetadata]:
-    """Leaves out the segments with records that a later leader has given up. Retention neither counts nor deletes those."""
-    starts: dict[int, int] = {}
-    for epochs in (latest_epochs, *(segment.segment_leader_epochs for segment in segments)):
-        starts |= {epoch: min(start, starts.get(epoch, start)) for epoch, start in epochs.items()}
+def is_in_lineage(segment: RemoteLogSegmentMetadata, lineage: Mapping[int, int]) -> bool:
+    """Whether a leader with these starts of epochs has the segment's records. An empty lineage has not diverged."""
+    epochs = [epoch for epoch, start in lineage.items() if start <= segment.end_offset]
+    return not lineage or max(epochs, default=-1) == max(segment.segment_leader_epochs)
 
-    def is_given_up(segment: RemoteLogSegmentMetadata) -> bool:
-        last = max(segment.segment_leader_epochs)
-        return any(epoch > last and start <= segment.end_offset for epoch, start in starts.items())
 
-    return [segment for segment in segments if not is_given_up(segment)]
+def counted_bytes(segments: Iterable[RemoteLogSegmentMetadata], highest_offset: int) -> int:
+    """Sums up remote segments as the plugin lets Kafka count them: without those that overlap another, or uncopied local ones."""
+    size_bytes, end_offset = 0, -1
+    for segment in segments:
+        if end_offset < segment.start_offset and segment.end_offset <= highest_offset:
+            size_bytes, end_offset = size_bytes + segment.segment_size_bytes, segment.end_offset
+    return size_bytes

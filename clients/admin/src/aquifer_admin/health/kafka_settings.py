@@ -206,7 +206,7 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
 
 
 def _bad_value(key: str, text: str, effect: str, advised: object, severity: Severity) -> _Problem:
-    remedy = f"set `{key}={advised}` in server.properties"
+    remedy = f"set `{key}={advised}` in server.properties, or with kafka-configs.sh if it was set that way"
     return _Problem(key, f"{key}={text} {effect}", remedy, severity)
 
 

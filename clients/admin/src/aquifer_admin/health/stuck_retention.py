@@ -18,23 +18,28 @@ async def stuck_retention_findings(peer: Metadata, nodes: Snapshot, kafka: Apach
         AquiferError: the metadata service failed.
     """
     response = await if_supported(peer.list_future_segments())
-    if not response or not response.partitions:
+    rows = [
+        (row.topic_id, row.partition, row.start_offset, row.end_offset, row.timestamp_ms)
+        for row in (response.partitions if response else ())
+    ]
+    logs = {(t.topic_id, log.where.partition): log for t in kafka.topics for log in t.logs}
+    copied = {row[:2] for row in rows}
+    rows += [
+        (*key, log.offsets.active_offset, log.end_offset, log.offsets.future_timestamp_ms)
+        for key, log in logs.items()
+        if log.offsets and log.offsets.future_timestamp_ms and key not in copied
+    ]
+    if not rows:
         return []
     defaults = await read_topic_defaults(peer, nodes)
     topics = {str(t.topic_id): (t.name, retention_of(t.configs, defaults)) for t in nodes.topics}
     settings = topics | {t.topic_id: (t.name, t.settings) for t in kafka.topics if not t.is_left}
-    local_starts = {
-        (topic.topic_id, log.where.partition): log.offsets.local_log_start_offset
-        for topic in kafka.topics
-        for log in topic.logs
-        if log.offsets
-    }
     stuck: dict[str, list[tuple[int, int, int]]] = {}
-    for row in (row for row in response.partitions if row.topic_id in settings):
-        name, known = settings[row.topic_id]
-        is_local = local_starts.get((row.topic_id, row.partition), math.inf) < row.end_offset
+    for topic_id, number, start, end, timestamp_ms in (row for row in rows if row[0] in settings):
+        (name, known), log = settings[topic_id], logs.get((topic_id, number))
+        is_local = log and log.offsets and log.offsets.local_log_start_offset < end
         if known is None or math.isfinite((known.local if is_local else known.total).age_ms):
-            stuck.setdefault(name, []).append((row.partition, row.start_offset, row.timestamp_ms))
+            stuck.setdefault(name, []).append((number, start, timestamp_ms))
     return [_finding(name, partitions) for name, partitions in stuck.items()]
 
 

@@ -23,9 +23,9 @@ from aquifer_rpc.convert import segment_metadata_to_pb
 from aquifer_rpc.kafka_reports import COPIERS, COPY_QUOTA
 
 from aquifer_admin.apache.model import ApacheLog, ApacheTopic
-from aquifer_admin.apache.retention import first_kept, in_lineage
+from aquifer_admin.apache.retention import counted_bytes, first_kept, is_in_lineage
 from aquifer_admin.cluster.retention import Limit
-from aquifer_admin.output.values import counted
+from aquifer_admin.output.values import as_time, counted
 from aquifer_admin.segments.each_segment import is_of_another_plugin
 from aquifer_admin.segments.explanations import Explanation, explanation
 from aquifer_admin.segments.lookup import FINISHED, find_manifest
@@ -74,9 +74,9 @@ class _Evidence:
     @cached_property
     def retained(self) -> list[RemoteLogSegmentMetadata]:
         """The segments that count for retention, by offset."""
-        finished = [segment for segment in self.segments if segment.state == FINISHED]
-        own = in_lineage(finished, self.offsets.latest_epochs)
-        return [segment for segment in own if segment.end_offset >= self.offsets.log_start_offset]
+        start, lineage = self.offsets.log_start_offset, self.offsets.diverged_lineage
+        finished = (s for s in self.segments if s.state == FINISHED and s.end_offset >= start)
+        return [segment for segment in finished if is_in_lineage(segment, lineage)]
 
     def age(self, segment: RemoteLogSegmentMetadata) -> str:
         age_ms = self.now_ms - segment.age_mark_ms
@@ -155,7 +155,9 @@ def _still_local(facts: _Evidence) -> Iterator[Explanation]:
     if facts.log.reported is None:
         reason = "SEGMENTS_UNKNOWN"
         text = "these records are not copied yet. The leader's plugin does not report whether their segments have rolled"
-    if settings is not None:
+    if log.future_timestamp_ms:
+        text += f". It has a record dated {as_time(log.future_timestamp_ms)}, so it may roll only once it is full"
+    elif settings is not None:
         text += (
             f". A segment rolls at {as_bytes(settings['segment.bytes'])} (segment.bytes), with the first record"
             f" after {as_duration(settings['segment.ms'])} (segment.ms), or once it is past local retention"
@@ -255,7 +257,8 @@ def _why_retained(facts: _Evidence, segment: RemoteLogSegmentMetadata) -> tuple[
         return "SETTINGS_UNKNOWN", f"{facts.age(segment)}; {_NO_SETTINGS}"
     if (limit := facts.topic.settings.total) == Limit():
         return "RETENTION_UNLIMITED", "retention is unlimited"
-    log_bytes = facts.offsets.local_only_bytes + sum(s.segment_size_bytes for s in facts.retained)
+    log = facts.offsets
+    log_bytes = log.local_only_bytes + counted_bytes(facts.retained, log.highest_remote_offset)
     kept = first_kept(facts.retained, limit, log_bytes, facts.now_ms)
     if kept is None or segment.start_offset < kept.start_offset:
         return None

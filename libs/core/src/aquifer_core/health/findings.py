@@ -63,7 +63,7 @@ class FindingCode(StrEnum):
     TIERING_FAILING = "tiering_failing", "warning", "Copies or deletions fail."
     TIERING_PAUSED = "tiering_paused", "warning", "Local logs grow until `aquifer partitions resume TOPIC`."
     TIERING_OVERDUE = "tiering_overdue", "warning", "Records have waited over an hour to be tiered."
-    RETENTION_STUCK = "retention_stuck", "warning", "A tiered record is dated over an hour in the future, and retention by time stops at it."
+    RETENTION_STUCK = "retention_stuck", "warning", "A record of a tiered topic is dated over an hour in the future, and retention by time stops at it."
     REWRITE_STUCK = "rewrite_stuck", "warning", "Merging or compaction fails, or has been blocked for an hour, so erased values stay in the bucket."
     WAL_FILES_KEPT = "wal_files_kept", "warning", "WAL files are kept longer than usual."
     WAL_FILES_UNDELETABLE = "wal_files_undeletable", "warning", "The store refuses to delete some WAL files or mirror objects."
