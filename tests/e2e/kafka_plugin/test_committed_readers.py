@@ -159,7 +159,7 @@ async def test_a_segment_that_was_missing_for_a_while_keeps_its_aborts(
 async def test_the_search_for_aborts_does_not_follow_what_an_election_gave_up(
     kafka_plugin, tmp_path
 ):
-    """The new lineage has the abort at offset 3, and the old one its first abort at 13."""
+    """The new lineage has the abort at offset 4, and the old one at 11."""
     with own_suite(tmp_path, VERSIONS[-1], kafka_plugin, brokers=3) as suite:
         # The transactions' coordinator must stay available.
         await KafkaTopic(suite, "__transaction_state", 1).create_on(
@@ -170,21 +170,23 @@ async def test_the_search_for_aborts_does_not_follow_what_an_election_gave_up(
             {**tiered_configs(), "unclean.leader.election.enable": "true"}, [(2, 3)]
         )
 
-        async with AsyncExitStack() as stack:
+        async with AsyncExitStack() as without_old_leader:
+            async with AsyncExitStack() as without_follower:
 
-            async def diverge():
-                await topic.produce(records_of(2))
-                async with suite.stopped("kafka-3"):
-                    await topic.produce(records_of(8))
-                    await abort_around(topic, "lost", lambda: topic.produce(records_of(1)))
+                async def diverge():
                     await topic.produce(records_of(2))
-                    await topic.until_cold()
-                    await stack.enter_async_context(suite.stopped("kafka-2"))
-                await topic.until_led_by(3)
+                    await without_follower.enter_async_context(suite.stopped("kafka-3"))
+                    await topic.produce(records_of(8))
 
-            await abort_around(topic, "kept", diverge)
+                await abort_around(topic, "id", diverge)
+                await topic.produce(records_of(2))
+                await topic.until_cold()
+                await without_old_leader.enter_async_context(suite.stopped("kafka-2"))
+            await topic.until_led_by(3)
+            # The same producer's next abort ends the transaction in the new lineage.
+            await abort_around(topic, "id", lambda: asyncio.sleep(0))
             await topic.produce(records_of(20))
-            await topic.until_offsets(local_start=23)
+            await topic.until_offsets(local_start=24)
             assert await committed_fetch(topic, 0) == [0]
             async with suite.stopped("kafka-3"):
                 upgrade(suite, "kafka-3", NEWEST)
