@@ -6,10 +6,12 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
+from aquifer_core.segment import IndexType
 from aquifer_standalone.kafka.installation import NEWEST, VERSIONS
 from aquifer_standalone.stack import BUCKET
 from confluent_kafka import Producer
 from fixtures.apache_kafka.cluster import SETTLE_S, KafkaTopic, tiered_configs
+from fixtures.apache_kafka.operator import Operator
 from fixtures.apache_kafka.own_suite import own_suite, release
 from fixtures.apache_kafka.reads import remote_reads
 from fixtures.apache_kafka.replicas import lead, reassign
@@ -140,16 +142,23 @@ async def test_a_segment_that_was_missing_for_a_while_keeps_its_aborts(
         [key] = [k for k in stored_objects(suite) if k.endswith(f"{marker.segment_id.id}.manifest")]
         store = suite.stack.s3.target.client()
         manifest = store.get_object(BUCKET, key).read()
-        assert await committed_fetch(topic, 0) == [0]
 
-        # Kafka then has the segment's other indexes, as if the object had vanished between its reads.
-        async with suite.stopped("kafka-1"), suite.stopped("storage"):
+        # Kafka has the segment's other indexes, as if the object had vanished between its reads.
+        [cache] = tmp_path.rglob("remote-log-index-cache")
+        async with suite.storage_role() as storage:
+            for kind, suffix in ((IndexType.OFFSET, "index"), (IndexType.TIMESTAMP, "timeindex")):
+                index = await storage.fetch_index(marker, kind)
+                (cache / f"2_{marker.segment_id.id}.{suffix}").write_bytes(index)
+        async with suite.stopped("storage"):
             store.remove_object(BUCKET, key)
-            [cached] = tmp_path.rglob(f"remote-log-index-cache/2_{marker.segment_id.id}.txnindex")
-            cached.unlink()
-        await topic.until_led_by(1)
-        while not (found := await topic.fetched(0, isolation_level=1)).error_code:
-            assert not found.records
+        operator, served = Operator(suite), []
+
+        async def is_reported():
+            served.append((await topic.fetched(0, isolation_level=1)).records)
+            return "offsets_unreadable" in (await operator.run("status", "--json")).out
+
+        await eventually(is_reported, timeout_s=SETTLE_S, interval_s=0.2)
+        assert not any(served)
 
         store.put_object(BUCKET, key, io.BytesIO(manifest), len(manifest))
         await suite.restart("storage")
@@ -159,7 +168,7 @@ async def test_a_segment_that_was_missing_for_a_while_keeps_its_aborts(
 async def test_the_search_for_aborts_does_not_follow_what_an_election_gave_up(
     kafka_plugin, tmp_path
 ):
-    """The new lineage has the abort at offset 4, and the old one at 11."""
+    """The new lineage has the abort at offset 4, and the old one that of another producer at 12."""
     with own_suite(tmp_path, VERSIONS[-1], kafka_plugin, brokers=3) as suite:
         # The transactions' coordinator must stay available.
         await KafkaTopic(suite, "__transaction_state", 1).create_on(
@@ -177,6 +186,7 @@ async def test_the_search_for_aborts_does_not_follow_what_an_election_gave_up(
                     await topic.produce(records_of(2))
                     await without_follower.enter_async_context(suite.stopped("kafka-3"))
                     await topic.produce(records_of(8))
+                    await abort_around(topic, "other", lambda: asyncio.sleep(0))
 
                 await abort_around(topic, "id", diverge)
                 await topic.produce(records_of(2))
