@@ -17,7 +17,7 @@ CHUNK_BYTES = 8_000
 @pytest.fixture
 async def storage(objects):
     speed = StoreSpeed(32)
-    speed.latency_s.expected = lambda: 0.001
+    speed.latency_s.expected = lambda fraction=0.5: 0.001
     options = StorageOptions(chunk_size_bytes=CHUNK_BYTES, manifest_bundle_max_bytes=0)
     opened = RemoteStorage(objects, options=options, writer_version="1", speed=speed)
     yield opened
@@ -43,7 +43,7 @@ async def test_a_lookup_never_passes_its_batch_and_is_never_earlier_than_kafkas(
     assert gains
 
 
-async def test_a_read_with_an_end_downloads_nothing_beyond_it(storage, objects):
+async def test_a_short_read_downloads_little_beyond_its_end(storage, objects):
     segment = builders.segment(size_bytes=200_000)
     metadata = await copied(storage, segment)
     await storage.fetch_seek_index(metadata)

@@ -74,7 +74,7 @@ class SegmentReader:
             skipped = min(segment.end_position(numbers[0]), start_position + _FETCH_BYTES)
             wanted_end = skipped + min(_FETCH_BYTES, 4 * segment.size_bytes(numbers[0]))
         # A consumer sends its second fetch before its program has seen the first record.
-        likely_bytes = _FETCH_BYTES if may_continue else 0
+        likely_bytes = min(_FETCH_BYTES, end - start_position) if may_continue else 0
         for number in numbers:
             base = segment.table.start_position(number)
             async with self.chunks.open(
