@@ -92,11 +92,8 @@ async def finish(channel, partition, offset, reason):
     return segment_id
 
 
-async def test_only_its_owner_records_that_a_segment_has_no_transaction_index(
-    stub, metadata_channel
-):
+async def assert_only_the_original_records_empty_indexes(stub, metadata_channel):
     ids = [await finish(metadata_channel, 0, offset, "") for offset in range(3)]
-    await claim(stub, "original", ORDERS)
 
     async def next_with_index_after(cluster):
         named = [ids[0].id, ids[1].id, str(KafkaUuid.random())]
@@ -120,9 +117,12 @@ async def test_only_its_owner_records_that_a_segment_has_no_transaction_index(
     assert flags == [True, True, False]
 
 
-async def test_a_topic_belongs_to_the_first_cluster_until_that_is_forgotten(stub, admin):
+async def test_a_topic_belongs_to_the_first_cluster_until_that_is_forgotten(
+    stub, admin, metadata_channel
+):
     assert await claim(stub, "original", ORDERS) == {}
     assert await claim(stub, "copy", ORDERS, OTHER) == {ORDERS: "original"}
+    await assert_only_the_original_records_empty_indexes(stub, metadata_channel)
     await report(stub, "copy", 1)
     assert (await measured(stub))[1] == {"cluster_mismatch": 1}
     assert (await admin.json("kafka", "forget", "original"))["released_topics"] == 1
