@@ -24,10 +24,10 @@ spec:
       rlmm.config.aquifer.metadata.endpoints: aquifer-metadata.aquifer.svc.cluster.local:7200
       rlmm.config.aquifer.tls.ca.file: /mnt/aquifer/ca.crt
       rlmm.config.aquifer.token.file: /mnt/aquifer/broker.token
-      remote.log.reader.max.pending.tasks: 1000
-      remote.log.reader.threads: 32
-      remote.fetch.max.wait.ms: 2000
-      socket.send.buffer.bytes: -1
+      remote.log.reader.max.pending.tasks: "1000"
+      remote.log.reader.threads: "32"
+      remote.fetch.max.wait.ms: "2000"
+      socket.send.buffer.bytes: "-1"
     template:
       pod:
         volumes: [{name: aquifer, secret: {secretName: aquifer-plugin}}]

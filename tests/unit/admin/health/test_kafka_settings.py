@@ -144,5 +144,8 @@ def test_a_release_that_fetches_one_cold_partition_needs_no_longer_queue():
     ],
 )
 def test_the_advised_settings_are_printed(file):
-    lines = {line.strip().replace(": ", "=") for line in (ROOT / file).read_text().splitlines()}
+    lines = {
+        line.strip().replace(": ", "=").replace('"', "")
+        for line in (ROOT / file).read_text().splitlines()
+    }
     assert lines >= {f"{key}={value}" for key, value in ADVISED.items()}
