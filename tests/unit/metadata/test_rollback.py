@@ -231,3 +231,35 @@ async def test_a_change_without_a_request_gets_one_position(store, detector):
 async def test_an_empty_database_beside_a_used_store_has_its_own_remedy(store, detector):
     store.outdated = store.is_refused = True
     assert await refusal(detector.cover_read()) == await detector.problem() == USED_STORE
+
+
+async def test_a_change_shares_its_commit_only_while_the_writer_is_free(store, detector):
+    may_end = asyncio.Event()
+
+    async def slowly(writer, after):
+        await may_end.wait()
+        return await store.advance(writer, after)
+
+    shared = asyncio.create_task(detector.try_covered_change(slowly))
+    other = asyncio.create_task(detector.cover_change())
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert not await detector.try_covered_change(store.advance)
+    assert store.commits == []
+    may_end.set()
+    assert await asyncio.gather(shared, other) == [True, None]
+    assert [detector.position] == store.commits[1:]
+
+
+async def test_a_shared_commit_with_a_lost_answer_retires_its_writer(store, detector):
+    store.loses_answer = True
+    with pytest.raises(UnavailableError):
+        await detector.try_covered_change(store.advance)
+    assert await detector.try_covered_change(store.advance)
+    assert len({position.writer for position in store.commits}) == 2
+
+
+async def test_no_commit_is_shared_behind_a_pooler(store, detector):
+    store.connections = None
+    assert not await detector.try_covered_change(store.advance)
+    assert store.commits == []

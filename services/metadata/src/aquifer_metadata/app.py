@@ -224,7 +224,8 @@ async def running_server(settings: MetadataSettings) -> AsyncIterator[GrpcServer
             await stack.enter_async_context(loop)
         await epochs.set_epoch_length(database, settings.cluster.wal_epoch_ms)
         await epochs.tick(database, signal)  # a restored backup's floor must not be served
-        for loop in _serve_diskless(settings, server, database, signal):
+        journal = SqlJournalStore(database, detector)
+        for loop in _serve_diskless(settings, server, database, signal, journal):
             await stack.enter_async_context(loop)
         yield await stack.enter_async_context(
             serving(server, "metadata", attendance.report, Peers(settings.zone))
@@ -488,10 +489,14 @@ def _serve_remote_logs(
 
 
 def _serve_diskless(
-    settings: MetadataSettings, server: GrpcServer, database: Database, signal: ChangeSignal
+    settings: MetadataSettings,
+    server: GrpcServer,
+    database: Database,
+    signal: ChangeSignal,
+    journal: SqlJournalStore,
 ) -> list[SupervisedLoop]:
     """Adds the services for the journal and for WAL files, and returns their loops."""
-    server.add(add_JournalServiceServicer_to_server, JournalServicer(SqlJournalStore(database)))
+    server.add(add_JournalServiceServicer_to_server, JournalServicer(journal))
     catalog = SqlWalCatalog(database)
     wal = WalMetadataServicer(catalog, SqlJournalInspection(database))
     server.add(add_WalMetadataServiceServicer_to_server, wal)

@@ -6,15 +6,18 @@ from dataclasses import replace
 import psycopg
 import pytest
 from aquifer_core.cluster_metadata.transactions import ProducerIdentity, Transaction
-from aquifer_core.errors import ConcurrentUpdateError, NotLeaderError
+from aquifer_core.errors import ConcurrentUpdateError, NotLeaderError, UnavailableError
 from aquifer_core.journal.rounds import Round
 from aquifer_core.journal.store import Lease
+from aquifer_core.runtime.clock import SystemClock
 from aquifer_metadata.adapters.postgres.cluster.change_log import initialize_cluster
 from aquifer_metadata.adapters.postgres.coordination.transaction_log import SqlTransactionLog
 from aquifer_metadata.adapters.postgres.journal.new_logs import start_shards
 from aquifer_metadata.adapters.postgres.journal.store import SqlJournalStore
 from aquifer_metadata.adapters.postgres.recovery.positions import SqlPositionStore
+from aquifer_metadata.domain.rollback import RollbackDetector
 from fixtures.metadata.database_work import counted_database, work_of
+from fixtures.polling import eventually
 from sqlalchemy import text
 
 WRITER, OLD_WRITER = "a" * 16, "b" * 16
@@ -22,7 +25,7 @@ STATE = Transaction(transactional_id="sink", producer=ProducerIdentity(7, 0), ti
 MANY_UPDATES = """
 SET LOCAL enable_seqscan = off;
 DO $$ DECLARE h bigint; p bigint; v bigint; BEGIN
-  SELECT head_sequence, number, version INTO h, p, v FROM journal_shard, service_position, transaction_log;
+  SELECT head_sequence, number, version INTO h, p, v FROM journal_shard, service_position, transaction_log ORDER BY number DESC;
   FOR n IN 0..19999 LOOP
     UPDATE journal_shard SET head_sequence = h + n + 1 WHERE shard = 0 AND head_sequence = h + n;
     UPDATE service_position SET number = p + n + 1 WHERE number = p + n;
@@ -36,6 +39,13 @@ OLD_HAS = text(
 OLD_ADVANCE = text(f"""
 INSERT INTO database_position AS p SELECT '{OLD_WRITER}', (SELECT max(number) + 1 FROM database_position), version FROM cluster
 ON CONFLICT (writer) DO UPDATE SET number = greatest(p.number, excluded.number)
+""")
+FUTURE_ADVANCE = f"INSERT INTO service_position SELECT '{'d' * 16}', 8e15, version FROM cluster"
+SAME_COMMIT = text("""
+SELECT (SELECT xmin FROM journal ORDER BY sequence DESC LIMIT 1) = (SELECT xmin FROM service_position WHERE writer = :writer)
+""")
+WAITS_FOR_LOCK = text("""
+SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock')
 """)
 OLD_APPEND = text("""
 UPDATE journal_shard SET head_sequence = head_sequence + 1, head_hash = :hash WHERE shard = 0 AND head_hash = :previous
@@ -53,6 +63,7 @@ async def test_an_open_snapshot_adds_no_pages_to_an_acknowledgement(metadata_dsn
         async with counted_database(metadata_dsn) as database:
             journal, positions = SqlJournalStore(database), SqlPositionStore(database)
             log = SqlTransactionLog(database)
+            covered = SqlJournalStore(database, RollbackDetector(positions, SystemClock()))
 
             async def acknowledge():
                 position = None
@@ -60,6 +71,8 @@ async def test_an_open_snapshot_adds_no_pages_to_an_acknowledgement(metadata_dsn
                     lease, added = await next_round(journal)
                     await journal.append(lease, added.previous, added)
                     await journal.append(lease, added.head, None)
+                    lease, added = await next_round(journal)
+                    await covered.append(lease, added.previous, added)
                     position = await positions.advance(WRITER, position)
                     assert (await positions.history({WRITER, OLD_WRITER})).newest == position
                     await log.put(await log.get("sink") or STATE)
@@ -76,10 +89,10 @@ async def test_an_open_snapshot_adds_no_pages_to_an_acknowledgement(metadata_dsn
         busy.execute("SELECT pg_stat_force_next_flush()")
         busy.commit()
         busy.execute("SELECT 1")
-        assert await pages() < plain + 60  # one scan of the smallest table would add 140
+        assert await pages() < plain + 100  # one scan of the smallest table would add 140
 
 
-async def test_an_older_service_shares_the_positions(metadata_database):
+async def test_an_older_service_shares_the_positions(metadata_database, metadata_dsn):
     await initialize_cluster(metadata_database)
     positions = SqlPositionStore(metadata_database)
     own = await positions.advance(WRITER, await positions.advance(WRITER, None))
@@ -98,6 +111,52 @@ async def test_an_older_service_shares_the_positions(metadata_database):
     assert await positions.advance(WRITER, replace(own, writer="c" * 16)) is None
     assert await positions.advance(WRITER, history.newest) > history.newest
     assert await metadata_database.scalar(text("SELECT count(*) FROM database_position")) == 2
+    await check_rounds_with_positions(metadata_database, metadata_dsn)
+
+
+async def check_rounds_with_positions(database, dsn):
+    """A round shares its commit with a position only if no higher one can commit first, whichever release adds that."""
+    positions = SqlPositionStore(database)
+    detector = RollbackDetector(positions, SystemClock())
+    journal = SqlJournalStore(database, detector)
+    await database.write(start_shards)
+
+    async def shares_a_commit(lease, added):
+        before = detector.position
+        await journal.append(lease, added.previous, added)
+        assert detector.position != before
+        assert (await positions.history(())).newest == detector.position
+        return await database.scalar(SAME_COMMIT, {"writer": detector.position.writer})
+
+    assert await shares_a_commit(*(first := await next_round(journal)))
+    assert not await shares_a_commit(*first), "a repeated round needs a position too"
+    async with await psycopg.AsyncConnection.connect(dsn) as other:
+        for uncommitted in (OLD_ADVANCE.text, FUTURE_ADVANCE):
+            await other.execute(uncommitted)
+            assert not await shares_a_commit(*await next_round(journal))
+            await other.commit()
+        assert await shares_a_commit(*await next_round(journal)), "it exceeds the future"
+
+        lease, added = await next_round(journal)
+        await other.execute("SELECT FROM journal_shard FOR UPDATE")
+        waiting = asyncio.create_task(shares_a_commit(lease, added))
+        await eventually(lambda: database.scalar(WAITS_FOR_LOCK))
+        await detector.cover_change()  # A locked shard holds up no other change.
+        await other.rollback()
+        assert not await waiting
+
+        await other.execute("SELECT newest_position_alone()")
+        waiting = asyncio.create_task(positions.advance(WRITER, None))
+        await eventually(lambda: database.scalar(WAITS_FOR_LOCK))
+        await other.rollback()
+        assert await waiting
+
+    lease, added = await next_round(journal)
+    lost = text("DELETE FROM service_position WHERE writer = :writer")
+    await detector.cover_change()
+    await database.execute(lost, {"writer": detector.position.writer})
+    with pytest.raises(UnavailableError, match="out of date"):
+        await journal.append(lease, added.previous, added)
 
 
 async def test_an_older_service_shares_the_head(metadata_database):

@@ -5,8 +5,9 @@ database with that position has the change too. This process and its callers rem
 is marked as outdated.
 """
 
+import asyncio
 import secrets
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
@@ -33,6 +34,9 @@ _BEHIND_REPLICA: Final = (
 )
 _FOREIGN_REPORTED_S: Final = 60.0
 _MAX_BATCH: Final = 4096
+
+Advance = Callable[[str, DatabasePosition | None], Awaitable[DatabasePosition | None]]
+"""A function like `PositionStore.advance`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,6 +107,7 @@ class RollbackDetector:
         self._store = store
         self._clock = clock
         self._writer = secrets.token_hex(8)
+        self._writing = asyncio.Lock()
         self._history: History | None = None
         self._foreign: _ForeignCall | None = None
         self.position: DatabasePosition | None = None
@@ -156,6 +161,15 @@ class RollbackDetector:
     async def cover_change(self) -> None:
         """Returns once `position` covers everything committed so far."""
         await self._advances.answer(None)
+
+    async def try_covered_change(self, advance: Advance) -> bool:
+        """Commits a change together with its position, which saves a commit. Returns False if it has changed nothing.
+
+        Behind a pooler it never tries, because a frozen service would keep its transaction open and so hold up all other positions.
+        """
+        if self._store.connections is None or self._writing.locked():
+            return False
+        return await self._commit(advance)
 
     async def refresh(self) -> History:
         """Compares the database with the known positions now, and learns those of other replicas."""
@@ -216,20 +230,24 @@ class RollbackDetector:
         return [history] * len(asked)
 
     async def _advance(self, asked: Sequence[None]) -> list[None]:
-        try:
-            position = await self._store.advance(self._writer, self.position)
-        except BaseException:
-            # It may have committed. A writer must know its last number, or it could reach it again after a rollback.
-            self._writer = secrets.token_hex(8)
-            raise
-        if position is None:
+        if not await self._commit(self._store.advance):
             await self.verify()
             raise RemoteStorageUnavailableError(
                 "the database was replaced during the request",
                 reason=ErrorReason.DATABASE_UNAVAILABLE,
             )
-        self._learn(position)
         return list(asked)
+
+    async def _commit(self, advance: Advance) -> bool:
+        async with self._writing:
+            try:
+                position = await advance(self._writer, self.position)
+            except BaseException:
+                # It may have committed. A writer must know its last number, or it could reach it again after a rollback.
+                self._writer = secrets.token_hex(8)
+                raise
+            self._learn(position)
+        return position is not None
 
     def _learn(self, position: DatabasePosition | None) -> None:
         if position is not None and (self.position is None or position > self.position):

@@ -27,7 +27,7 @@ _NO_NEW_POSITION: Final = (
     *("ExpireTransactions", "ApplyWalReport", "AdmitNewCluster", "ReportKafka", "ClaimKafka"),
     *("ReportReadReplica", "RecordKnownBounds", "ClaimLinks"),
     # These commit a position themselves, except in a dry run.
-    *("RestoreCluster", "CompleteSegmentRebuild"),
+    *("RestoreCluster", "CompleteSegmentRebuild", "AppendRound"),
 )
 """Prefixes of unary RPCs; all others count as changes."""
 

@@ -4,6 +4,7 @@ import asyncio
 import json
 import uuid
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from aquifer_core.cluster_metadata import topology
@@ -42,7 +43,7 @@ from aquifer_metadata.adapters.postgres.engine.database import Database
 from aquifer_metadata.adapters.postgres.engine.driver_statement import DriverStatement
 from aquifer_metadata.adapters.postgres.engine.versioned_rows import REPLAN_RUNS, at_least
 from aquifer_metadata.adapters.postgres.journal import producers
-from aquifer_metadata.adapters.postgres.recovery.positions import mark_outdated, unconfirmed_epochs
+from aquifer_metadata.adapters.postgres.recovery import positions
 from aquifer_metadata.adapters.postgres.recovery.state import load_state
 from aquifer_metadata.adapters.postgres.tables import (
     coordinated_chunk,
@@ -50,6 +51,7 @@ from aquifer_metadata.adapters.postgres.tables import (
     journal_shard,
 )
 from aquifer_metadata.adapters.postgres.wal.guards import DELETION_SUSPENDED, KEEPS_WAL_FILES
+from aquifer_metadata.domain.rollback import RollbackDetector
 
 T = TypeVar("T", Chunk, StoredLog)
 
@@ -134,14 +136,17 @@ WHERE (address <> '' OR lease_expires_at <= clock_timestamp()) AND (
     shard = {FIRST_SHARD} AND head_sequence < :missing_below AND NOT EXISTS (SELECT FROM journal_shard WHERE shard = :shard)))
 """)
 _OWNED: Final = "shard = %(shard)s AND head_sequence = %(sequence)s AND term = %(term)s AND lease_expires_at > clock_timestamp()"
-_APPEND: Final = DriverStatement(
-    f"""
-WITH moved AS (
+_ADD_ROUND: Final = f"""moved AS (
   UPDATE journal_shard SET head_sequence = head_sequence + 1, head_hash = %(hash)s
-  WHERE {_OWNED} AND head_hash = %(previous)s RETURNING shard, head_sequence)
-INSERT INTO journal SELECT shard, head_sequence, %(wal_epoch)s, %(data)b FROM moved RETURNING sequence
-""",
-    replan_runs=REPLAN_RUNS,
+  WHERE {_OWNED} AND head_hash = %(previous)s AND {{}} RETURNING shard, head_sequence),
+changed AS (INSERT INTO journal SELECT shard, head_sequence, %(wal_epoch)s, %(data)b FROM moved RETURNING sequence)"""
+_APPEND: Final = DriverStatement(
+    f"WITH {_ADD_ROUND.format('true')} TABLE changed", replan_runs=REPLAN_RUNS
+)
+_APPEND_WITH_POSITION: Final = positions.with_position(
+    _ADD_ROUND.format(
+        f"EXISTS (SELECT FROM journal_shard WHERE {_OWNED} AND EXISTS (TABLE may_change) FOR UPDATE SKIP LOCKED)"
+    )
 )
 _HAS_HEAD: Final = DriverStatement(
     f"SELECT shard FROM journal_shard WHERE {_OWNED} AND head_hash = %(hash)s",
@@ -218,9 +223,10 @@ _TRIM: Final = text(
 
 
 class SqlJournalStore:
-    """Implements `JournalStore`."""
+    """Implements `JournalStore`. With a detector, its position covers each round that is appended."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, detector: RollbackDetector | None = None) -> None:
+        self._detector = detector
         self._database = database
         self._reserved = database.reserved
         self._checkpoints = asyncio.Semaphore(_MAX_CHECKPOINTS)
@@ -259,20 +265,29 @@ class SqlJournalStore:
         await self._database.execute(_RELEASE, lease._asdict())
 
     async def append(self, lease: Lease, previous: Head, added: Round | None) -> None:
-        if added is not None:
-            if added.previous != previous:
-                raise InvalidRequestError("the round does not follow the given head")
-            values = lease._asdict() | {
-                "sequence": previous.sequence,
-                "previous": previous.hash,
-                "hash": added.head.hash,
-                "wal_epoch": added.wal_epoch,
-                "data": added.data,
-            }
-            if await self._reserved.write_once(lambda connection: _APPEND.rows(connection, values)):
-                return
-        head = lease._asdict() | (added.head if added else previous)._asdict()
-        if not await self._reserved.read(lambda connection: _HAS_HEAD.rows(connection, head)):
+        if added is None:
+            await self._require_head(lease, previous)
+            return
+        if added.previous != previous:
+            raise InvalidRequestError("the round does not follow the given head")
+        values = lease._asdict() | {
+            "sequence": previous.sequence,
+            "previous": previous.hash,
+            "hash": added.head.hash,
+            "wal_epoch": added.wal_epoch,
+            "data": added.data,
+        }
+        together = partial(positions.advance, self._reserved, _APPEND_WITH_POSITION, values)
+        if self._detector and await self._detector.try_covered_change(together):
+            return
+        if not await self._reserved.write_once(partial(_APPEND.rows, values=values)):
+            await self._require_head(lease, added.head)
+        if self._detector:
+            await self._detector.cover_change()
+
+    async def _require_head(self, lease: Lease, head: Head) -> None:
+        values = lease._asdict() | head._asdict()
+        if not await self._reserved.read(partial(_HAS_HEAD.rows, values=values)):
             raise _deposed(lease)
 
     async def require_round(self, shard: int, sequence: int) -> None:
@@ -285,7 +300,7 @@ class SqlJournalStore:
             changes = await change_log.begin(connection)
             head: int | None = await connection.scalar(_IS_BEHIND, values)
             if head is not None:
-                await mark_outdated(changes, await load_state(connection))
+                await positions.mark_outdated(changes, await load_state(connection))
             return head
 
         # Marking is a write, so it fails on a PostgreSQL standby that merely lags.
@@ -384,7 +399,7 @@ class SqlJournalStore:
                 ranges = ranges.where(tuple_(chunk.topic_id, chunk.partition).in_(of_shard))
             rows = await connection.execute(ranges.where(chunk.first_wal_epoch <= floor))
             used = frozenset((first, last) for first, last in rows)
-            used |= await unconfirmed_epochs(connection)
+            used |= await positions.unconfirmed_epochs(connection)
             return EpochUse(cluster_id=shards.cluster_id, floor=floor, used=used)
 
         return await self._database.snapshot(work)

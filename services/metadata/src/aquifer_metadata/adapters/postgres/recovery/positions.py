@@ -4,7 +4,8 @@
 release 0.4.0 and earlier, and the reserved writers.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from aquifer_core.cluster_metadata.database_position import DatabasePosition, cluster_digest
@@ -32,23 +33,24 @@ REBUILD_WRITER: Final = "0" * 16
 _LOST: Final = "f" * 16
 
 _NEWEST: Final = "(SELECT number FROM database_position ORDER BY number DESC LIMIT 1)"
-_NEXT: Final = f"greatest((extract(epoch FROM clock_timestamp()) * 1000000)::bigint, {_NEWEST} + 1)"
+_NOW: Final = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
+_NEXT: Final = f"greatest({_NOW}, {_NEWEST} + 1)"
 # With `<=`, only the primary key gives this order. With `=`, the planner might walk the index of numbers instead.
 _OF_SERVICE: Final = """(SELECT number FROM (
   SELECT * FROM service_position WHERE writer <= {0} ORDER BY writer DESC, number DESC LIMIT 1) last WHERE writer = {0})"""
 _OF_OTHER: Final = "(SELECT number FROM ONLY database_position WHERE writer = {0})"
 _LAST_OF: Final = f"greatest({_OF_SERVICE}, {_OF_OTHER})"
 _HAS: Final = f"""%(seen_number)s <= greatest(0, {_LAST_OF.format("%(seen_writer)s")}, {_OF_OTHER.format(f"'{REBUILD_WRITER}'")})"""
+_MAY_ADVANCE: Final = f"{_HAS} AND admission <> 'refused' AND NOT EXISTS (SELECT FROM cluster_recovery WHERE outdated)"
 # A writer's advances never overlap, and it takes a new name after one that fails.
-_ADVANCE: Final = DriverStatement(
-    f"""
-WITH added AS (
-  INSERT INTO service_position SELECT %(writer)s, {_NEXT}, version FROM cluster
-  WHERE {_HAS} AND admission <> 'refused' AND NOT EXISTS (SELECT FROM cluster_recovery WHERE outdated) RETURNING number),
+_ADD: Final = f"""
+added AS (INSERT INTO service_position SELECT %(writer)s, {{}} RETURNING number),
 replaced AS (
   DELETE FROM service_position WHERE writer = %(writer)s AND number = {_OF_SERVICE.format("%(writer)s")} AND EXISTS (SELECT FROM added))
 SELECT number, (SELECT cluster_id FROM cluster) FROM added
-""",
+"""
+_ADVANCE: Final = DriverStatement(
+    "WITH " + _ADD.format(f"{_NEXT}, version FROM cluster WHERE {_MAY_ADVANCE}"),
     replan_runs=REPLAN_RUNS,
 )
 _RECORD_RESERVED: Final = """
@@ -133,12 +135,7 @@ class SqlPositionStore:
         return history
 
     async def advance(self, writer: str, after: DatabasePosition | None) -> DatabasePosition | None:
-        values = {"writer": writer, **_seen(after)}
-        rows = await self._database.write_once(lambda connection: _ADVANCE.rows(connection, values))
-        if not rows:
-            return None
-        [(number, cluster_id)] = rows
-        return DatabasePosition(number=number, writer=writer, cluster=cluster_digest(cluster_id))
+        return await advance(self._database, _ADVANCE, {}, writer, after)
 
     async def mark_outdated(self, lost: DatabasePosition) -> None:
         """Fails on a PostgreSQL standby, so that one which merely lags is not marked."""
@@ -170,6 +167,35 @@ class SqlPositionStore:
 
     async def durability_warnings(self) -> Sequence[str]:
         return await self._database.read(durability_warnings)
+
+
+def with_position(change: str) -> DriverStatement:
+    """Returns a statement for `advance` that commits a change together with its position, or neither.
+
+    `change` defines `changed`, which has one row or none. It must wait for no lock, and must do nothing unless `may_change` has a row.
+    """
+    position = _ADD.format(f"greatest({_NOW}, newest + 1), version FROM may_change, changed")
+    return DriverStatement(
+        f"""
+WITH alone AS MATERIALIZED (SELECT newest_position_alone() AS newest, version FROM cluster WHERE {_MAY_ADVANCE}),
+may_change AS (SELECT * FROM alone WHERE newest IS NOT NULL), {change}, {position}""",
+        replan_runs=REPLAN_RUNS,
+    )
+
+
+async def advance(
+    database: Database,
+    statement: DriverStatement,
+    values: Mapping[str, object],
+    writer: str,
+    after: DatabasePosition | None,
+) -> DatabasePosition | None:
+    """Runs a statement that adds a position, as `PositionStore.advance` does."""
+    values = {**values, "writer": writer, **_seen(after)}
+    if not (rows := await database.write_once(partial(statement.rows, values=values))):
+        return None
+    [(number, cluster_id)] = rows
+    return DatabasePosition(number=number, writer=writer, cluster=cluster_digest(cluster_id))
 
 
 async def mark_outdated(changes: ClusterTransaction, state: RecoveryState) -> None:

@@ -1,0 +1,36 @@
+"""Lets a change and its database position share a commit, which is safe only if no higher position can commit first.
+
+Whoever adds a position holds a shared lock until its commit. That is a trigger's work, so earlier releases do it too.
+"""
+
+from alembic import op
+
+revision: str = "0045"
+down_revision: str | None = "0044"
+
+_LOCK = "CAST(CAST('database_position' AS regclass) AS int), 0"
+_SHARE = f"""
+CREATE FUNCTION share_positions() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN PERFORM pg_advisory_xact_lock_shared({_LOCK}); RETURN NULL; END $$
+"""
+# NULL if another position is uncommitted. The query has a snapshot of its own, which is taken after the lock.
+_NEWEST = f"""
+CREATE FUNCTION newest_position_alone() RETURNS bigint LANGUAGE plpgsql SET enable_seqscan = off AS $$
+BEGIN
+  IF NOT pg_try_advisory_xact_lock({_LOCK}) THEN RETURN NULL; END IF;
+  RETURN coalesce((SELECT number FROM database_position ORDER BY number DESC LIMIT 1), 0);
+END $$
+"""
+
+
+def upgrade() -> None:
+    op.execute(_SHARE)
+    op.execute(_NEWEST)
+    for table in ("database_position", "service_position"):
+        op.execute(
+            f"CREATE TRIGGER share_positions BEFORE INSERT ON {table} EXECUTE FUNCTION share_positions()"
+        )
+
+
+def downgrade() -> None:
+    op.execute("DROP FUNCTION share_positions, newest_position_alone CASCADE")
