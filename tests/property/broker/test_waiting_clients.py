@@ -125,14 +125,26 @@ def test_with_free_requests_no_write_waits_for_its_turn(work_s):
     assert behind == []
 
 
-def test_with_free_requests_a_file_gathers_while_the_last_one_is_under_way():
+def test_with_free_requests_a_file_gathers_while_the_last_ones_are_under_way():
     producers = [Producer(rates=[2000], window=1_000_000, obeys=False) for _ in range(4)]
     puts_per_s, _ = steady(*producers, properties=FREE, put_s=0.01, warm_up_s=0.2, seconds=1)
-    assert 45 <= puts_per_s <= 51
+    assert 45 <= puts_per_s <= 70
     assert max(producer.latency_s for producer in producers) < 0.06
 
 
-def test_with_free_requests_a_slow_upload_holds_up_the_next_for_at_most_50_ms():
-    producer = Producer(rates=[200], window=1_000_000, obeys=False)
-    puts_per_s, _ = steady(producer, properties=FREE, put_s=1, warm_up_s=0.5, seconds=2)
-    assert 19 <= puts_per_s <= 25
+def test_with_free_requests_a_slow_upload_holds_up_no_other_producer():
+    async def scenario(uploader):
+        uploader.put_s_per_mb, small = 1, uploader.start(WaitingClient())
+        await asyncio.sleep(1)
+        small.is_done = True
+        await asyncio.sleep(0.1)
+        large = uploader.start(WaitingClient(value_bytes=900_000))
+        await asyncio.sleep(0.001)
+        large.is_done, small = True, uploader.start(WaitingClient())
+        await asyncio.sleep(0.8)
+        return large.waits_s, small.waits_s
+
+    large_s, small_s = with_uploader(scenario, FREE, put_s=0.002)
+    assert not large_s
+    assert len(small_s) > 50
+    assert max(small_s) < 3 * (0.002 + COMMIT_S)

@@ -99,6 +99,7 @@ class Broker:
             SETTINGS,
             node_id=1,
             view=view,
+            clock=SimpleNamespace(now_ms=lambda: 0),
             store=SimpleNamespace(put=lambda *_: asyncio.sleep(0.05)),
             committer=self.sessions,
             tasks=tasks,
@@ -258,3 +259,24 @@ def _follow_empty_tail(logs):
         )
     )
     return tail
+
+
+def test_a_request_for_two_writers_times_out_in_both():
+    """Leader-based and coordinated topics have a writer each."""
+
+    async def scenario():
+        async with running_broker() as first, running_broker() as second:
+            deadline_s = asyncio.get_running_loop().time() + 1
+            request = WriteRequest(
+                connection=object(), options=ProduceOptions(True, 9), deadline_s=deadline_s
+            )
+            writes = []
+            for broker in (first, second):
+                broker.owners[TROUBLED].delay_s = 3
+                partition = TOPIC.id_of(TROUBLED)
+                writes.append(await broker.writer.add(partition, producer_batch(), request))
+            await asyncio.wait_for(asyncio.shield(request.seal()), 1.1)
+            assert [write.result.error for write in writes] == [ErrorCode.request_timed_out] * 2
+            assert (first.writer.is_empty, second.writer.is_empty) == (True, True)
+
+    run_virtually(scenario())

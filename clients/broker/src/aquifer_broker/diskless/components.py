@@ -96,7 +96,9 @@ class DisklessComponents:
             lambda error: logger.error("diskless_task_failed", exc_info=error)
         )
         self.cache = WalCache(self._cache_directories()[0], settings.cache_bytes)
-        new_writer = partial(WalWriter, settings, node_id=node_id, view=view, tasks=tasks)
+        new_writer = partial(
+            WalWriter, settings, node_id=node_id, view=view, clock=clock, tasks=tasks
+        )
         downloads = WalDownloads(store, self.cache, tasks)
         self._downloads = dict.fromkeys(Sequencer, downloads)
         self._leader_based = LeaderBasedComponents(

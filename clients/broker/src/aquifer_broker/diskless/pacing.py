@@ -3,20 +3,20 @@
 Left alone, it would fill its window with the first few records after a response. All later ones would then miss the open file.
 """
 
+from dataclasses import dataclass
 from math import inf
 from typing import Final
 
 _MARGIN_S: Final = 0.02
-_FIRST_DELAY_S: Final = 0.02
 _DELAY_DECAY: Final = 0.9
 _MIN_PAUSE_S: Final = 0.01
 # Clocks and timers are not exact.
 _EARLY_S: Final = 0.005
-_FIRST_REST_S: Final = 2.0
 # Pauses keep a window from filling, so they go on for this long after it last was full.
 _AFTER_STALL_S: Final = 30.0
 
 
+@dataclass(slots=True)
 class ProducerPacing:
     """The pacing of one connection. The pause is a throttle time (KIP-219), which the broker does not enforce. Times are the event loop's.
 
@@ -24,24 +24,15 @@ class ProducerPacing:
         ends_s: The end of the last pause.
     """
 
-    __slots__ = (
-        "_delay_s",
-        "_is_draining",
-        "_is_silent",
-        "_rest_s",
-        "_rests_until_s",
-        "_stalled_s",
-        "ends_s",
-    )
-
-    def __init__(self) -> None:
-        self.ends_s = self._stalled_s = self._rests_until_s = -inf
-        # From the end of a pause until the records that were held back are in the file.
-        self._delay_s = _FIRST_DELAY_S
-        self._is_draining = False
-        # No request was on its way when the pause began.
-        self._is_silent = False
-        self._rest_s = _FIRST_REST_S
+    ends_s: float = -inf
+    _stalled_s: float = -inf
+    _rests_until_s: float = -inf
+    _delay_s: float = 0.02
+    """From the end of a pause until the records that were held back are in the file."""
+    _is_draining: bool = False
+    _is_silent: bool = False
+    """No request was on its way when the pause began."""
+    _rest_s: float = 2.0
 
     def pause_s(self, now_s: float, closes_s: float, *, is_stalled: bool) -> float:
         """The pause for a response, which ends in time for a file; 0 if there is none."""

@@ -50,10 +50,5 @@ class DisklessSettings:
         return 1 / min(self.puts_per_s, self.cap_per_s)
 
     @cached_property
-    def uploads_at_once(self) -> bool:
-        """Whether the usual uploads are so frequent that no client waits for their turn."""
-        return self.interval_s <= 1 / DEFAULT_SINGLE_REQUEST_CAP_PER_S
-
-    @cached_property
     def _explicit_cap_per_s(self) -> float:
         return self.puts_per_s if self.max_puts_per_s is None else self.max_puts_per_s

@@ -7,6 +7,7 @@ A waiting client that also writes to other brokers pauses before some of its req
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from math import inf
 from typing import Final
 
@@ -24,58 +25,36 @@ _SMALL_BYTES: Final = 8 << 10
 _CHECK_EVERY_S: Final = 10.0
 
 
+@dataclass(slots=True)
 class Turns:
     """The turns of one connection. In a turn the client sends one request, or several together, and gets all responses.
 
     Times are the event loop's. Timestamps are only compared with each other, so the client's clock need not be right.
 
     Attributes:
-        started_s: When the current turn began.
-        requests: The number of requests in the previous turn.
+        answered_s: When the last turn ended, which the caller sets.
     """
 
-    __slots__ = (
-        "_answered_s",
-        "_count",
-        "_delays_s",
-        "_has_waited_long",
-        "_immediate",
-        "_newest_ms",
-        "_prompt_count",
-        "_sent",
-        "_valid_from_ms",
-        "requests",
-        "started_s",
-    )
-    _count: int
-    _prompt_count: int
-    _immediate: int
+    answered_s: float = -inf
+    _started_s: float = -inf
+    _requests: int = 0
+    """Of the previous turn."""
+    _sent: int = 0
+    _newest_ms: float = -inf
+    _valid_from_ms: float = -inf
+    _count: int = 0
+    _prompt_count: int = 0
+    _immediate: int = 0
     """A bit for each of the last turns."""
-    _has_waited_long: bool
-    _delays_s: tuple[float, float]
-
-    def __init__(self) -> None:
-        self.started_s = self._answered_s = -inf
-        self.requests = self._sent = 0
-        self._newest_ms = self._valid_from_ms = -inf
-        self._start_again()
-
-    @property
-    def is_waiting(self) -> bool:
-        """Whether the last ten turns had only records that were created since the turn before, and enough of them followed it at once."""
-        return (
-            self._has_waited_long
-            and self._count >= _TURNS
-            and (self._prompt_count >= _TURNS or self._immediate.bit_count() >= _IMMEDIATE_TURNS)
-        )
+    _has_waited_long: bool = False
+    _delays_s: tuple[float, float] = inf, -inf
 
     def wants_upload(self, now_s: float, interval_s: float) -> bool:
         """Whether a waiting client has sent its whole turn.
 
         For one interval in ten seconds, no client of the broker wants an upload. One that has stopped waiting then gives itself away.
         """
-        is_whole = self._sent >= self.requests
-        return self.is_waiting and is_whole and now_s % _CHECK_EVERY_S >= interval_s
+        return self._sent >= self._requests and now_s % _CHECK_EVERY_S >= interval_s
 
     def note_request(
         self,
@@ -87,8 +66,8 @@ class Turns:
         paused_until_s: float,
         interval_s: float,
         long_s: float,
-    ) -> None:
-        """Notes a request with the headers of its diskless batches.
+    ) -> bool:
+        """Notes a request with the headers of its diskless batches, and returns whether the client waits for each write.
 
         Args:
             is_first: No other request is in flight.
@@ -97,17 +76,17 @@ class Turns:
         """
         prompt_s, gap_s = _PROMPT_SHARE * interval_s, inf
         if is_first:
-            free_s = max(self._answered_s, min(paused_until_s, now_s))
+            free_s = max(self.answered_s, min(paused_until_s, now_s))
             gap_s = now_s - free_s
-            self._has_waited_long |= self._count > 0 and free_s - self.started_s >= long_s
-            waited_s = min(interval_s, self._answered_s - self.started_s) if self._sent else 0
+            self._has_waited_long |= self._count > 0 and free_s - self._started_s >= long_s
+            waited_s = min(interval_s, self.answered_s - self._started_s) if self._sent else 0
             self._valid_from_ms = self._newest_ms + 1000 * waited_s / 2
-            self.started_s, self.requests, self._sent = now_s, self._sent, 0
+            self._started_s, self._requests, self._sent = now_s, self._sent, 0
         self._sent += 1
-        if not headers or now_s - self.started_s >= prompt_s / 4:
+        if not headers or now_s - self._started_s >= prompt_s / 4:
             self._newest_ms = -inf
             self._start_again()
-            return
+            return False
         oldest_ms = min([header[Field.BASE_TIMESTAMP] for header in headers])
         self._newest_ms = max([header[Field.MAX_TIMESTAMP] for header in headers])
         is_new = oldest_ms >= self._valid_from_ms and self._newest_ms - oldest_ms < 1000 * prompt_s
@@ -122,10 +101,9 @@ class Turns:
             self._prompt_count = self._prompt_count + 1 if gap_s < prompt_s else 0
             is_immediate = is_new and gap_s < prompt_s / 4
             self._immediate = (self._immediate << 1 | is_immediate) & _LAST_TURNS
-
-    def note_last_response(self, now_s: float) -> None:
-        """Ends the turn."""
-        self._answered_s = now_s
+        # The last ten turns had only records that were created since the turn before, and enough of them followed it at once.
+        is_prompt = self._prompt_count >= _TURNS or self._immediate.bit_count() >= _IMMEDIATE_TURNS
+        return self._has_waited_long and self._count >= _TURNS and is_prompt
 
     def _start_again(self) -> None:
         self._count = self._prompt_count = self._immediate = 0

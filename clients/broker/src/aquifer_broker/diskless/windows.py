@@ -43,7 +43,7 @@ _HURRY_AFTER_S: Final = 1.0
 _OVERDUE_MS: Final = 1000
 _LOCKSTEP_REQUESTS: Final = 10
 _LOCKSTEP_GAP_SHARE: Final = 0.25
-_SLOW_STORE_S: Final = 0.04
+_LONG_TURN_S: Final = 0.04
 _REPORT_AFTER_S: Final = 2.0
 _REPORT_FOR_S: Final = 10.0
 # A connector whose transaction fails stops sending, and its operator looks much later.
@@ -153,19 +153,6 @@ class _Window:
         """Whether records wait for a response. With a window of one, it may have nothing to send before it has that."""
         return len(self.in_flight) == self.size > 1
 
-    def follow_turn(self, batches: Batches, now_s: float, interval_s: float, long_s: float) -> bool:
-        """Notes a request before it is added, and returns whether the client waits for each write."""
-        self.turns.note_request(
-            [header for _, header in batches],
-            now_s,
-            is_first=not self.in_flight,
-            has_true_times=self.has_true_times,
-            paused_until_s=self.pacing.ends_s,
-            interval_s=interval_s,
-            long_s=long_s,
-        )
-        return self.turns.is_waiting
-
     def add(self, batches: Batches, now_s: float, now_ms: int, interval_s: float) -> None:
         self.resumes_s = -inf
         fresh_s = max(interval_s, _MIN_FRESH_S)
@@ -192,7 +179,7 @@ class _Window:
         self.responded_s = now_s
         self.in_flight_bytes -= self.in_flight.popleft().size_bytes
         if not self.in_flight:
-            self.turns.note_last_response(now_s)
+            self.turns.answered_s = now_s
 
     def leaves_records_behind(self, now_s: float) -> bool:
         """Whether the producer seems to have more records than its window, which has just become full, could take."""
@@ -260,13 +247,12 @@ class ProducerWindows:
         )
         for writer in writers:
             writer.is_expected = partial(self._is_expected, writer)
-            writer.is_refilling = self._is_refilling
 
     def reconfigure(self, settings: DisklessSettings) -> None:
         """Applies the limits on uploads, here and in the writers."""
         self._settings = settings
         for writer in self._writers:
-            writer.reconfigure(settings)
+            writer.policy.interval_s = settings.interval_s
 
     def sent(self, client: Client, client_id: str | None, batches: Batches) -> bool:
         """Notes a request whose response is deferred, once its diskless `batches`, if any, are with the writers.
@@ -347,24 +333,23 @@ class ProducerWindows:
         if not (client.may_pause and self._settings.paces_producers):
             return False
         if window.is_stalled:
-            is_near = writer.round_trip_s < _AWAITED_ROUND_TRIP_INTERVALS * interval_s
+            is_near = writer.policy.round_trip_s < _AWAITED_ROUND_TRIP_INTERVALS * interval_s
             return is_near and window.in_flight[0].arrived_s <= closed_s
         return self._now_s() < window.resumes_s + interval_s / 2
 
     def _is_waiting(self, window: _Window, batches: Batches, now_s: float) -> bool:
-        """Whether a client waits for each write. Where files close at once, that matters only if the store is slow."""
-        if not self._settings.uploads_at_once:
-            interval_s = self._settings.interval_s
-            return window.follow_turn(batches, now_s, interval_s, interval_s / 2)
-        is_slow = any(writer.round_trip_s >= _SLOW_STORE_S for writer in self._writers)
-        return is_slow and window.follow_turn(batches, now_s, _MIN_FRESH_S, _SLOW_STORE_S)
-
-    def _is_refilling(self, client: Client) -> bool:
-        """Whether a producer that is behind has room in its window again, so that its next request is on its way."""
-        window = self._windows.get(client)
-        if window is None or (backlog := window.backlog) is None:
-            return False
-        return len(window.in_flight) < backlog.window_requests
+        """Notes a request before it is added, and returns whether the client waits for each write. That matters only if a turn is long."""
+        interval_s = self._settings.interval_s
+        turn_s = max(interval_s, *(writer.policy.round_trip_s for writer in self._writers))
+        return turn_s >= _LONG_TURN_S and window.turns.note_request(
+            [header for _, header in batches],
+            now_s,
+            is_first=not window.in_flight,
+            has_true_times=window.has_true_times,
+            paused_until_s=window.pacing.ends_s,
+            interval_s=max(interval_s, _MIN_FRESH_S),
+            long_s=max(interval_s / 2, _LONG_TURN_S),
+        )
 
     def _judge(self, window: _Window, batches: Batches, now_s: float) -> None:
         """Starts, continues or ends the backlog of a window that has just become full."""
@@ -440,7 +425,7 @@ class ProducerWindows:
         requests, in_flight = window.size, len(window.in_flight)
         if (
             backlog.seen_s - backlog.since_s >= _SPLIT_AFTER_S
-            and writer.round_trip_s * cap_per_s >= 2
+            and writer.policy.round_trip_s * cap_per_s >= 2
         ):
             # Of an odd number, the smaller half is the one that fills the window.
             requests = max(1, (requests + (in_flight < requests)) // 2)

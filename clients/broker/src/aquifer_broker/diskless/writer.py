@@ -7,7 +7,6 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from math import inf
 from typing import Any, Final
 
 import structlog
@@ -19,6 +18,7 @@ from aquifer_core.formats.batches.batch_layout import Field
 from aquifer_core.formats.batches.record_batch import LOG_OVERHEAD_BYTES, BatchHeader, RecordBatch
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.journal.placeholder import Coordinates, encode_placeholder
+from aquifer_core.ports import Clock
 from aquifer_core.runtime.limits import WeightedSemaphore
 from aquifer_rpc.telemetry import semconv
 from cachetools import TTLCache
@@ -27,6 +27,7 @@ from opentelemetry import trace
 
 from aquifer_broker.cluster.view import ClusterView
 from aquifer_broker.diskless import telemetry
+from aquifer_broker.diskless.closing import Closing, ClosingPolicy
 from aquifer_broker.diskless.committer import (
     CommitResult,
     Committer,
@@ -43,16 +44,6 @@ _PUT_TIMEOUT_S: Final = 10.0
 # Bookkeeping per batch, charged to the buffer until the batch has a result.
 ENTRY_BYTES: Final = 2048
 _MAX_FILE_BATCHES: Final = 4096
-_EARLY_SHARE: Final = 0.9
-_IRREGULAR_S: Final = 5.0
-_ARRIVAL_POLL_S: Final = 0.001
-_GATHER_S: Final = 0.05
-"""The longest time after a file's closing for which the next one waits for its results."""
-_BUSY_GATHER_S: Final = 0.25
-"""The same for a busy event loop. At worst, a broker then uploads as often as by default."""
-_BUSY_S: Final = 0.003
-"""A timer that is this late shows that the event loop has a queue of work."""
-_REFILL_S: Final = 0.03
 _FAILED_STREAMS: Final = 100_000
 _FAILURE_MEMORY_S: Final = 60.0
 _OK: Final = ErrorCode.none
@@ -87,22 +78,22 @@ class WriteRequest:
     _open: dict["Write", None] = field(default_factory=dict, init=False)
     _timer: asyncio.TimerHandle | None = field(default=None, init=False)
     _done: asyncio.Future[None] | None = field(default=None, init=False)
+    _writers: dict["WalWriter", None] = field(default_factory=dict, init=False)
 
     def seal(self) -> asyncio.Future[None]:
         """Ends the request, once, after its last batch. The future is done when all have a result, and must not be cancelled."""
         self._done, self.is_arriving = asyncio.get_running_loop().create_future(), False
         if not self._open:
             self._done.set_result(None)
+        for writer in self._writers:
+            writer.review_soon()
         return self._done
 
-    def track(
-        self, writes: Iterable["Write"], on_deadline: Callable[[Sequence["Write"]], None]
-    ) -> None:
-        """Notes that the writer buffers batches, and starts the request's timer."""
+    def track(self, writes: Iterable["Write"], writer: "WalWriter") -> None:
+        """Notes that a writer buffers batches, and starts the request's timer."""
+        self._writers[writer] = None
         if not self._open:
-            self._timer = asyncio.get_running_loop().call_at(
-                self.deadline_s, lambda: on_deadline(tuple(self._open))
-            )
+            self._timer = asyncio.get_running_loop().call_at(self.deadline_s, self._time_out)
         self._open.update(dict.fromkeys(writes))
 
     def untrack(self, write: "Write") -> None:
@@ -114,13 +105,17 @@ class WriteRequest:
             if self._done is not None:
                 self._done.set_result(None)
 
+    def _time_out(self) -> None:
+        for writer in self._writers:
+            writer.time_out(tuple(self._open))
+
 
 @dataclass(slots=True, eq=False)
 class _File:
     """A WAL file, from its first batch to its last result. Times are the event loop's. `batches` is emptied by the upload.
 
     Attributes:
-        is_urgent: A producer can send nothing more until it is uploaded.
+        closing: Set while the policy counts it as under way.
     """
 
     opened_s: float
@@ -128,9 +123,8 @@ class _File:
     requests: dict[WriteRequest, None] = field(default_factory=dict)
     size_bytes: int = 0
     without_result: int = 0
-    closed_s: float = 0.0
     stored_s: float = 0.0
-    is_urgent: bool = False
+    closing: Closing | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -165,9 +159,8 @@ class WalWriter:
     """Buffers, uploads and commits batches. Uploads overlap. Order holds within a stream: one partition and one producer id, or else one connection.
 
     Attributes:
-        round_trip_s: The time from the closing of the latest acknowledged file until its last result.
+        policy: Says when the open file is due.
         is_expected: Whether a connection that wrote to the file that closed at a time is about to write again.
-        is_refilling: Whether a connection is behind, and has room for further requests.
     """
 
     def __init__(
@@ -176,6 +169,7 @@ class WalWriter:
         *,
         node_id: int,
         view: ClusterView,
+        clock: Clock,
         store: WalStore,
         committer: Committer,
         tasks: TaskOwner,
@@ -183,11 +177,10 @@ class WalWriter:
     ) -> None:
         """`on_stored` must not block."""
         self.buffer = WeightedSemaphore(settings.buffer_bytes)
-        self.round_trip_s = 0.0
+        self.policy = ClosingPolicy(settings.interval_s)
         self.is_expected: Callable[[Any, float], bool] = lambda _connection, _closed_s: False
-        self.is_refilling: Callable[[Any], bool] = lambda _connection: False
         self.adds_to_transactions = committer.adds_to_transactions
-        self._settings = settings
+        self._clock = clock
         self._file_bytes = settings.file_bytes
         self._backlog_bytes = settings.buffer_bytes // 2
         self._node_id = node_id
@@ -207,14 +200,9 @@ class WalWriter:
         self._open: _File | None = None
         self._last_connections: list[Hashable] = []
         self._uploading_bytes = 0
-        self._last: _File | None = None
-        self._closed_s = self._due_s = self._closed_early_s = -inf
-        self._timer_s = -inf
-        self._timer: asyncio.TimerHandle | None = None
-
-    def reconfigure(self, settings: DisklessSettings) -> None:
-        """Applies the limits on uploads, from the next file on."""
-        self._settings = settings
+        self._timer = self._loop.call_soon(self._on_timer)
+        self._timer_s: float | None = None
+        self._review: asyncio.Handle | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -258,34 +246,22 @@ class WalWriter:
         return writes
 
     def next_closing_s(self) -> float:
-        """When the next file will close: infinity while the writer is idle, and the past while files close early."""
-        now_s, interval_s = self._loop.time(), self._settings.interval_s
-        if self._open is None and now_s > self._closed_s + 2 * interval_s:
-            return inf
-        if now_s < self._closed_early_s + _IRREGULAR_S:
-            return -inf
-        return self._closed_s + interval_s if self._open is None else self._due_s
+        """See `ClosingPolicy.forecast_s`."""
+        return self.policy.forecast_s(self._loop.time(), is_open=self._open is not None)
+
+    def review_soon(self) -> None:
+        """Decides again when the open file closes, once the requests that have just arrived are in it."""
+        if self._open is not None and self._review is None:
+            self._review = self._loop.call_soon(self._close_if_due)
 
     def flush_early(self, connection: Hashable, since_s: float, cap_per_s: float) -> float:
-        """Uploads the open file as early as a cap allows, if it has all that a connection wrote since then.
-
-        Returns:
-            The seconds for which the cap delays it.
-        """
-        if (
-            self._open is None
-            or self._closed_s > since_s
-            or not any(
-                request.connection is connection for request in reversed(self._open.requests)
-            )
-        ):
+        """Hurries the open file if it has all that a connection wrote since then. Returns the seconds for which the cap delays it."""
+        if self._open is None or self.policy.closed_s > since_s:
             return 0.0
-        now_s = self._loop.time()
-        due_s = max(now_s, self._closed_s + 1 / cap_per_s)
-        if due_s < self._due_s:
-            self._open.is_urgent = True
-            self._close_at(due_s)
-        return due_s - now_s
+        if not any(request.connection is connection for request in reversed(self._open.requests)):
+            return 0.0
+        self.review_soon()
+        return self.policy.hurry(self._loop.time(), cap_per_s)
 
     async def drain(
         self, partition: TopicIdPartition, batch: RecordBatch, connection: Hashable
@@ -311,13 +287,19 @@ class WalWriter:
         writes = [write for stream in self._streams.values() for write in stream]
         if writes:
             await asyncio.wait([write.future() for write in writes], timeout=timeout_s)
-        self._time_out(writes)
+        self.time_out(writes)
+
+    def time_out(self, writes: Sequence[Write]) -> None:
+        """Fails those of the batches that this writer has, and that lack a result."""
+        for write in writes:
+            if write in self._streams.get(write.key, ()):
+                self._complete(write, _TIMED_OUT)
 
     def _gather(
         self, writes: Sequence[Write], contents: Sequence[bytes], request: WriteRequest
     ) -> None:
         """Puts batches for which the buffer has room into the open file, and closes each file that they fill."""
-        request.track(writes, self._time_out)
+        request.track(writes, self)
         streams, max_bytes = self._streams, self._file_bytes
         for entry in zip(writes, contents, strict=True):
             write, size_bytes = entry[0], len(entry[1])
@@ -325,7 +307,7 @@ class WalWriter:
             if (file := self._open) is None or file.size_bytes + size_bytes > max_bytes:
                 self._close_file()
                 file = self._open = _File(self._loop.time())
-                self._close_at(max(file.opened_s, self._closed_s + self._settings.interval_s))
+                self.review_soon()
             write.file = file
             file.batches.append(entry)
             file.requests[request] = None
@@ -345,82 +327,54 @@ class WalWriter:
             return CommitResult(ErrorCode.kafka_storage_error, message)
         return None
 
-    def _close_at(self, due_s: float) -> None:
-        self._due_s = due_s
-        self._check_at(due_s)
-
-    def _check_at(self, time_s: float, arriving: Iterable[WriteRequest] | None = None) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer_s = time_s
-        self._timer = self._loop.call_at(time_s, self._close_due_file, arriving)
-
-    def _close_due_file(self, arriving: Iterable[WriteRequest] | None = None) -> None:
-        """Closes the open file, unless uploads are backlogged: a small file would then only cost another request.
-
-        It also waits briefly for the rest of the requests that it has begun, and for those that it expects.
-        Their records would else wait for a whole further interval.
-
-        At a high upload rate, the file stays open while the previous one awaits its results or the event loop is busy.
-        Otherwise the work for each file would take the time that the batches need.
-        """
-        self._timer = None
+    def _close_if_due(self) -> None:
+        """Closes the open file if it is due, unless uploads are backlogged: a small file would then only cost another request."""
+        self._review = None
         if (file := self._open) is None or self._uploading_bytes > self._backlog_bytes:
             return
-        now_s = self._loop.time()
-        gathered_s = inf if file.is_urgent else now_s + _ARRIVAL_POLL_S - self._closed_s
-        if gathered_s < _GATHER_S and self._last is not None and self._last.without_result:
-            self._check_at(self._closed_s + _GATHER_S)
-            return
-        is_busy = gathered_s < _BUSY_GATHER_S and now_s >= self._timer_s + _BUSY_S
-        arriving = [request for request in arriving or file.requests if request.is_arriving]
-        may_wait = now_s < self._due_s + self._settings.interval_s / 2
-        if (
-            is_busy
-            or (may_wait and (arriving or self._expects_request()))
-            or self._awaits_window(file, now_s)
-        ):
-            self._check_at(now_s + _ARRIVAL_POLL_S, arriving)
-        else:
+        # Timers have a resolution of a millisecond, and can be early by a part of it.
+        policy, now_s = self.policy, self._loop.time() + 0.0005
+        if (due_s := policy.due_s(file.opened_s)) <= now_s:
+            connections = self._last_connections
+            while connections and not self.is_expected(connections[-1], policy.closed_s):
+                connections.pop()
+            is_arriving = any(request.is_arriving for request in file.requests)
+            due_s = policy.due_s(file.opened_s, is_arriving, bool(connections))
+        if due_s <= now_s:
             self._close_file()
+        elif due_s != self._timer_s:
+            self._timer.cancel()
+            self._timer, self._timer_s = self._loop.call_at(due_s, self._on_timer), due_s
 
-    def _awaits_window(self, file: _File, now_s: float) -> bool:
-        """Whether a producer that is behind is still filling its window. A file for each of its requests would slow it down."""
-        if not self._settings.uploads_at_once or file.is_urgent:
-            return False
-        return now_s < file.opened_s + _REFILL_S and any(
-            self.is_refilling(request.connection) for request in file.requests
-        )
-
-    def _expects_request(self) -> bool:
-        """Whether a connection of the previous file is about to write. A file that was brought forward expects nothing."""
-        connections = self._last_connections
-        if self._due_s < self._closed_s + self._settings.interval_s:
-            return False
-        while connections and not self.is_expected(connections[-1], self._closed_s):
-            connections.pop()
-        return bool(connections)
+    def _on_timer(self) -> None:
+        self._timer_s = None
+        self._close_if_due()
 
     def _close_file(self) -> None:
         if (file := self._open) is None:
             return
-        if self._timer is not None:
-            self._timer.cancel()
-        self._open = self._timer = None
-        file.closed_s = self._loop.time()
-        if file.closed_s < self._closed_s + _EARLY_SHARE * self._settings.interval_s:
-            self._closed_early_s = file.closed_s
-        self._last, self._closed_s = file, file.closed_s
+        self._timer.cancel()
+        self._open = self._timer_s = None
+        now_s, wall_ms = self._loop.time(), self._clock.now_ms()
+        file.closing = self.policy.close(file.opened_s, len(file.requests), now_s, wall_ms)
         self._last_connections = list({request.connection: None for request in file.requests})
-        telemetry.record_stage("gather", self._closed_s - file.opened_s)
+        telemetry.record_stage("gather", now_s - file.opened_s)
         self._uploading_bytes += file.size_bytes
         self._tasks.start(self._upload(file))
+
+    def _end(self, file: _File) -> None:
+        if file.closing is not None:
+            self.policy.end(file.closing, self._loop.time())
+            file.closing = None
+            self.review_soon()
 
     async def _upload(self, file: _File) -> None:
         """Stores and commits a file. The buffer counts it until no attempt holds its batches."""
         running: Attempts = []
         try:
             await self._store_and_commit(file, running)
+            if not any(write.is_sent and write.result is None for write, _ in file.batches):
+                self._end(file)
             if running:
                 await asyncio.wait(running)
         finally:
@@ -428,8 +382,7 @@ class WalWriter:
             file.requests.clear()
             self.buffer.release(file.size_bytes)
             self._uploading_bytes -= file.size_bytes
-            if self._timer is None:
-                self._close_due_file()
+            self.review_soon()
 
     async def _store_and_commit(self, file: _File, running: Attempts) -> None:
         view = self._view
@@ -519,10 +472,6 @@ class WalWriter:
             (write.partition, header, placeholder, coordinates, predecessor, options, on_result)
         )
 
-    def _time_out(self, writes: Sequence[Write]) -> None:
-        for write in writes:
-            self._complete(write, _TIMED_OUT)
-
     def _complete(self, write: Write, result: CommitResult) -> None:
         if write.result is not None:
             return
@@ -557,11 +506,9 @@ class WalWriter:
             if write.is_sent and write.stored is not None:
                 self._committer.abandon(write.stored)
         elif not file.without_result:
-            now_s = self._loop.time()
-            self.round_trip_s = now_s - file.closed_s
-            telemetry.record_stage("commit", now_s - file.stored_s)
-        if not file.without_result and file is self._last and self._open is not None:
-            self._check_at(max(self._due_s, self._loop.time()))
+            telemetry.record_stage("commit", self._loop.time() - file.stored_s)
+        if write.is_sent or not file.without_result:
+            self._end(file)
         write.file = write.stored = None
         self.buffer.release(ENTRY_BYTES)
         _set_result(write, result)
