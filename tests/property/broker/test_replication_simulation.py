@@ -7,6 +7,8 @@ from fixtures.broker.logs import client_batch
 from fixtures.broker.replication_simulation import simulate
 from fixtures.polling import eventually
 
+RACK_AWARE = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+
 
 @pytest.mark.parametrize("wiped", [None, 1, 3])
 def test_inherited_record_survives_the_crash_of_all_replicas_and_one_lost_disk(tmp_path, wiped):
@@ -121,5 +123,28 @@ def test_reassignment_throttle_limits_new_replicas_but_not_returning_ones(tmp_pa
         await cluster.start(2, **limit)
         await eventually(lambda: cluster.state.isr == (1, 2))
         assert now_s() - started_s == pytest.approx(0, abs=3)
+
+    simulate(tmp_path, 0, scenario)
+
+
+@pytest.mark.parametrize(
+    ("settings", "fetches_per_append"),
+    [({}, 1), ({"replica.selector.class": RACK_AWARE}, 2)],
+    ids=["without consumers", "with consumers"],
+)
+def test_only_a_follower_with_consumers_hears_of_each_high_watermark(
+    tmp_path, settings, fetches_per_append
+):
+    async def scenario(cluster):
+        await cluster.start(1, 2, **settings)
+        await cluster.create((1, 2), {})
+        await asyncio.sleep(10)
+        cluster.fetches.clear()
+        for offset in range(50):
+            assert await cluster.produce(1, client_batch()) == offset
+            await asyncio.sleep(0.06)
+        assert len(cluster.fetches) == pytest.approx(50 * fetches_per_append, abs=3)
+        await asyncio.sleep(0.1)
+        assert cluster.brokers[2].partition.log.high_watermark == 50
 
     simulate(tmp_path, 0, scenario)

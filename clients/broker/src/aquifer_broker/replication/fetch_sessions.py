@@ -30,8 +30,10 @@ from aquifer_broker.replication.throttle import ReplicationThrottle
 
 _LOG_END: Final = FetchIsolation.LOG_END
 _MAX_INT32: Final = 2**31 - 1
-_WATERMARK_LINGER_S: Final = 0.01
+_WATERMARK_LINGER_S: Final = 0.1
 """How long a new high watermark waits for records to travel with, which saves a round trip per append."""
+_AWAITED_LINGER_S: Final = 0.01
+"""The same where somebody waits for the follower to know: its consumers, a deletion of records, or the ISR."""
 
 SessionKey = tuple[int, int]
 """Topic id and partition. A `UUID` is hashed and compared in Python, so this has its number."""
@@ -53,16 +55,11 @@ class _Entry:
     position: FetchPartition
     partition: Replica
     unsubscribe: Callable[[], None] = lambda: None
-    sent_watermarks: tuple[int, int] | None = None
+    sent_watermarks: tuple[int, int] = -1, -1
 
     @property
     def is_synced(self) -> bool:
         return self.position.last_fetched_epoch == self.position.current_leader_epoch
-
-    @property
-    def watermarks(self) -> tuple[int, int]:
-        log = self.partition.log
-        return log.high_watermark, log.log_start_offset
 
 
 class _Session:
@@ -131,7 +128,8 @@ class _Response:
 
     def add_entry(self, entry: _Entry, error: ErrorCode = ErrorCode.none) -> PartitionResponse:
         added = self.add(entry.topic_id, entry.position.partition, error)
-        entry.sent_watermarks = entry.watermarks
+        log = entry.partition.log
+        entry.sent_watermarks = log.high_watermark, log.log_start_offset
         added["high_watermark"], added["log_start_offset"] = entry.sent_watermarks
         return added
 
@@ -142,7 +140,10 @@ class FetchSessions:
     A partition that gets an error or a diverging epoch leaves the session until the follower names it again.
     """
 
-    def __init__(self, partitions: HostedPartitions, throttle: ReplicationThrottle) -> None:
+    def __init__(
+        self, partitions: HostedPartitions, throttle: ReplicationThrottle, *, has_selector: bool
+    ) -> None:
+        self._has_selector = has_selector
         self._partitions = partitions
         self._throttle = throttle
         self._sessions: dict[int, _Session] = {}
@@ -277,9 +278,12 @@ class FetchSessions:
             else:
                 session.changed.pop(entry, None)
                 # An entry without records tells the follower that it has the whole log.
-                if entry.watermarks != entry.sent_watermarks or not entry.is_synced:
+                log, (sent_end, sent_start) = entry.partition.log, entry.sent_watermarks
+                is_awaited = log.log_start_offset != sent_start or not entry.is_synced
+                if is_awaited or log.high_watermark != sent_end:
                     moved[entry] = None
-                    wait_s = min(wait_s, _WATERMARK_LINGER_S)
+                    is_awaited |= self._has_selector or log.config.diskless_enable
+                    wait_s = min(wait_s, _AWAITED_LINGER_S if is_awaited else _WATERMARK_LINGER_S)
         return wait_s
 
     async def _read(self, session: _Session, entry: _Entry, response: _Response) -> float:

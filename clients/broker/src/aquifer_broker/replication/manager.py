@@ -53,7 +53,9 @@ class ReplicaManager:
     def __post_init__(self) -> None:
         self._leader_throttle = ReplicationThrottle("leader", self.settings.node_id, self.view)
         self._follower_throttle = ReplicationThrottle("follower", self.settings.node_id, self.view)
-        self.sessions = FetchSessions(self.partitions, self._leader_throttle)
+        self.sessions = FetchSessions(
+            self.partitions, self._leader_throttle, has_selector=bool(self.settings.selector)
+        )
         self._fetchers: dict[int, ReplicaFetcher] = {}
         self._unstarted: list[ReplicaFetcher] = []
         self._assigned: dict[Partition, ReplicaFetcher] = {}

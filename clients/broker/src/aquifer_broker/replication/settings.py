@@ -18,3 +18,4 @@ class ReplicationSettings:
     leader_throttled_rate: Annotated[int, "leader.replication.throttled.rate"]
     follower_throttled_rate: Annotated[int, "follower.replication.throttled.rate"]
     reassignment_throttled_rate: Annotated[int, "aquifer.reassignment.throttled.rate"]
+    selector: Annotated[str | None, "replica.selector.class"] = None
