@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Sequence
 from contextlib import aclosing
 from functools import lru_cache
 from itertools import count
@@ -26,7 +26,7 @@ from aquifer_rpc.client.calls import call_stream, call_unary, call_upload
 from aquifer_rpc.client.retry import RetryPolicy
 from aquifer_rpc.convert import tip_from_pb, tip_to_pb
 from aquifer_rpc.convert.wal import file_from_pb, verified_data
-from aquifer_rpc.large_messages import MAX_DATA_BYTES, decode_piece, encoded_pieces
+from aquifer_rpc.large_messages import MAX_DATA_BYTES, WirePiece, decode_piece, encoded_pieces
 
 __all__ = ["GrpcWalStore"]
 
@@ -60,6 +60,11 @@ class GrpcWalStore:
             request_serializer=pb.ReadWalFileRequest.SerializeToString,
             response_deserializer=decode_piece,
         )
+        self._read_whole = channel.unary_unary(
+            f"/{_SERVICE}/ReadWalFile",
+            request_serializer=pb.ReadWalFileRequest.SerializeToString,
+            response_deserializer=decode_piece,
+        )
 
     async def put(self, file: WalFileId, sections: Sequence[WalSection]) -> None:
         """Stores a file durably, with up to three attempts."""
@@ -86,7 +91,11 @@ class GrpcWalStore:
         request = pb.ReadWalFileRequest(
             cluster_id=self._cluster_id, name=str(file), position=position, size_bytes=size
         )
-        responses = call_stream(self._read, request, affinity=str(file).encode())
+        affinity = str(file).encode()
+        if 0 < size <= _ONE_MESSAGE_BYTES:
+            responses = _response_of(call_unary(self._read_whole, request, affinity=affinity))
+        else:
+            responses = call_stream(self._read, request, affinity=affinity)
         async with aclosing(responses):
             pieces = [piece async for piece in verified_data(responses, file, position)]
         data: Buffer = pieces[0] if len(pieces) == 1 else b"".join(pieces)
@@ -149,6 +158,10 @@ class GrpcWalStore:
     ) -> None:
         async with aclosing(_put_messages(header, sections)) as messages:
             await call_upload(self._put, messages, affinity=header.name.encode())
+
+
+async def _response_of(call: Awaitable[WirePiece]) -> AsyncGenerator[WirePiece, None]:
+    yield await call
 
 
 async def _put_messages(

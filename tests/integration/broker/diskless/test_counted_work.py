@@ -1,4 +1,4 @@
-"""The statements, RPCs and PUTs of a write, a roll and an idle second, with one broker on a store with free requests.
+"""The statements, commits, RPCs and PUTs of a write, a roll and an idle second, with one broker on a store with free requests.
 
 Periodic work is allowed for by the time that has passed, so a slow machine cannot fail a test.
 """
@@ -13,6 +13,8 @@ from functools import partial
 import psycopg
 import pytest
 import pytest_asyncio
+from aquifer_metadata.adapters.postgres.engine.commits import Commits
+from aquifer_rpc.client.calls import Method
 from aquifer_rpc.server.rpc_record import RpcRecord
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
 from fixtures.broker.coordinated_cluster import running_coordinated_cluster
@@ -28,9 +30,9 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 WRITES = 200
 ROLLS = 32
 IDLE_PER_S = {"sql": 14, "rpc": 9, "put": 0.1}
-BUSY_PER_S = {"sql": 16, "rpc": 13, "put": 2}
+BUSY_PER_S = {"sql": 16, "commit": 6, "rpc": 13, "put": 2}
 """A busy cluster also mirrors its journal and follows its logs once a second."""
-RARE = {"sql": 90, "rpc": 35, "put": 5}
+RARE = {"sql": 90, "commit": 30, "rpc": 35, "put": 5}
 """The work of all tasks with long intervals together."""
 
 
@@ -50,7 +52,7 @@ async def cluster(tmp_path_factory, postgres_dsn, metadata_template):
 
 @pytest.fixture
 def work(monkeypatch):
-    """Counts by kind (`sql`, `rpc` or `put`) and name."""
+    """Counts by kind (`sql`, `commit`, `rpc` or `put`) and name."""
     counts = Counter()
 
     def count(owner, method, kind, name_of):
@@ -63,6 +65,7 @@ def work(monkeypatch):
         monkeypatch.setattr(owner, method, counted)
 
     count(psycopg.AsyncCursor, "execute", "sql", lambda query: " ".join(str(query).split())[:80])
+    count(Commits, "run", "commit", lambda _: "")
     count(RpcRecord, "__init__", "rpc", lambda method: method.rpartition("/")[2])
     count(FilesystemObjectStore, "_write", "put", str)
     return counts
@@ -123,7 +126,30 @@ async def test_a_write_that_nobody_reads(cluster, work):
 
         seconds = await measured(work, write_all)
     assert work["rpc", "PutWalFile"] >= WRITES
-    check(work, seconds, WRITES, sql=2, rpc=3, put=1)
+    check(work, seconds, WRITES, sql=1, commit=1, rpc=3, put=1)
+    assert total(work, "commit") >= WRITES
+
+
+async def test_a_write_that_a_consumer_waits_for(cluster, work, monkeypatch):
+    """It adds one exchange on the stream of updates, and no read from storage."""
+    exchange = Method.exchange
+
+    def counted(self, *arguments):
+        work["rpc", "exchange"] += 1
+        return exchange(self, *arguments)
+
+    monkeypatch.setattr(Method, "exchange", counted)
+    async with new_topic(cluster, "read") as topic:
+
+        async def write_and_read():
+            for _ in range(WRITES):
+                batch = client_batch(timestamp_ms=int(1000 * time.time()))
+                offset = (await topic.produce(batch)).base_offset
+                assert (await topic.fetch(offset)).high_watermark == offset + 1
+
+        seconds = await measured(work, write_and_read)
+    assert (work["rpc", "ReadWalFile"], work["rpc", "exchange"] > WRITES / 2) == (0, True)
+    check(work, seconds, WRITES, sql=1, commit=1, rpc=4, put=1)
 
 
 async def test_a_fetch_gets_all_that_was_written_while_nobody_read(cluster):

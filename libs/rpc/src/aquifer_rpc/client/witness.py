@@ -84,6 +84,8 @@ class DatabaseWitness:
         if position is None:
             return
         self.position = max(position, self.position or position)
+        if not self._directories:
+            return
         while not self._is_stalled and (self._written is None or self._written < position):
             writing = self._writing or self._start_write(self.position)
             await asyncio.wait([writing], timeout=_WRITE_WAIT_S)

@@ -5,7 +5,6 @@ import contextvars
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from typing import Final, Self
 
 import structlog
@@ -101,9 +100,12 @@ class SupervisedLoop:
         while not self._leaving:
             self._wake.clear()
             pause_s = await self._run_once()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
+            if not self._wake.is_set():
+                timer = asyncio.get_running_loop().call_later(pause_s, self._wake.set)
+                try:
                     await self._wake.wait()
+                finally:
+                    timer.cancel()
 
     async def _run_once(self) -> float:
         """Runs the body and returns the delay before the next run."""

@@ -11,7 +11,7 @@ from psycopg.pq import TransactionStatus
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 _IDLE: Final = int(TransactionStatus.IDLE)
-_KEPT_S: Final = 0.05
+_KEPT_S: Final = 0.2
 """Far below the time for which the pool trusts an idle connection."""
 
 
