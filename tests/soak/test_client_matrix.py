@@ -17,6 +17,7 @@ from matrix.run import ERRORS_ON_KAFKA, assert_no_client_notices, known_as
 
 MAX_ROUNDS = 8
 CONSUMER_COPIES = 6
+PROCESSOR_COPIES = {"sarama": 6}
 WARM_UP_S = 8
 BOOTSTRAP_ONCE_BY_DEFAULT = {"java-3", "aiokafka", "aiokafka-0.12", "kafka-python"}
 
@@ -50,6 +51,7 @@ async def test_excused_errors_occur_on_apache_kafka(kafka_installation, tmp_path
         replace(
             each,
             consumer_copies=CONSUMER_COPIES if (each.name, "consumer") in missing else 1,
+            processor_copies=max(each.processor_copies, PROCESSOR_COPIES.get(each.name, 1)),
             roles=("processor",) if (f"{each.name}-transactions", "processor") in missing else (),
         )
         for each in await current_libraries()
@@ -106,6 +108,26 @@ async def test_an_orderly_stop_of_apache_kafka_causes_the_faults(kafka_installat
         assert not await fleet.wrong_offsets(kafka.bootstrap)
     assert not stalls(fleet.outcomes)
     assert not missing, f"{MAX_ROUNDS} rounds on Apache Kafka did not confirm these excuses"
+
+
+@pytest.mark.wide
+@pytest.mark.timeout(1800)
+async def test_a_kill_of_apache_kafka_hangs_transactions_of_kafka_python(
+    kafka_installation, tmp_path
+):
+    [library] = [each for each in await current_libraries() if each.name == "kafka-python"]
+    libraries = [replace(library, roles=("processor",), processor_copies=6)]
+    async with (
+        running_apache_kafka(kafka_installation, tmp_path) as kafka,
+        running_fleet(libraries, kafka.bootstrap, kafka.log_dir, topic_config={}) as fleet,
+    ):
+        for _ in range(MAX_ROUNDS):
+            await fleet.go_through("kill", kafka.kill)
+            if found := {f.text for each in fleet.outcomes for f in each.faults}:
+                break
+            await fleet.go_through("heal", kafka.heal)
+    assert found
+    assert found <= {"send does not return", "send_offsets_to_transaction does not return"}
 
 
 @pytest.mark.wide
