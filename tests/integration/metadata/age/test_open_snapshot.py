@@ -145,11 +145,20 @@ async def check_rounds_with_positions(database, dsn):
         await other.rollback()
         assert not await waiting
 
+        lease, added = await next_round(journal)
         await other.execute("SELECT newest_position_alone()")
-        waiting = asyncio.create_task(positions.advance(WRITER, None))
+        waiting = asyncio.create_task(shares_a_commit(lease, added))
         await eventually(lambda: database.scalar(WAITS_FOR_LOCK))
+        [shard] = (await journal.describe()).shards
+        assert shard.head == added.head, "only the position waits for another replica's round"
         await other.rollback()
-        assert await waiting
+        assert not await waiting
+
+        await other.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        assert await (await other.execute("SELECT newest_position_alone()")).fetchone() == (None,)
+        await other.execute("SET search_path = ''")  # as in the restore of a dump
+        await other.execute("INSERT INTO public.service_position VALUES ('restored', 1, 1)")
+        await other.rollback()
 
     lease, added = await next_round(journal)
     lost = text("DELETE FROM service_position WHERE writer = :writer")

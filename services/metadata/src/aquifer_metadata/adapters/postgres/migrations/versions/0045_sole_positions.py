@@ -8,16 +8,16 @@ from alembic import op
 revision: str = "0045"
 down_revision: str | None = "0044"
 
-_LOCK = "CAST(CAST('database_position' AS regclass) AS int), 0"
+_LOCK = 0x504F534E
 _SHARE = f"""
 CREATE FUNCTION share_positions() RETURNS trigger LANGUAGE plpgsql AS $$
-BEGIN PERFORM pg_advisory_xact_lock_shared({_LOCK}); RETURN NULL; END $$
+BEGIN PERFORM pg_advisory_xact_lock_shared({_LOCK}); RETURN NEW; END $$
 """
-# NULL if another position is uncommitted. The query has a snapshot of its own, which is taken after the lock.
+# NULL if another position is uncommitted. The query needs a snapshot of its own, which is taken after the lock.
 _NEWEST = f"""
 CREATE FUNCTION newest_position_alone() RETURNS bigint LANGUAGE plpgsql SET enable_seqscan = off AS $$
 BEGIN
-  IF NOT pg_try_advisory_xact_lock({_LOCK}) THEN RETURN NULL; END IF;
+  IF current_setting('transaction_isolation') <> 'read committed' OR NOT pg_try_advisory_xact_lock({_LOCK}) THEN RETURN NULL; END IF;
   RETURN coalesce((SELECT number FROM database_position ORDER BY number DESC LIMIT 1), 0);
 END $$
 """
@@ -28,7 +28,7 @@ def upgrade() -> None:
     op.execute(_NEWEST)
     for table in ("database_position", "service_position"):
         op.execute(
-            f"CREATE TRIGGER share_positions BEFORE INSERT ON {table} EXECUTE FUNCTION share_positions()"
+            f"CREATE TRIGGER share_positions BEFORE INSERT ON {table} FOR EACH ROW EXECUTE FUNCTION share_positions()"
         )
 
 
