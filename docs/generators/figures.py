@@ -46,7 +46,7 @@ def rounded(value: float) -> str:
 
 
 def record(output: Path, *pages: Callable[[Figures], str]) -> None:
-    """Replaces the record with the figures that the pages need from the output of `make bench`.
+    """Replaces the record with the figures that the pages need from the output of `make bench`. A run for the section on writing keeps the others.
 
     Raises:
         SystemExit: The output is not that of one whole run for the manual. The record is then unchanged.
@@ -55,6 +55,9 @@ def record(output: Path, *pages: Callable[[Figures], str]) -> None:
     if not described.exists():
         sys.exit(f"{output} is not the output of one whole run; {_REMEDY}")
     figures = Figures(json.loads(described.read_text()), json.loads(output.read_text()))
+    if "writing_date" in figures.run:
+        before = Figures.recorded()
+        figures = Figures({**before.run, **figures.run}, {**before.values, **figures.values})
     for page in pages:
         page(figures)
     kept = {"run": figures.run, "values": figures.used}

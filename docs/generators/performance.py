@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from generators.bars import Bar, bar_charts
 from generators.figures import Figures, rounded
+from generators.lines import Line, line_chart
 from generators.page import MARK, ROOT, table
 
 _MB_PER_GIB = 2**30 / 1e6
@@ -14,6 +15,7 @@ _WRITERS = {
     "coordinated": "Coordinated, distant store",
     "minio": "Coordinated, own MinIO",
 }
+_LOADS = {"0.02 MB/s": "20rps_", "0.2 MB/s": "200rps_", "2 MB/s": ""}
 _READERS = {"": "Aquifer's plugin", "peer_": "Aiven's plugin", "broker_": "Broker node"}
 _HEADLINES = re.compile(r"(?<=<!-- figures -->\n).*?(?=<!-- end of figures -->)", re.DOTALL)
 
@@ -23,8 +25,8 @@ def performance_page(figures: Figures) -> str:
     run = figures.run
     return f"""{MARK}# Performance
 
-All figures are from one run of version {run["version"]} on {run["date"]}. The machine has {run["cores"]} cores ({run["processor"]}) and Python {run["python"]}.
-The clients, brokers, services, PostgreSQL and the S3 server share those cores, and most loads saturate them. A virtual machine's speed also varies, so small differences mean little.
+{_runs(figures)}
+The clients, brokers, services, PostgreSQL and the S3 server share those cores, and many loads saturate them. A virtual machine's speed also varies, so small differences mean little.
 Apache Kafka can use more cores than this, while a broker node serves its requests on one.
 
 The S3 server is SeaweedFS on loopback, unless MinIO is named. For a *distant store*, a relay adds 40 ms to each request. That models a cloud's store, and does not measure one.
@@ -34,12 +36,12 @@ The plots show medians, and their lines show the spread.
 
 Java clients with default settings write keyed 1 KB records to 30 partitions on three brokers, and one consumer reads them. Apache Kafka 4.4 and classic topics have three replicas
 and `min.insync.replicas=2`. The brokers with the distant store are in three zones, and those with MinIO have [free requests](../use/diskless.md#a-store-with-free-requests).
-In the steady load, four producers offer 2 MB/s together. In the unpaced one, a single producer sends as much as is accepted.
+In the steady load, four producers offer 2 MB/s together, and the plot adds lighter ones. In the unpaced one, a single producer sends as much as is accepted.
 
-![Time to an acknowledgement and throughput](performance-writing.svg)
+![Time to an acknowledgement against load](performance-writing.svg)
 
 {_writing(figures)}
-Each figure is the median of {run["repetitions"]} periods of 15 s, after a warm-up of 30 s. Apache Kafka first runs until its JIT compilers are nearly idle. CPU time is that of all servers but the store.
+Each figure is the median of {run.get("writing_repetitions", run["repetitions"])} periods of 10 s, after a warm-up of 20 s. A lighter load has periods of 5 s. Apache Kafka first runs until its JIT compilers are nearly idle. CPU time is that of all servers but the store.
 The PUTs are those of WAL files, and MinIO's are not counted. An unpaced diskless producer is bound by its [bytes in flight](../use/diskless.md#producers-that-fall-behind).
 
 These loads are on coordinated topics:
@@ -87,9 +89,20 @@ make bench ARGS=manual
 make docs BENCH=build/bench.json
 ```
 
-The second command rewrites this page, its plots, the README's figures and their [record](performance.json). `make bench ARGS=--help` lists further benchmarks, and each module in
+`ARGS=writing` repeats only the first section, and needs no peer. The second command rewrites this page, its plots, the README's figures and their [record](performance.json). `make bench ARGS=--help` lists further benchmarks, and each module in
 [tests/bench](../../tests/bench) describes its method.
 """
+
+
+def _runs(figures: Figures) -> str:
+    def described(prefix: str) -> str:
+        keys = ("version", "date", "cores", "processor", "python")
+        text = "one run of version {} on {}, with {} cores ({}) and Python {}."
+        return text.format(*(figures.run[prefix + key] for key in keys))
+
+    if "writing_date" not in figures.run:
+        return f"All figures are from {described('')}"
+    return f"The figures on writing are from {described('writing_')}\nAll others are from {described('')}"
 
 
 def _writing(figures: Figures) -> str:
@@ -199,18 +212,14 @@ def _cut_overs(figures: Figures) -> str:
 def writing_plot(figures: Figures) -> str:
     """Returns the image for the section on writing. The spread is the range of the periods."""
 
-    def bars(name: str) -> list[Bar]:
-        return [
-            _bar(figures, label, f"everyday.{side}_{name}", ("_min", "_max"), side != "kafka")
-            for side, label in _WRITERS.items()
-        ]
+    def line(side: str, label: str) -> Line:
+        names = (f"everyday.{side}_paced_30p_{load}ack_ms_p50" for load in _LOADS.values())
+        points = [(figures[f"{name}_min"], figures[name], figures[f"{name}_max"]) for name in names]
+        return Line(label, points)
 
-    return bar_charts(
-        [
-            ("Median acknowledgement at 2 MB/s, ms (less is better)", bars("paced_30p_ack_ms_p50")),
-            ("One unpaced producer, MB/s (more is better)", bars("unpaced_30p_mb_s")),
-        ]
-    )
+    sides = _WRITERS | {"leader": "Leader-based, distant store"}
+    title = "Median time to an acknowledgement, ms (less is better)"
+    return line_chart(title, list(_LOADS), [line(*side) for side in sides.items()])
 
 
 def reading_plot(figures: Figures) -> str:

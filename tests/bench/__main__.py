@@ -2,6 +2,7 @@
 
 python -m bench [AREA ...]      all areas but `audit`, `clouds`, `console`, `conversion`, `coordinator`, `deleted_topics`, `deletion`, `everyday`, `far`, `growth`, `kafka_replicas`, `kafka_settings`, `kafka_start`, `link`, `manager`, `membership`, `merge`, `metadata_topic`, `near`, `new_broker`, `pauses`, `rebuild`, `replica`, `stores`, `takeover`, `tracing`, `transactions` and `trash` by default; figures of other areas in the file are kept
 python -m bench manual          the run for docs/internals/performance.md, which replaces all figures in the file
+python -m bench writing         the same for that page's section on writing alone, which needs no peer
 python -m bench manager         takes about five minutes by itself
 python -m bench manager.idle    one part of an area that has parts: cold_1p, cold_8p, cold_64p, latency, outages, backlog, idle
 python -m bench far.seeks       the parts of `far` share one stack: cold_1p, cold_4p, cold_64p, large_segments, seeks, slow_seeks
@@ -166,9 +167,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="bench", description=__doc__)
     parser.add_argument("area", nargs="*", metavar="AREA", help=", ".join(AREAS))
     names = parser.parse_args().area or [area for area in AREAS if area not in LONG]
-    if is_manual := names == ["manual"]:
-        manual.check_environment()
-        names = manual.PARTS
+    run = names[0]
+    if is_manual := len(names) == 1 and run in manual.RUNS:
+        manual.check_environment(run)
+        names = manual.RUNS[run]
     try:
         chosen = [part for name in names for part in _parts(name)]
     except KeyError as error:
@@ -198,7 +200,7 @@ def main() -> None:
         sys.exit(f"failed: {', '.join(failed)}")
     if is_manual:
         manual.check_figures(figures)
-        RUN.write_text(json.dumps(manual.description(), indent=2) + "\n")
+        RUN.write_text(json.dumps(manual.description(run), indent=2) + "\n")
 
 
 def _parts(name: str) -> Sequence[tuple[str, Measure]]:

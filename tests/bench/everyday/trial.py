@@ -31,11 +31,13 @@ class Load(NamedTuple):
     """Of all producers together; 0 is unpaced."""
     segment_s: int = 600
     """`diskless.segment.ms`. A shorter one is measured before the first roll, and then while segments roll."""
+    lighter_per_s: tuple[int, ...] = ()
+    """Rates that follow on the same cluster. The names of their figures begin as in `200rps_`."""
 
 
 LOADS = {
     "unpaced_30p": Load(30, 1, 0),
-    "paced_30p": Load(30, 4, 2000),
+    "paced_30p": Load(30, 4, 2000, lighter_per_s=(200, 20)),
     "paced_1000p": Load(1000, 4, 2000),
     "rolling_1000p": Load(1000, 4, 2000, segment_s=120),
     "paced_10000p": Load(10_000, 4, 2000),
@@ -52,8 +54,8 @@ COORDINATED_LOADS = ("rolling_1000p", "paced_10000p")
 
 _BROKERS = 3
 _TOPIC = "everyday"
-_MEASURED_S = 15
-_WARM_UP_S = 30
+_MEASURED_S = 10
+_WARM_UP_S = 20
 _ANSWER_S = 120
 _PROGRAM = Path(__file__).with_name("DefaultClients.java")
 _JVM = ("-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
@@ -91,10 +93,19 @@ async def measure_trial(installation, side, load, rounds):
                 await asyncio.sleep(scaled(_MEASURED_S))
                 await report()
                 round_s = (load.segment_s / 2 + _MEASURED_S) / rounds
-            return [
+            found = [
                 await _measure_round(report, totals, round_s) | _broker_memory(supervisor) | quiet
                 for _ in range(rounds)
             ]
+        for rate in load.lighter_per_s:
+            lighter = load._replace(records_per_s=rate)
+            async with _clients(installation, cluster.bootstrap, client_id, lighter) as report:
+                await asyncio.sleep(scaled(_MEASURED_S / 2))
+                await report()
+                for figures in found:
+                    measured = await _measure_round(report, totals, _MEASURED_S / 2)
+                    figures |= {f"{rate}rps_{name}": value for name, value in measured.items()}
+        return found
 
 
 def _broker_memory(supervisor):

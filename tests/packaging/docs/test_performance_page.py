@@ -37,3 +37,14 @@ def test_only_a_whole_run_replaces_the_record(figures, tmp_path):
 
     figures.record(output, lambda run: run.text("a.shown"))
     assert figures.Figures.recorded() == figures.Figures({"date": "today"}, {"a.shown": 1})
+
+
+def test_a_run_for_the_section_on_writing_keeps_the_other_figures(figures, tmp_path):
+    before = figures.Figures.recorded()
+    kept, replaced, *_ = before.values
+    (output := tmp_path / "bench.json").write_text(json.dumps({replaced: -1}))
+    (tmp_path / "bench-run.json").write_text('{"writing_date": "today"}')
+    figures.record(output, lambda run: (run[kept], run[replaced]))
+    after = figures.Figures.recorded()
+    assert after.values == {kept: before.values[kept], replaced: -1}
+    assert after.run == before.run | {"writing_date": "today"}
