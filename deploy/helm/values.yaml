@@ -27,7 +27,7 @@ s3:
   existingSecret: ""
   accessKey: ""
   secretKey: ""
-  # Set this for a store of your own, whose requests cost nothing. Brokers then upload each diskless batch at once.
+  # Set this for a store of your own, whose requests cost nothing. Brokers then upload diskless batches as often as that helps.
   freeRequests: false
 
 gcs:

@@ -26,7 +26,7 @@ DISKLESS_DEFINITIONS: Final = (
         ConfigType.DOUBLE,
         4.0,
         "Maximum uploads per second of WAL files that are not full, while producers keep up. Higher values lower latency and raise cost."
-        " Use 1000 for a store whose requests are free: a batch is then uploaded at once.",
+        " Use 1000 for a store whose requests are free: the broker then finds its own pace.",
         validator=between(1, 1000),
         dynamic=True,
     ),
