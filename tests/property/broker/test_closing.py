@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 from aquifer_broker.diskless.closing import ClosingPolicy
-from fixtures.broker.file_loads import FREE_S, FixedRate, Model, Stage
+from fixtures.file_loads import FREE_S, FixedRate, Model, Stage
 
 REQUESTS_PER_S = 60
 FIXED_PER_S = (100, 50, 25, 18, 12, 8, 6, 5, 4)

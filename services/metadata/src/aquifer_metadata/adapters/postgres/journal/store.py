@@ -280,14 +280,14 @@ class SqlJournalStore:
         together = partial(positions.advance, self._reserved, _APPEND_WITH_POSITION, values)
         if self._detector and await self._detector.try_covered_change(together):
             return
-        if not await self._reserved.write_once(partial(_APPEND.rows, values=values)):
+        if not await self._reserved.write_once(lambda connection: _APPEND.rows(connection, values)):
             await self._require_head(lease, added.head)
         if self._detector:
             await self._detector.cover_change()
 
     async def _require_head(self, lease: Lease, head: Head) -> None:
         values = lease._asdict() | head._asdict()
-        if not await self._reserved.read(partial(_HAS_HEAD.rows, values=values)):
+        if not await self._reserved.read(lambda connection: _HAS_HEAD.rows(connection, values)):
             raise _deposed(lease)
 
     async def require_round(self, shard: int, sequence: int) -> None:

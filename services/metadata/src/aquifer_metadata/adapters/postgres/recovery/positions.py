@@ -5,7 +5,6 @@ release 0.4.0 and earlier, and the reserved writers.
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from functools import partial
 from typing import Final
 
 from aquifer_core.cluster_metadata.database_position import DatabasePosition, cluster_digest
@@ -192,7 +191,9 @@ async def advance(
 ) -> DatabasePosition | None:
     """Runs a statement that adds a position, as `PositionStore.advance` does."""
     values = {**values, "writer": writer, **_seen(after)}
-    if not (rows := await database.write_once(partial(statement.rows, values=values))):
+    if not (
+        rows := await database.write_once(lambda connection: statement.rows(connection, values))
+    ):
         return None
     [(number, cluster_id)] = rows
     return DatabasePosition(number=number, writer=writer, cluster=cluster_digest(cluster_id))
