@@ -45,6 +45,12 @@ class Service:
         )
         await eventually(self._is_ready, timeout_s=60)
 
+    async def is_reached(self) -> bool:
+        """Raises while the client's channel waits to reconnect, which can outlast a call's retries."""
+        unknown = builders.remote_segment(builders.topic_id_partition(), 7, 9)
+        await self.client.delete_log_segment_data(unknown)
+        return True
+
     async def _is_ready(self) -> bool:
         return await check(f"127.0.0.1:{self.port}", deadline_s=1) is None
 
@@ -130,6 +136,7 @@ async def test_after_a_kill_in_the_middle_of_a_copy_it_can_be_repeated_or_delete
             await copied(service.client, segment.with_data(log_segment=Killing(data=log)))
         assert content(beside) == [f"upload of {name}" for name in _log_keys(segment)]
         await service.start()
+        await eventually(service.is_reached)
         if then == "copy again":
             metadata = await copied(service.client, segment)
             assert await joined(service.client.fetch_log_segment(metadata, 0)) == log
