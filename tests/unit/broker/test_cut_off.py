@@ -183,3 +183,30 @@ def test_a_store_that_is_equally_slow_for_all_withdraws_nobody(quickest_s):
 
     run_virtually(observe())
     assert announced == []
+
+
+@pytest.mark.parametrize(("refused_s", "announced"), [(1.2, []), (10, [True])])
+def test_a_broker_that_reconnects_later_than_its_witness_stays(refused_s, announced):
+    """After a service has started, each channel fails at once until its own backoff ends."""
+    found = []
+
+    async def observe():
+        now_s = asyncio.get_running_loop().time
+
+        async def probe():
+            if now_s() < refused_s:
+                raise UnavailableError("refused")
+
+        withdrawal = Withdrawal(
+            {"manager": Dependency(lambda: True, probe)},
+            node_id=0,
+            view=view_of("ab"),
+            peer=lambda *_: Witness(FINE),
+            on_draining=lambda _: None,
+        )
+        withdrawal.announce = found.append
+        async with withdrawal.loop:
+            await asyncio.sleep(3)
+
+    run_virtually(observe())
+    assert found == announced

@@ -20,7 +20,7 @@ logger = structlog.get_logger(__name__)
 
 _INTERVAL_S: Final = 0.5
 _PROBE_S: Final = 2.0
-_COMPARISONS: Final = 2
+_COMPARISONS: Final = 5
 _COMPARISONS_WHILE_SLOW: Final = 6
 _SLOW_FOR_S: Final = 60.0
 _COMPARISON_PAUSE_S: Final = 0.25
@@ -112,7 +112,7 @@ class Withdrawal:
         now_s = asyncio.get_running_loop().time
         began_s, comparisons = now_s(), 0
         while self._others() and (failure := await _failure(dependency)):
-            # Probes that fail at once need a second comparison to outlast a reconnection.
+            # Probes that fail at once must outlast the backoff of a reconnection, which is up to 1.2 s.
             needed = 1 if now_s() - began_s >= 2 * _PROBE_S else _COMPARISONS
             if now_s() < self._slow_until_s.get(name, 0.0):
                 needed = _COMPARISONS_WHILE_SLOW
