@@ -63,10 +63,10 @@ java: ## Build the plugin for Apache Kafka (needs a JDK 17 and Maven)
 	else echo 'The plugin for Apache Kafka is left out: it needs a JDK 17 and Maven (mvn)'; fi
 dist: setup ## Build the wheel, the plugin and, with helm, the chart into dist/, with checksums (needs a JDK 17 and Maven)
 	@rm -rf dist
-	@PATH="$$PATH:$(CURDIR)/build/tools/bin" $(BIN)/python deploy/dist.py dist
+	@PATH="$(CURDIR)/build/tools/bin:$$PATH" $(BIN)/python deploy/dist.py dist
 release: setup ## The same with the chart and the images (also needs helm and docker)
 	@rm -rf dist
-	@PATH="$$PATH:$(CURDIR)/build/tools/bin" $(BIN)/python deploy/dist.py dist --complete
+	@PATH="$(CURDIR)/build/tools/bin:$$PATH" $(BIN)/python deploy/dist.py dist --complete
 
 ##@ Check
 fmt: setup ## Format the code
@@ -130,7 +130,7 @@ demo: setup ## Tier a Kafka log and read it back (INPUT=FILE for your own lines,
 	$(RUN_WITH_STORES) $(BIN)/python -m aquifer_standalone demo $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)") $(if $(STORE),--store $(STORE))
 demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (needs Java 17 and Maven)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
-demo-diskless: setup ## Compare classic, leader-based and coordinated topics in three zones, and replace every broker (INPUT=FILE)
+demo-diskless: setup ## Compare tiered, leader-based and coordinated topics in three zones, and replace every broker (INPUT=FILE)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")
 up: setup ## Start a local cluster and its console in the background (DATA=folder, BROKERS=3, COORDINATORS=1, PORT_OFFSET=10000, STORE=minio|azurite|fake-gcs|existing, DATABASE=existing)
 	$(RUN_WITH_STORES) $(BIN)/aquifer-standalone up --data "$(DATA:~/%=$(HOME)/%)" $(if $(BROKERS),--brokers $(BROKERS)) $(if $(COORDINATORS),--coordinators $(COORDINATORS)) $(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
