@@ -2,9 +2,9 @@
 
 import asyncio
 
-from aquifer_standalone.kafka._class_archive import archive_classes
 from aquifer_standalone.kafka.installation import install
 from aquifer_standalone.kafka.plugin import plugin_jar
+from fixtures.apache_kafka.class_archive import archive_classes
 
 
 async def main() -> None:

@@ -5,7 +5,6 @@ import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
-from aquifer_standalone.kafka._class_archive import archive_classes
 from aquifer_standalone.kafka.installation import (
     CHECKOUT,
     VERSIONS,
@@ -13,6 +12,7 @@ from aquifer_standalone.kafka.installation import (
     install,
     maven,
 )
+from fixtures.apache_kafka.class_archive import archive_classes
 
 _RELEASE_0_4 = "aaded036"
 

@@ -8,6 +8,7 @@ from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.errors import ErrorReason
 from aquifer_core.ids import KafkaUuid, TopicIdPartition
 from aquifer_rpc import convert
+from aquifer_rpc.convert import alike
 
 
 class ConfigResource(IntEnum):
@@ -110,17 +111,13 @@ class TopicResult:
 
 
 def broker_from_pb(message: pb.Broker) -> Broker:
-    return Broker(
-        broker_id=message.broker_id,
-        incarnation=message.incarnation,
-        broker_epoch=message.broker_epoch,
+    return alike(
+        Broker,
+        message,
         endpoints=tuple(
             Endpoint(listener=endpoint.listener, host=endpoint.host, port=endpoint.port)
             for endpoint in message.endpoints
         ),
-        rack=message.rack,
-        broker_log_address=message.broker_log_address,
-        alive=message.alive,
     )
 
 

@@ -7,6 +7,7 @@ from aquifer_core.capabilities.partition_summary import PartitionSummary
 from aquifer_core.errors import InternalError
 from aquifer_core.ids import TopicIdPartition
 from aquifer_rpc import convert
+from aquifer_rpc.convert import alike
 
 
 def summaries_request(
@@ -34,17 +35,13 @@ def summaries_from_pb(
 
 
 def _from_pb(summary: pb.PartitionSummary) -> PartitionSummary:
-    return PartitionSummary(
-        version=summary.version,
+    return alike(
+        PartitionSummary,
+        summary,
         earliest_log_offset=(
             summary.earliest_log_offset if summary.HasField("earliest_log_offset") else None
         ),
-        segments=summary.segments,
-        unfinished_segments=summary.unfinished_segments,
-        oldest_timestamp_ms=summary.oldest_timestamp_ms,
-        highest_end_offset=summary.highest_end_offset,
         highest_offsets={
             highest.leader_epoch: highest.offset for highest in summary.highest_offsets
         },
-        generation=summary.generation,
     )

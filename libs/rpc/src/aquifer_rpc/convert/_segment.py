@@ -1,6 +1,6 @@
 """Remote log segments: names, metadata, updates, states, index types, manifests."""
 
-from dataclasses import asdict, fields
+from dataclasses import asdict
 
 from aquifer.common.v1 import segment_pb2 as pb
 from aquifer_core.ids import RemoteLogSegmentId
@@ -13,7 +13,7 @@ from aquifer_core.segment import (
 )
 from aquifer_core.state import RemoteLogSegmentState, RemotePartitionDeleteState
 
-from aquifer_rpc.convert._field import required, shifted_from_pb
+from aquifer_rpc.convert._field import alike, required, shifted_from_pb
 from aquifer_rpc.convert._partition import tip_from_pb, tip_to_pb, uuid_from_pb
 
 
@@ -103,9 +103,7 @@ def segment_metadata_from_pb(
 
 
 def _rewrite_from_pb(message: pb.SegmentRewrite) -> SegmentRewrite:
-    return SegmentRewrite(
-        **{field.name: getattr(message, field.name) for field in fields(SegmentRewrite)}
-    )
+    return alike(SegmentRewrite, message)
 
 
 def segment_update_to_pb(

@@ -1,10 +1,12 @@
 """Converts ACLs, SCRAM credentials and client quotas to and from protobuf."""
 
-from dataclasses import asdict, fields
+from dataclasses import asdict
 
 from aquifer.metadata.v1 import access_control_service_pb2 as pb
 from aquifer_core.cluster_metadata.access import Acl, ScramCredential
 from aquifer_core.cluster_metadata.quotas import QuotaKey
+
+from aquifer_rpc.convert._field import alike
 
 
 def acl_to_pb(acl: Acl) -> pb.Acl:
@@ -20,9 +22,7 @@ def credential_to_pb(credential: ScramCredential) -> pb.ScramCredential:
 
 
 def credential_from_pb(message: pb.ScramCredential) -> ScramCredential:
-    return ScramCredential(
-        **{field.name: getattr(message, field.name) for field in fields(ScramCredential)}
-    )
+    return alike(ScramCredential, message)
 
 
 def quota_to_pb(key: QuotaKey, bytes_per_s: float | None) -> pb.ClientQuota:

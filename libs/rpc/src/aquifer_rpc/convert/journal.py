@@ -22,6 +22,8 @@ from aquifer_core.journal.store import (
     StoredLog,
 )
 
+from aquifer_rpc.convert._field import alike
+
 _SNAPSHOT_PART_BYTES: Final = 1 << 20
 
 
@@ -62,18 +64,11 @@ def shards_to_pb(shards: Shards) -> pb.JournalShards:
         wal_epoch=shards.wal_epoch,
         wal_floor=shards.wal_floor,
         shards=(
-            pb.JournalShard(
-                shard=shard.shard,
-                term=shard.term,
-                owner=shard.owner,
-                address=shard.address,
+            alike(
+                pb.JournalShard,
+                shard,
                 head_sequence=shard.head.sequence,
                 head_hash=shard.head.hash.hex(),
-                checkpoint_sequence=shard.checkpoint_sequence,
-                floor=shard.floor,
-                problem=shard.problem,
-                load=shard.load,
-                batches_per_s=shard.batches_per_s,
             )
             for shard in shards.shards
         ),
@@ -91,18 +86,7 @@ def shards_from_pb(message: pb.JournalShards) -> Shards:
         wal_epoch=message.wal_epoch,
         wal_floor=message.wal_floor,
         shards=tuple(
-            ShardInfo(
-                shard=shard.shard,
-                term=shard.term,
-                owner=shard.owner,
-                address=shard.address,
-                head=Head(shard.head_sequence, bytes.fromhex(shard.head_hash)),
-                checkpoint_sequence=shard.checkpoint_sequence,
-                floor=shard.floor,
-                problem=shard.problem,
-                load=shard.load,
-                batches_per_s=shard.batches_per_s,
-            )
+            alike(ShardInfo, shard, head=Head(shard.head_sequence, bytes.fromhex(shard.head_hash)))
             for shard in message.shards
         ),
         candidates={

@@ -1,6 +1,6 @@
 """Values that brokers and the manager share <-> messages of `aquifer.manager.v1`."""
 
-from dataclasses import asdict, fields
+from dataclasses import asdict
 
 from aquifer.common.v1 import partition_pb2 as common
 from aquifer.manager.v1 import remote_log_manager_service_pb2 as pb
@@ -8,23 +8,15 @@ from aquifer_core.formats.indexes.transaction_index import AbortedTransaction
 from aquifer_core.remote_log.fetch_plan import FetchPlan
 from aquifer_core.remote_log.partition_role import PartitionRole, RewriteConfig, TopicConfig
 
-from aquifer_rpc.convert._field import required
+from aquifer_rpc.convert._field import alike, required
 from aquifer_rpc.convert._partition import tip_from_pb, tip_to_pb
 from aquifer_rpc.convert._segment import segment_metadata_from_pb, segment_metadata_to_pb
 
 
 def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
-    return common.TopicConfig(
-        remote_storage_enable=config.remote_storage_enable,
-        retention_ms=config.retention_ms,
-        retention_bytes=config.retention_bytes,
-        local_retention_ms=config.local_retention_ms,
-        local_retention_bytes=config.local_retention_bytes,
-        remote_log_copy_disable=config.remote_log_copy_disable,
-        remote_log_retention_minutes=config.remote_log_retention_minutes,
-        remote_log_retention_bytes=config.remote_log_retention_bytes,
-        expiration_paused=config.expiration_paused,
-        is_linked=config.is_linked,
+    return alike(
+        common.TopicConfig,
+        config,
         rewrite=None if config.rewrite is None else common.RewriteConfig(**asdict(config.rewrite)),
     )
 
@@ -32,24 +24,12 @@ def topic_config_to_pb(config: TopicConfig) -> common.TopicConfig:
 def topic_config_from_pb(config: common.TopicConfig) -> TopicConfig:
     minutes = config.HasField("remote_log_retention_minutes")
     size_bytes = config.HasField("remote_log_retention_bytes")
-    return TopicConfig(
-        remote_storage_enable=config.remote_storage_enable,
-        retention_ms=config.retention_ms,
-        retention_bytes=config.retention_bytes,
-        local_retention_ms=config.local_retention_ms,
-        local_retention_bytes=config.local_retention_bytes,
-        remote_log_copy_disable=config.remote_log_copy_disable,
+    return alike(
+        TopicConfig,
+        config,
         remote_log_retention_minutes=config.remote_log_retention_minutes if minutes else None,
         remote_log_retention_bytes=config.remote_log_retention_bytes if size_bytes else None,
-        expiration_paused=config.expiration_paused,
-        is_linked=config.is_linked,
-        rewrite=_rewrite_from_pb(config.rewrite) if config.HasField("rewrite") else None,
-    )
-
-
-def _rewrite_from_pb(message: common.RewriteConfig) -> RewriteConfig:
-    return RewriteConfig(
-        **{field.name: getattr(message, field.name) for field in fields(RewriteConfig)}
+        rewrite=alike(RewriteConfig, config.rewrite) if config.HasField("rewrite") else None,
     )
 
 

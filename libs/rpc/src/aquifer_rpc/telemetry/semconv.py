@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final, TypedDict
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Attribute:
     """A key of spans, metrics or logs."""
 
@@ -31,7 +31,7 @@ class MetricArguments(TypedDict):
     description: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Metric:
     """A metric: name, unit (UCUM), kind and the attributes that it is split by."""
 
@@ -53,7 +53,7 @@ histogram: Final = partial(Metric, kind=InstrumentKind.HISTOGRAM)
 gauge: Final = partial(Metric, kind=InstrumentKind.GAUGE)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Span:
     """A span name; `{...}` parts are filled in."""
 
@@ -62,65 +62,63 @@ class Span:
     attributes: tuple[Attribute, ...] = ()
 
 
-TOPIC: Final = Attribute(key="aquifer.topic", doc="Topic name.")
-TOPIC_ID: Final = Attribute(key="aquifer.topic_id", doc="Topic id, 22 characters.")
-PARTITION: Final = Attribute(key="aquifer.partition", doc="Partition number.")
-GROUP: Final = Attribute(key="aquifer.group", doc="Id of a consumer group or share group.")
-SEGMENT_ID: Final = Attribute(key="aquifer.segment_id", doc="Remote segment id (22 characters).")
-START_OFFSET: Final = Attribute(key="aquifer.start_offset", doc="First offset, inclusive.")
-END_OFFSET: Final = Attribute(key="aquifer.end_offset", doc="Last offset, inclusive.")
-FETCH_OFFSET: Final = Attribute(key="aquifer.fetch_offset", doc="Requested offset.")
-LEADER_EPOCH: Final = Attribute(key="aquifer.leader_epoch", doc="Leader epoch.")
-BROKER_ID: Final = Attribute(key="aquifer.broker_id", doc="Broker id.")
-BYTES: Final = Attribute(key="aquifer.bytes", doc="Bytes moved by the operation.")
-INDEX_TYPE: Final = Attribute(key="aquifer.index_type", doc="Index type, Kafka's name.")
-ERROR_REASON: Final = Attribute(key="aquifer.error_reason", doc="`ErrorReason` of a failure.")
-REQUEST_ID: Final = Attribute(key="aquifer.request_id", doc="Request id, as in logs.")
-ENDPOINT: Final = Attribute(key="aquifer.endpoint", doc="Address called, host:port.")
-ATTEMPT: Final = Attribute(key="aquifer.attempt", doc="Attempt of a call, from 1.")
-LOOP: Final = Attribute(key="aquifer.loop", doc="Name of a supervised loop.")
-PROBE: Final = Attribute(key="aquifer.probe", doc="Name of a readiness probe.")
-OBJECT_STORE: Final = Attribute(
-    key="aquifer.object_store", doc="`s3`, `gcs`, `azure` or `filesystem`."
-)
-OBJECT_KEY: Final = Attribute(key="aquifer.object_key", doc="Key of the object, or prefix of keys.")
-OPERATION: Final = Attribute(key="aquifer.operation", doc="Operation, for example `get_object`.")
+TOPIC: Final = Attribute("aquifer.topic", doc="Topic name.")
+TOPIC_ID: Final = Attribute("aquifer.topic_id", doc="Topic id, 22 characters.")
+PARTITION: Final = Attribute("aquifer.partition", doc="Partition number.")
+GROUP: Final = Attribute("aquifer.group", doc="Id of a consumer group or share group.")
+SEGMENT_ID: Final = Attribute("aquifer.segment_id", doc="Remote segment id (22 characters).")
+START_OFFSET: Final = Attribute("aquifer.start_offset", doc="First offset, inclusive.")
+END_OFFSET: Final = Attribute("aquifer.end_offset", doc="Last offset, inclusive.")
+FETCH_OFFSET: Final = Attribute("aquifer.fetch_offset", doc="Requested offset.")
+LEADER_EPOCH: Final = Attribute("aquifer.leader_epoch", doc="Leader epoch.")
+BROKER_ID: Final = Attribute("aquifer.broker_id", doc="Broker id.")
+BYTES: Final = Attribute("aquifer.bytes", doc="Bytes moved by the operation.")
+INDEX_TYPE: Final = Attribute("aquifer.index_type", doc="Index type, Kafka's name.")
+ERROR_REASON: Final = Attribute("aquifer.error_reason", doc="`ErrorReason` of a failure.")
+REQUEST_ID: Final = Attribute("aquifer.request_id", doc="Request id, as in logs.")
+ENDPOINT: Final = Attribute("aquifer.endpoint", doc="Address called, host:port.")
+ATTEMPT: Final = Attribute("aquifer.attempt", doc="Attempt of a call, from 1.")
+LOOP: Final = Attribute("aquifer.loop", doc="Name of a supervised loop.")
+PROBE: Final = Attribute("aquifer.probe", doc="Name of a readiness probe.")
+OBJECT_STORE: Final = Attribute("aquifer.object_store", doc="`s3`, `gcs`, `azure` or `filesystem`.")
+OBJECT_KEY: Final = Attribute("aquifer.object_key", doc="Key of the object, or prefix of keys.")
+OPERATION: Final = Attribute("aquifer.operation", doc="Operation, for example `get_object`.")
 OUTCOME: Final = Attribute(
-    key="aquifer.outcome", doc="Outcome: `ok`, `not_found`, `unavailable`, `refused` or `failed`."
+    "aquifer.outcome", doc="Outcome: `ok`, `not_found`, `unavailable`, `refused` or `failed`."
 )
-DIRECTION: Final = Attribute(key="aquifer.direction", doc="`sent` or `received`.")
+DIRECTION: Final = Attribute("aquifer.direction", doc="`sent` or `received`.")
 TASK: Final = Attribute(
-    key="aquifer.task",
+    "aquifer.task",
     doc="Kind of a task: `copy`, `expiration`, `follower`, `partition_deletion`, `rewrite`.",
 )
-WAL_FILE: Final = Attribute(key="aquifer.wal_file", doc="Name of a WAL file, as in `aquifer wal`.")
-ACKS: Final = Attribute(key="aquifer.kafka.acks", doc="The producer's `acks`; -1 is `all`.")
-BATCHES: Final = Attribute(key="aquifer.batches", doc="Number of record batches.")
+WAL_FILE: Final = Attribute("aquifer.wal_file", doc="Name of a WAL file, as in `aquifer wal`.")
+ACKS: Final = Attribute("aquifer.kafka.acks", doc="The producer's `acks`; -1 is `all`.")
+BATCHES: Final = Attribute("aquifer.batches", doc="Number of record batches.")
 ROUTINE: Final = Attribute(
-    key="aquifer.routine",
+    "aquifer.routine",
     doc="The span is exported only because it failed: periodic work, or work for unsampled requests.",
 )
-KAFKA_API: Final = Attribute(key="aquifer.kafka.api", doc="Kafka API, for example `FETCH`.")
+KAFKA_API: Final = Attribute("aquifer.kafka.api", doc="Kafka API, for example `FETCH`.")
 
-RPC_SYSTEM_NAME: Final = Attribute(key="rpc.system.name", doc="Always `grpc`.")
+RPC_SYSTEM_NAME: Final = Attribute("rpc.system.name", doc="Always `grpc`.")
 RPC_METHOD: Final = Attribute(
-    key="rpc.method",
+    "rpc.method",
     doc="Name of the RPC on spans, and `/{service}/{method}` on metrics."
     " The full name that OpenTelemetry now puts here is the span's name.",
 )
-RPC_STATUS: Final = Attribute(key="rpc.response.status_code", doc="Status code, such as `OK`.")
+RPC_STATUS: Final = Attribute("rpc.response.status_code", doc="Status code, such as `OK`.")
 RPC_SYSTEM: Final = Attribute(
-    key="rpc.system", doc="Always `grpc`. OpenTelemetry has replaced it with `rpc.system.name`."
+    "rpc.system", doc="Always `grpc`. OpenTelemetry has replaced it with `rpc.system.name`."
 )
 RPC_SERVICE: Final = Attribute(
-    key="rpc.service", doc="Full name of the service. OpenTelemetry has deprecated it."
+    "rpc.service", doc="Full name of the service. OpenTelemetry has deprecated it."
 )
 RPC_CODE: Final = Attribute(
-    key="rpc.grpc.status_code",
+    "rpc.grpc.status_code",
     doc="Status code, as a number. OpenTelemetry has replaced it with `rpc.response.status_code`.",
 )
-RPC_CODE_NAME: Final = Attribute(key="aquifer.rpc.code", doc="Status code, by name.")
-PEER_ADDRESS: Final = Attribute(key="network.peer.address", doc="Address of the peer.")
+RPC_CODE_NAME: Final = Attribute("aquifer.rpc.code", doc="Status code, by name.")
+PEER_ADDRESS: Final = Attribute("network.peer.address", doc="Address of the peer.")
 
 _RPC = (
     RPC_SYSTEM_NAME,
@@ -134,106 +132,104 @@ _RPC = (
 )
 
 SERVER_SPAN: Final = Span(
-    name="{service}/{method}",
+    "{service}/{method}",
     doc="A server RPC, until its stream ends.",
     attributes=(*_RPC, PEER_ADDRESS),
 )
 CLIENT_SPAN: Final = Span(
-    name="{service}/{method}",
+    "{service}/{method}",
     doc="A client RPC including retries, until its stream ends.",
     attributes=(*_RPC, ENDPOINT),
 )
 
 SERVER_DURATION: Final = histogram(
-    name="aquifer.rpc.server.duration",
+    "aquifer.rpc.server.duration",
     unit="s",
     doc="Server RPC duration, including streaming.",
     attributes=(RPC_METHOD, RPC_CODE_NAME),
 )
 SERVER_IN_FLIGHT: Final = up_down_counter(
-    name="aquifer.rpc.server.in_flight",
+    "aquifer.rpc.server.in_flight",
     unit="{rpc}",
     doc="Server RPCs in flight.",
     attributes=(RPC_METHOD,),
 )
 CLIENT_DURATION: Final = histogram(
-    name="aquifer.rpc.client.duration",
+    "aquifer.rpc.client.duration",
     unit="s",
     doc="Client RPC duration, including retries and streaming.",
     attributes=(RPC_METHOD, RPC_CODE_NAME),
 )
 CLIENT_RETRIES: Final = counter(
-    name="aquifer.rpc.client.retries",
+    "aquifer.rpc.client.retries",
     unit="{retry}",
     doc="Retried attempts.",
     attributes=(RPC_METHOD, ERROR_REASON),
 )
 LOOP_SECONDS_SINCE_SUCCESS: Final = gauge(
-    name="aquifer.loop.seconds_since_success",
+    "aquifer.loop.seconds_since_success",
     unit="s",
     doc="Time since a supervised loop last succeeded, or since it started.",
     attributes=(LOOP,),
 )
 LOOP_FAILURES: Final = counter(
-    name="aquifer.loop.failures",
+    "aquifer.loop.failures",
     unit="{failure}",
     doc="Runs of a supervised loop that failed.",
     attributes=(LOOP,),
 )
 TLS_READS: Final = counter(
-    name="aquifer.tls.reads",
+    "aquifer.tls.reads",
     unit="{read}",
     doc="Reloads of changed TLS files: `ok`, or `refused` if they were invalid.",
     attributes=(OUTCOME,),
 )
 PROCESS_UP: Final = gauge(
-    name="aquifer.process.up",
+    "aquifer.process.up",
     unit="1",
     doc="Always 1: the sign of life of every process, and of the Kafka plugin.",
 )
 PROBE_UP: Final = gauge(
-    name="aquifer.probe.up",
+    "aquifer.probe.up",
     unit="1",
     doc="1 while a readiness probe succeeds, or the object store answers writes; else 0.",
     attributes=(PROBE,),
 )
 OBJECT_STORE_SPAN: Final = Span(
-    name="{object store}.{operation}",
+    "{object store}.{operation}",
     doc="One attempt of an object store request.",
     attributes=(OBJECT_KEY, BYTES, ATTEMPT, OUTCOME),
 )
 CREDENTIALS_SPAN: Final = Span(
-    name="credentials.refresh",
-    doc="One renewal of temporary object store credentials.",
-    attributes=(),
+    "credentials.refresh", doc="One renewal of temporary object store credentials.", attributes=()
 )
 OBJECT_STORE_REQUESTS: Final = counter(
-    name="aquifer.object_store.requests",
+    "aquifer.object_store.requests",
     unit="{request}",
     doc="Requests to the object store, retries included.",
     attributes=(OBJECT_STORE, OPERATION, OUTCOME),
 )
 OBJECT_STORE_DURATION: Final = histogram(
-    name="aquifer.object_store.duration",
+    "aquifer.object_store.duration",
     unit="s",
     doc="Duration of an object store request.",
     attributes=(OBJECT_STORE, OPERATION),
 )
 OBJECT_STORE_BYTES: Final = counter(
-    name="aquifer.object_store.bytes",
+    "aquifer.object_store.bytes",
     unit="By",
     doc="Bytes of objects sent to and received from the object store.",
     attributes=(OBJECT_STORE, DIRECTION),
 )
 OBJECT_STORE_LIMIT: Final = gauge(
-    name="aquifer.object_store.limit",
+    "aquifer.object_store.limit",
     unit="{request}",
     doc="Concurrency limit for object store requests; drops when the store throttles, and"
     " below 1 when all requests fail.",
     attributes=(OBJECT_STORE, OPERATION),
 )
 OBJECT_STORE_LEFTOVERS: Final = counter(
-    name="aquifer.object_store.leftovers",
+    "aquifer.object_store.leftovers",
     unit="{object}",
     doc="Leftover objects of failed copies that were deleted.",
     attributes=(OBJECT_STORE,),
@@ -241,563 +237,533 @@ OBJECT_STORE_LEFTOVERS: Final = counter(
 _PARTITION = (TOPIC, TOPIC_ID, PARTITION)
 _RECORDS = (*_PARTITION, START_OFFSET, END_OFFSET, BYTES)
 COPY_CHECK_SPAN: Final = Span(
-    name="copy check",
+    "copy check",
     doc="A manager looks for segments to copy; routine.",
     attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
 )
 COPY_SPAN: Final = Span(
-    name="copy",
+    "copy",
     doc="A manager copies the segments that it found.",
     attributes=(*_PARTITION, LEADER_EPOCH, ERROR_REASON),
 )
 COPY_SEGMENT_SPAN: Final = Span(
-    name="copy segment",
+    "copy segment",
     doc="The copy of one segment, from its entry in metadata to its last state.",
     attributes=(*_RECORDS, SEGMENT_ID, ERROR_REASON),
 )
 EXPIRE_CHECK_SPAN: Final = Span(
-    name="expire check",
+    "expire check",
     doc="A manager looks for segments that retention deletes; routine.",
     attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
 )
 EXPIRE_SPAN: Final = Span(
-    name="expire",
+    "expire",
     doc="A manager raises the log start offset and deletes the segments that it found.",
     attributes=(*_PARTITION, LEADER_EPOCH, ERROR_REASON),
 )
 DELETE_SEGMENT_SPAN: Final = Span(
-    name="delete segment",
+    "delete segment",
     doc="Retention deletes a segment.",
     attributes=(*_RECORDS, SEGMENT_ID, ERROR_REASON),
 )
 DELETE_PARTITION_SPAN: Final = Span(
-    name="delete partition",
+    "delete partition",
     doc="A run of the job that deletes all remote data of a partition.",
     attributes=(TOPIC, TOPIC_ID, PARTITION, ERROR_REASON),
 )
 REWRITE_CHECK_SPAN: Final = Span(
-    name="rewrite check",
+    "rewrite check",
     doc="A manager looks for segments to merge or compact; routine.",
     attributes=(*_PARTITION, LEADER_EPOCH, ROUTINE, ERROR_REASON),
 )
 MERGE_SEGMENTS_SPAN: Final = Span(
-    name="merge segments",
+    "merge segments",
     doc="A manager replaces small segments with one.",
     attributes=(*_RECORDS, ERROR_REASON),
 )
 COPY_LINKED_SEGMENT_SPAN: Final = Span(
-    name="copy linked segment",
+    "copy linked segment",
     doc="A manager stores records that a link has read from its source.",
     attributes=(*_RECORDS, SEGMENT_ID, ERROR_REASON),
 )
 COMPACT_SPAN: Final = Span(
-    name="compact",
+    "compact",
     doc="A manager compacts a partition's segments.",
     attributes=(*_RECORDS, ERROR_REASON),
 )
 SCRUB_SPAN: Final = Span(
-    name="scrub",
+    "scrub",
     doc="A comparison of metadata, listing and content of a partition.",
     attributes=(TOPIC, TOPIC_ID, PARTITION, ERROR_REASON),
 )
 COPY_BYTES: Final = counter(
-    name="aquifer.remote.copy.bytes",
-    unit="By",
-    doc="Bytes of `.log` files copied.",
-    attributes=(TOPIC,),
+    "aquifer.remote.copy.bytes", unit="By", doc="Bytes of `.log` files copied.", attributes=(TOPIC,)
 )
 COPY_REQUESTS: Final = counter(
-    name="aquifer.remote.copy.requests",
-    unit="{copy}",
-    doc="Copies begun.",
-    attributes=(TOPIC,),
+    "aquifer.remote.copy.requests", unit="{copy}", doc="Copies begun.", attributes=(TOPIC,)
 )
 COPY_ERRORS: Final = counter(
-    name="aquifer.remote.copy.errors",
-    unit="{run}",
-    doc="Copy runs that failed.",
-    attributes=(TOPIC,),
+    "aquifer.remote.copy.errors", unit="{run}", doc="Copy runs that failed.", attributes=(TOPIC,)
 )
 FETCH_BYTES: Final = counter(
-    name="aquifer.remote.fetch.bytes",
+    "aquifer.remote.fetch.bytes",
     unit="By",
     doc="Record bytes read from remote storage.",
     attributes=(TOPIC,),
 )
 FETCH_REQUESTS: Final = counter(
-    name="aquifer.remote.fetch.requests",
+    "aquifer.remote.fetch.requests",
     unit="{fetch}",
     doc="Remote read requests, including rejected ones.",
     attributes=(TOPIC,),
 )
 FETCH_ERRORS: Final = counter(
-    name="aquifer.remote.fetch.errors",
+    "aquifer.remote.fetch.errors",
     unit="{fetch}",
     doc="Failed remote reads, excluding out-of-range offsets and rejections.",
     attributes=(TOPIC,),
 )
 REWRITE_BYTES: Final = counter(
-    name="aquifer.remote.rewrite.bytes",
+    "aquifer.remote.rewrite.bytes",
     unit="By",
     doc="Bytes of the segments that merging and compaction wrote.",
     attributes=(TOPIC,),
 )
 REWRITE_ERRORS: Final = counter(
-    name="aquifer.remote.rewrite.errors",
+    "aquifer.remote.rewrite.errors",
     unit="{error}",
     doc="Failed runs of merging and compaction.",
     attributes=(TOPIC,),
 )
 DELETE_BYTES: Final = counter(
-    name="aquifer.remote.delete.bytes",
+    "aquifer.remote.delete.bytes",
     unit="By",
     doc="Bytes of `.log` files deleted.",
     attributes=(TOPIC,),
 )
 DELETE_REQUESTS: Final = counter(
-    name="aquifer.remote.delete.requests",
+    "aquifer.remote.delete.requests",
     unit="{delete}",
     doc="Segment deletions attempted.",
     attributes=(TOPIC,),
 )
 DELETE_ERRORS: Final = counter(
-    name="aquifer.remote.delete.errors",
+    "aquifer.remote.delete.errors",
     unit="{delete}",
     doc="Segment deletions that failed.",
     attributes=(TOPIC,),
 )
 COPY_LAG_BYTES: Final = gauge(
-    name="aquifer.remote.copy.lag.bytes",
+    "aquifer.remote.copy.lag.bytes",
     unit="By",
     doc="Bytes of rolled segments that are not remote.",
     attributes=(TOPIC,),
 )
 COPY_LAG_SEGMENTS: Final = gauge(
-    name="aquifer.remote.copy.lag.segments",
+    "aquifer.remote.copy.lag.segments",
     unit="{segment}",
     doc="Rolled segments that are not remote.",
     attributes=(TOPIC,),
 )
 COPY_LAG_AGE: Final = gauge(
-    name="aquifer.remote.copy.lag.age",
+    "aquifer.remote.copy.lag.age",
     unit="ms",
     doc="Age of the oldest rolled segment that is not remote.",
     attributes=(TOPIC,),
 )
 TASK_SINCE_SUCCESS: Final = gauge(
-    name="aquifer.task.since_success",
+    "aquifer.task.since_success",
     unit="ms",
     doc="Longest time without a success among the tasks of this type that are not idle.",
     attributes=(TASK,),
 )
 TASKS_FAILING: Final = gauge(
-    name="aquifer.task.failing",
-    unit="{task}",
-    doc="Tasks whose last run failed.",
-    attributes=(TASK,),
+    "aquifer.task.failing", unit="{task}", doc="Tasks whose last run failed.", attributes=(TASK,)
 )
 READER_ACTIVE: Final = gauge(
-    name="aquifer.remote.reader.active",
-    unit="{fetch}",
-    doc="Remote reads in flight.",
+    "aquifer.remote.reader.active", unit="{fetch}", doc="Remote reads in flight."
 )
 READER_PENDING: Final = gauge(
-    name="aquifer.remote.reader.pending",
-    unit="{fetch}",
-    doc="Remote reads waiting for a reader.",
+    "aquifer.remote.reader.pending", unit="{fetch}", doc="Remote reads waiting for a reader."
 )
 INDEX_BEHIND: Final = gauge(
-    name="aquifer.remote.index.behind",
+    "aquifer.remote.index.behind",
     unit="{partition}",
     doc="Partitions whose local remote index lags behind remote storage.",
 )
 INDEX_ANSWERS: Final = counter(
-    name="aquifer.remote.index.answers",
+    "aquifer.remote.index.answers",
     unit="{answer}",
     doc="Lookups served from a local remote index because metadata did not respond.",
     attributes=(TOPIC,),
 )
 BROKER_READ_LIMIT: Final = gauge(
-    name="aquifer.broker.remote_reads.limit",
+    "aquifer.broker.remote_reads.limit",
     unit="{read}",
     doc="The broker's concurrency limit for remote reads; drops when event loop lag affects producers.",
 )
 BROKER_LOOP_DELAY: Final = gauge(
-    name="aquifer.broker.loop.delay",
+    "aquifer.broker.loop.delay",
     unit="s",
     doc="90th percentile of the broker's event loop lag while remote reads compete with local traffic.",
 )
 KAFKA_REQUEST_DURATION: Final = histogram(
-    name="aquifer.kafka.request.duration",
+    "aquifer.kafka.request.duration",
     unit="s",
     doc="Time from a complete request to its response, including waits for records or group members.",
     attributes=(KAFKA_API,),
 )
 KAFKA_PRODUCE_BYTES: Final = counter(
-    name="aquifer.kafka.produce.bytes",
+    "aquifer.kafka.produce.bytes",
     unit="By",
     doc="Bytes of record batches appended for producers.",
     attributes=(TOPIC,),
 )
 KAFKA_FETCH_BYTES: Final = counter(
-    name="aquifer.kafka.fetch.bytes",
+    "aquifer.kafka.fetch.bytes",
     unit="By",
     doc="Bytes of record batches sent to clients, local and remote ones.",
     attributes=(TOPIC,),
 )
 KAFKA_THROTTLE_TIME: Final = counter(
-    name="aquifer.kafka.throttle.time",
+    "aquifer.kafka.throttle.time",
     unit="s",
     doc="Time for which connections were muted because their clients exceeded a quota.",
     attributes=(KAFKA_API,),
 )
 METADATA_TOPIC_SPAN: Final = Span(
-    name="metadata topic/{request}", doc="A Kafka request of the topic-based metadata manager."
+    "metadata topic/{request}", doc="A Kafka request of the topic-based metadata manager."
 )
-DISKLESS_STAGE: Final = Attribute(key="aquifer.stage", doc="`gather`, `put` or `commit`.")
-KAFKA_ERROR: Final = Attribute(key="aquifer.kafka.error", doc="Kafka error code, by name.")
+DISKLESS_STAGE: Final = Attribute("aquifer.stage", doc="`gather`, `put` or `commit`.")
+KAFKA_ERROR: Final = Attribute("aquifer.kafka.error", doc="Kafka error code, by name.")
 SQL_SPAN: Final = Span(
-    name="{statement} {database}",
+    "{statement} {database}",
     doc="An SQL statement of the metadata service, with OpenTelemetry's `db.*` attributes.",
 )
 PLUGIN_SPAN: Final = Span(
-    name="kafka-plugin/{operation}",
+    "kafka-plugin/{operation}",
     doc="An operation of the plugin for Apache Kafka. Its offsets are those of the whole segment.",
     attributes=(*_PARTITION, START_OFFSET, END_OFFSET, SEGMENT_ID, ENDPOINT),
 )
 PLUGIN_READ_SPAN: Final = Span(
-    name="kafka-plugin/read",
+    "kafka-plugin/read",
     doc="Apache Kafka reads a segment's indexes and then its records; the parent of those operations.",
     attributes=(*_PARTITION, START_OFFSET, END_OFFSET, SEGMENT_ID),
 )
 PEER_SPAN: Final = Span(
-    name="broker/{request}", doc="A request between broker nodes, at its sender and its receiver."
+    "broker/{request}", doc="A request between broker nodes, at its sender and its receiver."
 )
 PRODUCE_SPAN: Final = Span(
-    name="produce",
+    "produce",
     doc="A Produce request, until it is answered. With several batches it names only the first topic.",
     attributes=(*_RECORDS, ACKS, BATCHES, KAFKA_ERROR),
 )
 PRODUCE_BATCH_SPAN: Final = Span(
-    name="produce batch",
+    "produce batch",
     doc="One of several batches in a Produce request; it has the request's duration.",
     attributes=(*_RECORDS, KAFKA_ERROR),
 )
 REMOTE_READ_SPAN: Final = Span(
-    name="remote read",
+    "remote read",
     doc="A broker reads from a remote segment, for a cold fetch or ahead of one.",
     attributes=(*_RECORDS, SEGMENT_ID, FETCH_OFFSET),
 )
 DISKLESS_READ_SPAN: Final = Span(
-    name="diskless/read",
+    "diskless/read",
     doc="A broker downloads a range of a WAL file. The records are those of the first read that waits for it, if any does.",
     attributes=(*_RECORDS, WAL_FILE),
 )
 DISKLESS_PRODUCE_SPAN: Final = Span(
-    name="diskless/produce",
+    "diskless/produce",
     doc="The diskless batches of a Produce request, until all have a result; linked to puts in other traces.",
     attributes=(WAL_FILE,),
 )
 DISKLESS_PUT_SPAN: Final = Span(
-    name="diskless/put",
+    "diskless/put",
     doc="Upload of a WAL file; child of its first sampled produce span and linked to the others.",
     attributes=(WAL_FILE, BYTES),
 )
 DISKLESS_COMMIT_SPAN: Final = Span(
-    name="diskless/commit",
+    "diskless/commit",
     doc="A commit request to the batch coordinator; child of its first sampled put span and linked to the others.",
 )
 DISKLESS_REPLICATE_SPAN: Final = Span(
-    name="diskless/replicate",
+    "diskless/replicate",
     doc="A leader appends the placeholders of a commit request and awaits their replication.",
 )
 DISKLESS_DURATION: Final = histogram(
-    name="aquifer.diskless.produce.duration",
+    "aquifer.diskless.produce.duration",
     unit="s",
     doc="Time of a WAL file by stage: gathering, the PUT, and from then until its last batch is acknowledged.",
     attributes=(DISKLESS_STAGE,),
 )
 DISKLESS_PUTS: Final = counter(
-    name="aquifer.diskless.puts",
+    "aquifer.diskless.puts",
     unit="{file}",
     doc="WAL file uploads by this broker.",
     attributes=(OUTCOME,),
 )
 DISKLESS_PUT_BYTES: Final = counter(
-    name="aquifer.diskless.put.bytes",
-    unit="By",
-    doc="Record bytes stored in WAL files.",
+    "aquifer.diskless.put.bytes", unit="By", doc="Record bytes stored in WAL files."
 )
 DISKLESS_COMMIT_REQUESTS: Final = counter(
-    name="aquifer.diskless.commit.requests",
+    "aquifer.diskless.commit.requests",
     unit="{request}",
     doc="Commit requests to the batch coordinator and to leaders, this broker included.",
 )
 DISKLESS_COMMIT_BYTES: Final = counter(
-    name="aquifer.diskless.commit.bytes",
+    "aquifer.diskless.commit.bytes",
     unit="By",
     doc="Payload of commit requests and results sent to other brokers.",
 )
 DISKLESS_FAILED_BATCHES: Final = counter(
-    name="aquifer.diskless.failed_batches",
+    "aquifer.diskless.failed_batches",
     unit="{batch}",
     doc="Valid diskless batches that were not acknowledged.",
     attributes=(KAFKA_ERROR,),
 )
-KAFKA_CLIENT_ID: Final = Attribute(
-    key="aquifer.kafka.client_id", doc="A Kafka client's `client.id`."
-)
+KAFKA_CLIENT_ID: Final = Attribute("aquifer.kafka.client_id", doc="A Kafka client's `client.id`.")
 CLIENT_SETTING: Final = Attribute(
-    key="aquifer.client.setting", doc="The client's setting to raise, or `none`."
+    "aquifer.client.setting", doc="The client's setting to raise, or `none`."
 )
 BROKER_SETTING: Final = Attribute(
-    key="aquifer.broker.setting", doc="The broker's limit that binds, or `none`."
+    "aquifer.broker.setting", doc="The broker's limit that binds, or `none`."
 )
 DISKLESS_BEHIND_TIME: Final = counter(
-    name="aquifer.diskless.behind.time",
+    "aquifer.diskless.behind.time",
     unit="s",
     doc="Time for which connections had all their requests in flight and stayed behind, in spells of 2 s or more.",
     attributes=(KAFKA_CLIENT_ID, CLIENT_SETTING, BROKER_SETTING),
 )
 DISKLESS_READ_ERRORS: Final = counter(
-    name="aquifer.diskless.read.errors",
+    "aquifer.diskless.read.errors",
     unit="{read}",
     doc="Failures to materialise records that are not tiered yet.",
     attributes=(OUTCOME,),
 )
 DISKLESS_BUFFER_BYTES: Final = gauge(
-    name="aquifer.diskless.buffer.bytes",
+    "aquifer.diskless.buffer.bytes",
     unit="By",
     doc="Used part of the WAL buffers. Leader-based and coordinated topics each have one of `diskless.wal.buffer.bytes`.",
 )
 DISKLESS_CACHE_BYTES: Final = gauge(
-    name="aquifer.diskless.cache.bytes",
-    unit="By",
-    doc="Used part of `diskless.cache.bytes`.",
+    "aquifer.diskless.cache.bytes", unit="By", doc="Used part of `diskless.cache.bytes`."
 )
 COORDINATOR_ROUND_SPAN: Final = Span(
-    name="coordinator/round",
+    "coordinator/round",
     doc="A coordinator commits a round to PostgreSQL; child of its first sampled request and linked to the others.",
 )
 COORDINATOR_TAKEOVER_SPAN: Final = Span(
-    name="coordinator/takeover",
+    "coordinator/takeover",
     doc="A coordinator compares a shard's journal with its mirror and replays it.",
 )
 COORDINATOR_CHECKPOINT_SPAN: Final = Span(
-    name="coordinator/checkpoint", doc="A coordinator mirrors and stores a checkpoint."
+    "coordinator/checkpoint", doc="A coordinator mirrors and stores a checkpoint."
 )
 COORDINATOR_DECISION: Final = Attribute(
-    key="aquifer.coordinator.decision",
+    "aquifer.coordinator.decision",
     doc="`accepted`, `refused`, or `deferred` until an earlier batch has arrived.",
 )
-COORDINATOR_ROLE: Final = Attribute(key="aquifer.coordinator.role", doc="`owner` or `standby`.")
-COORDINATOR_SHARD: Final = Attribute(key="aquifer.coordinator.shard", doc="A shard's number.")
+COORDINATOR_ROLE: Final = Attribute("aquifer.coordinator.role", doc="`owner` or `standby`.")
+COORDINATOR_SHARD: Final = Attribute("aquifer.coordinator.shard", doc="A shard's number.")
 COORDINATOR_BATCHES: Final = counter(
-    name="aquifer.coordinator.batches",
+    "aquifer.coordinator.batches",
     unit="{batch}",
     doc="Batches in the commit requests that a coordinator answered, resends included.",
     attributes=(COORDINATOR_DECISION, COORDINATOR_SHARD),
 )
 COORDINATOR_SHARDS: Final = gauge(
-    name="aquifer.coordinator.shards",
+    "aquifer.coordinator.shards",
     unit="{shard}",
     doc="Shards that a coordinator serves or follows.",
     attributes=(COORDINATOR_ROLE,),
 )
 SHARD_LOAD: Final = gauge(
-    name="aquifer.coordinator.shard.load",
+    "aquifer.coordinator.shard.load",
     unit="{core}",
     doc="Share of a core that a shard has used in the last minute. Only its owner reports it.",
     attributes=(COORDINATOR_SHARD,),
 )
 COORDINATOR_LOGS: Final = gauge(
-    name="aquifer.coordinator.partitions",
+    "aquifer.coordinator.partitions",
     unit="{partition}",
     doc="Partitions in a coordinator's memory.",
 )
 COORDINATOR_BACKLOG: Final = gauge(
-    name="aquifer.coordinator.backlog",
+    "aquifer.coordinator.backlog",
     unit="By",
     doc="Journal since the last checkpoint, in the shard that has most. Batches are refused above 64 MiB.",
 )
 COORDINATOR_MIRROR_AGE: Final = gauge(
-    name="aquifer.coordinator.unmirrored_age",
+    "aquifer.coordinator.unmirrored_age",
     unit="s",
     doc="Age of the oldest round of the journal that the bucket does not have yet.",
 )
 COORDINATOR_RESULTS: Final = gauge(
-    name="aquifer.coordinator.remembered_results",
+    "aquifer.coordinator.remembered_results",
     unit="By",
     doc="Memory of the results that a coordinator keeps for resends, in the shard that has most. Batches are refused above 256 MiB.",
 )
-FINDING_CODE: Final = Attribute(key="aquifer.finding.code", doc="See [findings](findings.md).")
-FINDING_SEVERITY: Final = Attribute(key="aquifer.finding.severity", doc="`error` or `warning`.")
+FINDING_CODE: Final = Attribute("aquifer.finding.code", doc="See [findings](findings.md).")
+FINDING_SEVERITY: Final = Attribute("aquifer.finding.severity", doc="`error` or `warning`.")
 HEALTH_FINDINGS: Final = gauge(
-    name="aquifer.health.findings",
+    "aquifer.health.findings",
     unit="{finding}",
     doc="Findings in the whole cluster. Every manager reports those of its audit, every metadata replica those of replicas, Apache Kafka's brokers and links, and every console all those of `aquifer status`.",
     attributes=(FINDING_CODE, FINDING_SEVERITY),
 )
-LINK: Final = Attribute(key="aquifer.link", doc="Name of a link.")
+LINK: Final = Attribute("aquifer.link", doc="Name of a link.")
 LINK_LAG: Final = gauge(
-    name="aquifer.link.lag",
+    "aquifer.link.lag",
     unit="{record}",
     doc="Offsets that a link's source has and the copies lack. Every metadata replica reports the total.",
     attributes=(LINK,),
 )
 LINK_BEHIND: Final = gauge(
-    name="aquifer.link.behind",
+    "aquifer.link.behind",
     unit="s",
     doc="Age of the newest state of the source that all topics of a link have whole. It also grows while the source or the managers are down.",
     attributes=(LINK,),
 )
-KAFKA_CLUSTER: Final = Attribute(key="aquifer.kafka.cluster", doc="Id of an Apache Kafka cluster.")
+KAFKA_CLUSTER: Final = Attribute("aquifer.kafka.cluster", doc="Id of an Apache Kafka cluster.")
 KAFKA_COPY_LAG_BYTES: Final = gauge(
-    name="aquifer.kafka.copy.lag.bytes",
+    "aquifer.kafka.copy.lag.bytes",
     unit="By",
     doc="Bytes of Apache Kafka's rolled segments that are not remote. Every metadata replica reports the total.",
     attributes=(KAFKA_CLUSTER, TOPIC),
 )
 KAFKA_COPY_LAG_AGE: Final = gauge(
-    name="aquifer.kafka.copy.lag.age",
+    "aquifer.kafka.copy.lag.age",
     unit="ms",
     doc="Age of the oldest of those segments.",
     attributes=(KAFKA_CLUSTER, TOPIC),
 )
 KAFKA_TASKS_FAILING: Final = gauge(
-    name="aquifer.kafka.tasks.failing",
+    "aquifer.kafka.tasks.failing",
     unit="{task}",
     doc="Apache Kafka's copy and expiration tasks whose last attempt failed. Every metadata replica reports the total.",
     attributes=(KAFKA_CLUSTER, TASK),
 )
 UNSERVED_SHARDS: Final = gauge(
-    name="aquifer.cluster.shards.unserved",
+    "aquifer.cluster.shards.unserved",
     unit="{shard}",
     doc="Shards with partitions whose coordinator is missing or reports a problem. Every metadata replica reports the cluster's total.",
 )
 REPLICATION_BYTES: Final = counter(
-    name="aquifer.replication.bytes",
+    "aquifer.replication.bytes",
     unit="By",
     doc="Record bytes that this broker fetched from leaders.",
 )
 REPLICATION_ISR_EXPANDS: Final = counter(
-    name="aquifer.replication.isr.expands",
+    "aquifer.replication.isr.expands",
     unit="{replica}",
     doc="Replicas that joined the ISR of a partition that this broker leads.",
 )
 REPLICATION_ISR_SHRINKS: Final = counter(
-    name="aquifer.replication.isr.shrinks",
+    "aquifer.replication.isr.shrinks",
     unit="{replica}",
     doc="Replicas that left the ISR of a partition that this broker leads.",
 )
 REPLICATION_MAX_LAG: Final = gauge(
-    name="aquifer.replication.max_lag",
+    "aquifer.replication.max_lag",
     unit="{record}",
     doc="Most records by which a follower trails a partition that this broker leads.",
 )
 REPLICATION_UNDER_MIN_ISR: Final = gauge(
-    name="aquifer.replication.under_min_isr_partitions",
+    "aquifer.replication.under_min_isr_partitions",
     unit="{partition}",
     doc="Partitions that this broker leads with fewer in-sync replicas than `min.insync.replicas`.",
 )
 REPLICATION_FAILED_PARTITIONS: Final = gauge(
-    name="aquifer.replication.failed_partitions",
+    "aquifer.replication.failed_partitions",
     unit="{partition}",
     doc="Partitions that this broker follows and repeatedly fails to replicate.",
 )
 OFFLINE_PARTITIONS: Final = gauge(
-    name="aquifer.cluster.partitions.offline",
+    "aquifer.cluster.partitions.offline",
     unit="{partition}",
     doc="Partitions without a leader. Every metadata replica reports the cluster's total.",
 )
 UNDER_REPLICATED_PARTITIONS: Final = gauge(
-    name="aquifer.cluster.partitions.under_replicated",
+    "aquifer.cluster.partitions.under_replicated",
     unit="{partition}",
     doc="Partitions with fewer in-sync replicas than their replication factor. Every metadata replica reports the cluster's total.",
 )
 TRANSACTIONS_COMMITTED: Final = counter(
-    name="aquifer.transactions.committed",
+    "aquifer.transactions.committed",
     unit="{transaction}",
     doc="Transactions that this broker committed as their coordinator.",
 )
 TRANSACTIONS_ABORTED: Final = counter(
-    name="aquifer.transactions.aborted",
+    "aquifer.transactions.aborted",
     unit="{transaction}",
     doc="Transactions that this broker aborted as their coordinator, including timeouts.",
 )
 TRANSACTIONS_HANGING: Final = gauge(
-    name="aquifer.transactions.hanging",
+    "aquifer.transactions.hanging",
     unit="{transaction}",
     doc="Open transactions in led partitions that no coordinator will end.",
 )
 CONSUMER_GROUP_LAG: Final = gauge(
-    name="aquifer.consumer_group.lag",
+    "aquifer.consumer_group.lag",
     unit="{record}",
     doc="High watermark minus committed offset, summed over the partitions that the broker leads.",
     attributes=(GROUP, TOPIC),
 )
 SHARE_GROUP_LAG: Final = gauge(
-    name="aquifer.share_group.lag",
+    "aquifer.share_group.lag",
     unit="{record}",
     doc="Records whose delivery is not complete, summed over the partitions that the broker leads.",
     attributes=(GROUP, TOPIC),
 )
 KAFKA_CONNECTIONS: Final = gauge(
-    name="aquifer.kafka.connections",
-    unit="{connection}",
-    doc="Open connections of Kafka clients.",
+    "aquifer.kafka.connections", unit="{connection}", doc="Open connections of Kafka clients."
 )
-KAFKA_LISTENER: Final = Attribute(key="aquifer.kafka.listener", doc="Name of a Kafka listener.")
+KAFKA_LISTENER: Final = Attribute("aquifer.kafka.listener", doc="Name of a Kafka listener.")
 CONNECTION_LIMIT: Final = Attribute(
-    key="aquifer.kafka.connection_limit",
+    "aquifer.kafka.connection_limit",
     doc="`max.connections`, `listener.max.connections`, `max.connections.per.ip`, `open files` or `logins in progress`.",
 )
 KAFKA_CONNECTIONS_REFUSED: Final = counter(
-    name="aquifer.kafka.connections.refused",
+    "aquifer.kafka.connections.refused",
     unit="{connection}",
     doc="Connections refused at a limit, or closed to make room for another.",
     attributes=(KAFKA_LISTENER, CONNECTION_LIMIT),
 )
 JWKS_URL: Final = Attribute(
-    key="aquifer.oauth.jwks_url", doc="URL of an identity provider's keys, without its query."
+    "aquifer.oauth.jwks_url", doc="URL of an identity provider's keys, without its query."
 )
 OAUTH_TOKEN_SPAN: Final = Span(
-    name="oauth token", doc="A Kafka client of Aquifer asks the identity provider for a token."
+    "oauth token", doc="A Kafka client of Aquifer asks the identity provider for a token."
 )
 JWKS_READ_SPAN: Final = Span(
-    name="oauth/read_keys",
+    "oauth/read_keys",
     doc="A broker reads the identity provider's signing keys.",
     attributes=(JWKS_URL,),
 )
 JWKS_READS: Final = counter(
-    name="aquifer.oauth.key_reads",
+    "aquifer.oauth.key_reads",
     unit="{read}",
     doc="Reads of the identity provider's signing keys: `ok` or `failed`.",
     attributes=(OUTCOME,),
 )
 WAL_FILES: Final = gauge(
-    name="aquifer.wal.files",
+    "aquifer.wal.files",
     unit="{file}",
     doc="WAL files that are recorded or, for coordinated topics, were listed. Every manager reports the cluster's total.",
 )
-WAL_BYTES: Final = gauge(name="aquifer.wal.bytes", unit="By", doc="Size of the WAL files.")
-WAL_OLDEST_AGE: Final = gauge(
-    name="aquifer.wal.oldest_age",
-    unit="s",
-    doc="Age of the oldest WAL file.",
-)
+WAL_BYTES: Final = gauge("aquifer.wal.bytes", unit="By", doc="Size of the WAL files.")
+WAL_OLDEST_AGE: Final = gauge("aquifer.wal.oldest_age", unit="s", doc="Age of the oldest WAL file.")
 WAL_DELETED_FILES: Final = counter(
-    name="aquifer.wal.deleted_files",
-    unit="{file}",
-    doc="WAL files that this manager deleted.",
+    "aquifer.wal.deleted_files", unit="{file}", doc="WAL files that this manager deleted."
 )
 WAL_UNDELETABLE_FILES: Final = gauge(
-    name="aquifer.wal.undeletable_files",
+    "aquifer.wal.undeletable_files",
     unit="{file}",
     doc="WAL files and mirror objects whose last deletion by this manager failed.",
 )
 WAL_UNREADABLE_FILES: Final = gauge(
-    name="aquifer.wal.unreadable_files",
+    "aquifer.wal.unreadable_files",
     unit="{file}",
     doc="Unregistered WAL files whose footer the last scan could not parse.",
 )
