@@ -97,6 +97,7 @@ _TRUSTED_ONLY_FROM_AQUIFER: Final = frozenset(
 )
 
 RESPONSE_TOO_LARGE: Final = "the response is too large"
+RESPONSE_LIMIT: Final = "response size"
 _TOO_LARGE: Final = "message larger than max"
 _REQUESTS_TOO_LARGE: Final = ("CLIENT: Sent", "SERVER: Received")
 
@@ -114,6 +115,10 @@ _PLAIN_WORDS: Final = (
         re.compile(r"^(Stream removed|Socket closed|Cancelling all calls|(Received )?RST_STREAM)"),
         "the connection was closed during the call",
     ),
+)
+_HANDSHAKE_FAILED: Final = re.compile(
+    r"failed to connect.*(Socket closed|reset by peer|End of TCP|(SSL|TLS) handshake|name .* not in peer)",
+    re.I,
 )
 _GRPC_DEADLINE: Final = re.compile(r"^(Stream removed|Deadline Exceeded)")
 
@@ -215,6 +220,16 @@ def if_unimplemented(instead: Exception | None = None) -> Iterator[None]:
             raise instead from error
 
 
+def is_connect_failure(error: AquiferError) -> bool:
+    """Whether gRPC has sent nothing, for lack of a connection. Only its text says so."""
+    return error.message.startswith("failed to connect")
+
+
+def is_handshake_failure(error: AquiferError) -> bool:
+    """Whether gRPC's text suggests that the two ends disagree about TLS."""
+    return error.reason is _R.PEER_UNAVAILABLE and bool(_HANDSHAKE_FAILED.search(error.message))
+
+
 def is_synthetic(code: StatusCode, message: str) -> bool:
     """Whether grpc.aio generated the status locally after a failed send."""
     return code is StatusCode.INTERNAL and message == "Internal error from Core"
@@ -264,7 +279,7 @@ def _too_large(text: str) -> AquiferError:
         return core.InvalidRequestError(
             f"the request is too large; split it into smaller ones: {text}"
         )
-    return core.InternalError(f"{RESPONSE_TOO_LARGE}: {text}")
+    return core.InternalError(f"{RESPONSE_TOO_LARGE}: {text}", metadata={"limit": RESPONSE_LIMIT})
 
 
 def _is_unknown(code: StatusCode, message: str) -> bool:

@@ -128,7 +128,7 @@ class Selection:
             raise UsageError("--producer and --consumer need --topic")
         if self.consumer and ResourceType.GROUP not in kinds:
             raise UsageError("--consumer needs --group; give '*' for every group")
-        roles = [_PRODUCER] * self.producer + [_CONSUMER] * self.consumer
+        roles = list(itertools.compress((_PRODUCER, _CONSUMER), (self.producer, self.consumer)))
         if idle := kinds.difference(*roles):
             raise UsageError(
                 f"--{word(ResourceType, min(idle))} has no effect here: --producer takes topics and"

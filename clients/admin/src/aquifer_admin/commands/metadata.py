@@ -210,13 +210,14 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
     totals = Counter(str(segment.action) for segments in planned.values() for segment in segments)
     refusals = [{"segment_id": segment_id, "error": text} for segment_id, text in refused.items()]
     damage = [{"error": damage} for damage in journal.damage] if journal else []
+    journaled = journal.partitions if journal else ()
     logs = [
         asdict(partition)
         | {
             name: list(map(offsets_text, getattr(partition, name)))
             for name in ("gaps", "overtaken", "overwriting")
         }
-        for partition in (journal.partitions if journal else ())
+        for partition in journaled
     ]
     reach = [asdict(row) | {"gaps": list(map(offsets_text, row.gaps))} for row in outcome.reach]
     unused = [

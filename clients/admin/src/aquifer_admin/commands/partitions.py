@@ -131,8 +131,9 @@ def _listing(rows: list[Document]) -> Report:
 
 def _row(partition: ManagedPartition, kafka_cluster_id: str | None = None) -> Document:
     row = documents.partition_state(partition.state, partition.manager)
-    for task in () if partition.manager else row["tasks"]:
-        task.update(running=None, next_run_in_ms=None, runs=None)  # Kafka does not report these
+    if not partition.manager:  # Kafka does not report these.
+        for task in row["tasks"]:
+            task.update(running=None, next_run_in_ms=None, runs=None)
     return row | documents.kafka_fields(kafka_cluster_id) | dict.fromkeys(partition.unknown)
 
 

@@ -121,8 +121,9 @@ async def restore(
         return await _restore_records(session, source, deleted.restored_from, topic, [])
     confirm_loss(deleted_topic.crowding_text(snapshot, deleted), yes=yes)
     newer = [live for live in snapshot.topics if live.name == topic]
-    for live in newer if replace else ():
-        confirm_loss((await loss_by_deletion(session, snapshot, live)).text, yes=yes)
+    if replace:
+        for live in newer:
+            confirm_loss((await loss_by_deletion(session, snapshot, live)).text, yes=yes)
     was_reused = any(other.deleted_ms > deleted.deleted_ms for other in trash.topics)
     has_namesake = replace if newer else was_reused
     idle = await deleted_topic.check_groups(session, snapshot, topic) if has_namesake else []
@@ -180,6 +181,8 @@ async def empty(
             f"{counted(len(spared), 'topic')}, such as {min(each.topic for each in spared)}, had been restored since the listing,"
             " and stayed whole; see `aquifer trash list`"
         )
+    if not texts and not errors:
+        texts.append("The trash is empty.")
     return Report(
         document={
             "topics": [{"topic": topic.topic, "topic_id": topic.topic_id} for topic in topics],
@@ -188,7 +191,7 @@ async def empty(
             "offsets_in_place": in_place,
             "kept_by_store": kept,
         },
-        body=stacked(*texts or ["The trash is empty."] * (not errors), *filter(None, [kept])),
+        body=stacked(*texts, *filter(None, [kept])),
         exit_code=int(bool(errors)),
         errors=errors,
     )

@@ -219,8 +219,8 @@ def _relief_of_shard(
 def _of_lost_shards(shards: Shards, mirrored: dict[int, int]) -> Iterator[Finding]:
     """Reports the shards that only the bucket has. A rebuild may have left out those of an earlier generation."""
     heads = {info.shard: info.head.sequence for info in shards.shards}
-    for shard in sorted(mirrored.keys() - heads.keys()) if heads else ():
-        if generation_of(mirrored[shard]) >= generation_of(max(heads.values())):
+    for shard in sorted(mirrored.keys() - heads.keys()):
+        if heads and generation_of(mirrored[shard]) >= generation_of(max(heads.values())):
             cause = f"journal: the database lacks shard {shard}, but the bucket has its round {mirrored[shard]}"
             yield FindingCode.DATABASE_OUTDATED.found(
                 f"shard {shard}", cause, f"the database is out of date, {_REBUILD}"

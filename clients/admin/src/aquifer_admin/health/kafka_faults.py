@@ -199,9 +199,11 @@ def fault_findings(cluster: ApacheCluster, *, with_doubtful: bool = False) -> It
             and fault.may_affect(setup.release)
             and (with_doubtful or fault.is_urgent or fault.affects(setup.release))
         }
+        if not exposed:
+            continue
         brokers: defaultdict[_Setup, set[int]] = defaultdict(set)
         topics: defaultdict[_Setup, set[str]] = defaultdict(set)
-        for topic in filter(fault.applies, cluster.topics if exposed else ()):
+        for topic in filter(fault.applies, cluster.topics):
             for broker_id in topic.replicas & exposed.keys():
                 brokers[exposed[broker_id]].add(broker_id)
                 topics[exposed[broker_id]].add(topic.name)

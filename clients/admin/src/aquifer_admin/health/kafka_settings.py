@@ -137,7 +137,7 @@ def broker_findings(
         for problem in problems:
             brokers[problem].append(str(broker_id))
     for problem, ids in brokers.items():
-        cause = f"broker{'s' * (len(ids) > 1)} {', '.join(ids)}: {problem.cause}"
+        cause = f"broker{'s' if len(ids) > 1 else ''} {', '.join(ids)}: {problem.cause}"
         found = problem.code.found(problem.key, cause, problem.remedy)
         yield replace(found, severity=problem.severity)
     if down := [str(broker.broker_id) for broker in cluster.brokers if not broker.alive]:
@@ -183,10 +183,10 @@ def _problems(configs: Mapping[str, str], *, tiers: bool, is_reporting: bool) ->
             lines = f"add `{key}={ours}`, `{base}class.path={_JAR}` and `{address}` to server.properties"
             # Kafka's own metadata manager works with Aquifer's storage manager.
             works = is_on and configs.get(managers.STORAGE_MANAGER) == managers.OUR_STORAGE_MANAGER
+            effect = ", so Aquifer does not know the segments" if works else ""
             yield _Problem(
                 key,
-                f"{key} is {given or 'not set'}"
-                + ", so Aquifer does not know the segments" * works,
+                f"{key} is {given or 'not set'}{effect}",
                 _MIGRATE if tiers else lines,
                 Severity.WARNING if works else Severity.ERROR,
             )

@@ -144,7 +144,7 @@ def move_findings(moves: Sequence[MoveInProgress]) -> Iterator[Finding]:
 
 
 def _brokers(numbers: Sequence[int]) -> str:
-    return f"broker{'s' * (len(numbers) != 1)} {', '.join(map(str, numbers))}".strip()
+    return f"broker{'' if len(numbers) == 1 else 's'} {', '.join(map(str, numbers))}".strip()
 
 
 def _able_to_recover(snapshot: Snapshot) -> set[int]:

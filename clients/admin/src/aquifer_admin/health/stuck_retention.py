@@ -18,9 +18,10 @@ async def stuck_retention_findings(peer: Metadata, nodes: Snapshot, kafka: Apach
         AquiferError: the metadata service failed.
     """
     response = await if_supported(peer.list_future_segments())
+    listed = response.partitions if response else ()
     rows = [
         (row.topic_id, row.partition, row.start_offset, row.end_offset, row.timestamp_ms)
-        for row in (response.partitions if response else ())
+        for row in listed
     ]
     logs = {(t.topic_id, log.where.partition): log for t in kafka.topics for log in t.logs}
     copied = {row[:2] for row in rows}

@@ -453,10 +453,10 @@ def _listeners(snapshot: Snapshot) -> dict[str, list[Address]]:
     """The addresses of live brokers by listener. The one that brokers use among themselves comes last."""
     found: dict[str, list[Address]] = {}
     internal = set()
-    for broker in snapshot.brokers:
+    for broker in (broker for broker in snapshot.brokers if broker.alive):
         endpoints = {end.listener: (end.host, end.port) for end in broker.endpoints}
         inter_broker = endpoints.pop(_INTER_BROKER, None)
-        for listener, address in endpoints.items() if broker.alive else ():
+        for listener, address in endpoints.items():
             found.setdefault(listener, []).append(address)
             if address == inter_broker:
                 internal.add(listener)

@@ -312,7 +312,7 @@ def _reviewed(state: _State) -> Result:
 
 
 def _final(state: _State, *, is_forced: bool) -> Result:
-    """A forced promotion names what it has left behind in its topics' notes."""
+    """Returns the result of a promotion that cannot be undone. What a forced one has left behind is in its topics' notes instead."""
     left = _reviewed(state).left_behind if state.review.is_after_promotion else None
     return Result(
         outcome="promoted" if state.done else "final",

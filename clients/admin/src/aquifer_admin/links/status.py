@@ -212,17 +212,14 @@ def _topics(found: pb.ListLinksResponse) -> Iterator[TopicStatus]:
     for promoted in found.promoted:
         row = reported.get(promoted.topic_id, unseen)
         if promoted.name not in copying:
+            left = f"only the source has {row.left_behind}" if row.left_behind else None
             yield TopicStatus(
                 topic=promoted.name,
                 state="promoting" if promoted.name in sealed else "promoted",
                 copied_offsets=promoted.copied_offsets,
                 lag=row.lag if row.seen_ms and (row.lag or not row.problem) else None,
                 behind_ms=None,
-                notes=[
-                    *promoted.losses,
-                    *filter(None, [row.problem]),
-                    *[f"only the source has {row.left_behind}"] * bool(row.left_behind),
-                ],
+                notes=[*promoted.losses, *filter(None, [row.problem, left])],
             )
     for row in found.report.topics:
         if not row.topic_id and row.name not in copying:

@@ -202,8 +202,10 @@ class _Pair:
         """Compares the latest records. One that a later record on either side replaces may be gone already."""
         theirs, ours = self._latest
         differing = {key for key, _ in theirs.items() ^ ours.items()}
+        if not differing:
+            return None
         end = self._offsets.stop
-        for cursor in self._cursors if differing else ():
+        for cursor in self._cursors:
             self._offsets = range(end, await cursor.listed(LATEST))
             cursor.seek(self._offsets)
             while batch := await cursor.next():

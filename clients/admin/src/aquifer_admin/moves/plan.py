@@ -101,7 +101,9 @@ def plan_moves(brokers: Sequence[BrokerInfo], topics: Sequence[TopicInfo], goal:
     lacking: dict[str, _Lack] = {}
     for topic in sorted(topics, key=lambda topic: topic.name):
         _check_factor(topic, goal)
-        for info in () if is_coordinated(topic.configs) else topic.partitions:
+        if is_coordinated(topic.configs):
+            continue
+        for info in topic.partitions:
             draft = _draft(topic.name, info, goal, usable_ids)
             if draft.is_forced and info.leader == NO_LEADER:
                 leaderless.append(TopicPartition(topic=topic.name, partition=info.partition))

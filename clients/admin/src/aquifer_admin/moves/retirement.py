@@ -64,8 +64,9 @@ async def keep_brokers(
     snapshot = await session.metadata.snapshot()
     kept = _with_disk(await _named(session, snapshot, broker_ids))
     marked = sorted(kept & drained_brokers(snapshot))
-    for broker_id in marked if apply else ():
-        await mark_drained(session.metadata, broker_id, drained=False)
+    if apply:
+        for broker_id in marked:
+            await mark_drained(session.metadata, broker_id, drained=False)
     cancelled = await operation.cancel_moves(
         session,
         snapshot,

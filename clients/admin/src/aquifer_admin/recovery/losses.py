@@ -67,11 +67,12 @@ class TopicLosses:
     async def damaged_files(self, *, shallow: bool) -> list[LostRecords]:
         """Returns the records in missing or corrupt WAL files whose loss is not accepted yet."""
         coordinated, referenced = is_coordinated(self._topic.configs), defaultdict(set)
-        # The catalog lacks a file that was lost before a manager had heard of it.
-        for where in () if coordinated else self._partitions.values():
-            files, _ = await self._ask_leader(where) or ([], [])
-            for name in files:
-                referenced[WalFileId.parse(name)].add(where)
+        if not coordinated:
+            # The catalog lacks a file that was lost before a manager had heard of it.
+            for where in self._partitions.values():
+                files, _ = await self._ask_leader(where) or ([], [])
+                for name in files:
+                    referenced[WalFileId.parse(name)].add(where)
         damaged = await scrub_wal(
             self._session,
             set(self._partitions.values()),

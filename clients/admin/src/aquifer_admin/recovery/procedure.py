@@ -178,10 +178,11 @@ async def _accepted_gaps(
     accepted = {
         key: [gap.offsets for gap in gaps if gap.accepted] for key, gaps in recorded.items()
     }
-    for log in (*restore.result.known_logs, *restore.result.trashed_logs) if restore else ():
-        accepted[log.topic_id, log.partition] = [
-            gap_from_pb(gap).offsets for gap in log.accepted_gaps
-        ]
+    if restore:
+        for log in (*restore.result.known_logs, *restore.result.trashed_logs):
+            accepted[log.topic_id, log.partition] = [
+                gap_from_pb(gap).offsets for gap in log.accepted_gaps
+            ]
     return accepted
 
 

@@ -37,10 +37,8 @@ def find_reach(
     planned: PlannedSegments, journal: RebuiltJournal | None, settled: Settled
 ) -> list[Reach]:
     """Returns the readable extent of every partition that has segments or a log in the journal."""
-    logs = {
-        (log.topic, log.topic_id, log.partition): log
-        for log in (journal.partitions if journal else ())
-    }
+    journaled = journal.partitions if journal else ()
+    logs = {(log.topic, log.topic_id, log.partition): log for log in journaled}
     return [
         _reach(key, planned.get(key, ()), logs.get(key), settled.get(key[1:], ()))
         for key in sorted(planned.keys() | logs.keys())

@@ -131,8 +131,9 @@ async def plan_segments(
         if lineages is not None:
             unknown = [
                 _partition(key)
-                for key in (() if offline else keys)
-                if {segment.metadata.segment_id.id for segment in stored[key]}
+                for key in keys
+                if not offline
+                and {segment.metadata.segment_id.id for segment in stored[key]}
                 - {row.segment_id.id for row in known.get(key, ())}
             ]
             epochs = await lineages(unknown) if unknown else {}

@@ -44,14 +44,17 @@ async def find_arrived(
     """
     held = []
     for segment in await clients.metadata.segments(where):
-        for gap in gaps if segment.state == FINISHED else ():
+        if segment.state != FINISHED:
+            continue
+        for gap in gaps:
             shared = range(
                 max(gap.start, segment.start_offset), min(gap.stop, segment.end_offset + 1)
             )
             if shared and await _has_records(clients.storage, segment, shared):
                 held.append(shared)
-    for gap in without(gaps, held) if has_wal_files else ():
-        held += await _in_journal(clients.journal, where, gap)
+    if has_wal_files:
+        for gap in without(gaps, held):
+            held += await _in_journal(clients.journal, where, gap)
     return without(gaps, without(gaps, held))
 
 

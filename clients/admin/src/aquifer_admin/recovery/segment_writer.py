@@ -37,9 +37,9 @@ class _Queue:
     def appendable(self) -> Iterator[PlannedSegment]:
         """Yields the leading segments that are new, and simply continue the log."""
         end_offset = self.end_offset
-        for segment in self.segments if self.takes_bulk else ():
+        for segment in self.segments:
             is_new = segment.action is Action.ADD and not segment.is_known
-            if not is_new or segment.metadata.start_offset <= end_offset:
+            if not (self.takes_bulk and is_new) or segment.metadata.start_offset <= end_offset:
                 return
             end_offset = segment.metadata.end_offset
             yield segment

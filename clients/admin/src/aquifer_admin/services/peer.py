@@ -1,6 +1,5 @@
 """The connection to one service, with per-call deadlines and errors that name the service."""
 
-import re
 from collections.abc import AsyncGenerator, Awaitable, Sequence
 from contextlib import aclosing
 from enum import StrEnum
@@ -10,18 +9,13 @@ import grpc.aio
 from aquifer_core.errors import AquiferError, ErrorReason, PreconditionError
 from aquifer_rpc.channel import Channel
 from aquifer_rpc.client.calls import call_stream, call_unary
-from aquifer_rpc.errors import is_unimplemented
+from aquifer_rpc.errors import is_connect_failure, is_handshake_failure, is_unimplemented
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from aquifer_admin.services.sent_changes import SentChanges
 
 Req = TypeVar("Req")
 Res = TypeVar("Res")
-
-_HANDSHAKE_FAILED = re.compile(
-    r"failed to connect.*(Socket closed|reset by peer|End of TCP|(SSL|TLS) handshake|name .* not in peer)",
-    re.I,
-)
 
 
 class Role(StrEnum):
@@ -85,7 +79,7 @@ class Peer:
             )
         except AquiferError as error:
             # Of a retried call, an earlier attempt may have got through.
-            if not (once and error.message.startswith("failed to connect")):
+            if not (once and is_connect_failure(error)):
                 self.note_call(method, request)
             raise self.located(error) from error
         self.note_call(method, request)
@@ -135,7 +129,7 @@ class Peer:
         remedy = self._remedies().get(error.reason)
         if error.reason is ErrorReason.NOT_READY and isinstance(error, PreconditionError):
             remedy = None  # The service runs, and has said what stands in the way.
-        if error.reason is ErrorReason.PEER_UNAVAILABLE and _HANDSHAKE_FAILED.search(error.message):
+        if is_handshake_failure(error):
             remedy = "if it is running, check --tls-ca, --tls-certificate and --tls-key"
         where = f"{self.name} at {self.address}"
         return type(error)(

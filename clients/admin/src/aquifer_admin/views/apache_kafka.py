@@ -131,6 +131,7 @@ class ApacheView:
 def _state(topic: ApacheTopic, log: ApacheLog) -> ManagedPartition:
     """Describes a log as a manager would. Only failing tasks are listed, because Kafka does not report its runs."""
     offsets = log.offsets or kafka_pb2.ReportedLog(highest_remote_offset=-1)
+    failures = log.reported.state.failures if log.reported else ()
     tasks = [
         manager_pb2.TaskState(
             type=_TASKS[failure.task],
@@ -139,7 +140,7 @@ def _state(topic: ApacheTopic, log: ApacheLog) -> ManagedPartition:
             last_error_reason=failure.reason,
             last_error=failure.error or failure.reason,
         )
-        for failure in (log.reported.state.failures if log.reported else ())
+        for failure in failures
         if failure.task in _TASKS
     ]
     state = manager_pb2.PartitionState(
@@ -159,5 +160,8 @@ def _state(topic: ApacheTopic, log: ApacheLog) -> ManagedPartition:
         copy_lag_ms=offsets.copy_lag_ms,
     )
     unknown = [*_ONLY_MANAGERS, *(() if log.reported else _LAG), *(() if log.offsets else _OFFSETS)]
-    unknown += ["leader_broker_id"] * (log.leader < 0) + ["paused"] * (topic.settings is None)
+    if log.leader < 0:
+        unknown.append("leader_broker_id")
+    if topic.settings is None:
+        unknown.append("paused")
     return ManagedPartition(state, "", unknown, topic.is_copy_delayed)

@@ -12,7 +12,7 @@ import structlog
 from aquifer_core.cluster_metadata import topology
 from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE, LINK_FEATURE
 from aquifer_core.cluster_metadata._trash import HIDDEN_TOPICS_FEATURE
-from aquifer_core.cluster_metadata.identity import USED_STORE
+from aquifer_core.cluster_metadata.identity import USED_STORE_KEY
 from aquifer_core.cluster_metadata.metadata_topic import METADATA_TOPIC_FEATURE
 from aquifer_core.cluster_metadata.moves import THROTTLE_FEATURE
 from aquifer_core.cluster_metadata.read_replica import READ_REPLICA_FEATURE
@@ -348,8 +348,8 @@ class BrokerNode:
         self.services.groups.registered_as(broker_epoch)
 
     def _database_refused(self, error: AquiferError) -> None:
-        if error.message == USED_STORE:
-            self.database_problem = USED_STORE
+        if USED_STORE_KEY in error.metadata:
+            self.database_problem = error.message
         self._database_replaced()
 
     def _database_replaced(self) -> None:

@@ -44,16 +44,19 @@ async def reporting_lag(
 ) -> AsyncIterator[None]:
     """Reports a broker's lag gauges while the context is open. Measures nothing unless metrics are exported."""
     async with AsyncExitStack() as running:
-        for kind in LagKind if exports_metrics() else ():
-            monitor = LagMonitor(kind, node_id=node_id, partitions=partitions, metadata=metadata)
-            _OBSERVED.append(monitor)
-            running.callback(_OBSERVED.remove, monitor)
-            # The backoff keeps failing runs from adding to the load of a slow database.
-            loop = SupervisedLoop(
-                f"{kind.value} group lag",
-                monitor.measure,
-                interval_s=INTERVAL_S,
-                backoff_min_s=INTERVAL_S,
-            )
-            await running.enter_async_context(loop)
+        if exports_metrics():
+            for kind in LagKind:
+                monitor = LagMonitor(
+                    kind, node_id=node_id, partitions=partitions, metadata=metadata
+                )
+                _OBSERVED.append(monitor)
+                running.callback(_OBSERVED.remove, monitor)
+                # The backoff keeps failing runs from adding to the load of a slow database.
+                loop = SupervisedLoop(
+                    f"{kind.value} group lag",
+                    monitor.measure,
+                    interval_s=INTERVAL_S,
+                    backoff_min_s=INTERVAL_S,
+                )
+                await running.enter_async_context(loop)
         yield

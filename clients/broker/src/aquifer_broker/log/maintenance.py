@@ -138,7 +138,8 @@ class LogMaintenance:
 
     async def flush_due(self) -> None:
         """Flushes logs whose `flush.ms` has elapsed."""
-        for log in (*self.logs(), *(self.trash.busy_logs() if self.trash else ())):
+        in_trash = self.trash.busy_logs() if self.trash else ()
+        for log in (*self.logs(), *in_trash):
             await self._attempt(log, log.flush_if_due)
 
     async def run_retention(self) -> int:

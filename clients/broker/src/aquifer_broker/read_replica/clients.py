@@ -166,9 +166,9 @@ class SourceClient:
         )
         async with aclosing(stream):
             async for broker in stream:
-                for replica in (
-                    replicas_of(broker) if broker.report.cluster_id == cluster_id else ()
-                ):
+                if broker.report.cluster_id != cluster_id:
+                    continue
+                for replica in replicas_of(broker):
                     key = replica.topic.topic_id, replica.state.partition
                     ends[key] = max(ends.get(key, 0), replica.state.log_end_offset)
         return ends

@@ -40,9 +40,9 @@ def unreadable(tip: TopicIdPartition, offset: int, cause: str) -> Finding:
 
 def recorded_losses(tip: TopicIdPartition, extent: SourceRange) -> Iterator[Finding]:
     """Yields a finding for each loss that the source has recorded and nobody has accepted, since it stops consumers."""
-    for gap in extent.gaps if extent.is_known else ():
+    for gap in extent.gaps:
         offset = max(gap.start_offset, extent.start_offset)
-        if not gap.accepted and offset < min(gap.end_offset, extent.end_offset):
+        if extent.is_known and not gap.accepted and offset < min(gap.end_offset, extent.end_offset):
             yield unreadable(tip, offset, "the source has recorded it as lost")
 
 

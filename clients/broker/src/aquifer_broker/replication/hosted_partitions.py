@@ -160,7 +160,7 @@ class HostedPartitions:
         return tuple(self._hosted.values())
 
     def tended(self) -> Collection[Partition]:
-        """Those of `hosted` that periodic work may concern, which the untiered ones of deleted topics do not."""
+        """Those of `hosted` that periodic work may concern, which those of deleted classic topics do not."""
         return tuple(self._tended.values())
 
     def _add(self, hosted: _P) -> _P:
@@ -251,8 +251,9 @@ class HostedPartitions:
             if topic is not None and not kind_of(topic.configs).is_replicated:
                 named = [topic.id_of(number) for number in set(numbers) if topic.partition(number)]
                 (linked if is_being_copied(topic.configs) else wanted).update(named)
-                for partition in named if is_coordinated(topic.configs) else ():
-                    self._demand(partition)
+                if is_coordinated(topic.configs):
+                    for partition in named:
+                        self._demand(partition)
         behind = await self.catch_up_followed(wanted) if wanted else ()
         if linked:
             catch_up = self.catch_up_linked

@@ -180,10 +180,7 @@ class ReplicaManager:
             bootstrap=self.bootstrap,
         )
         fetcher = self._fetchers[leader_id] = ReplicaFetcher(
-            leader_id,
-            self.peer(leader_id, "fetch"),
-            self.peer(leader_id, "fetch control"),
-            context,
+            leader_id, self.peer(leader_id, "fetch"), self.peer(leader_id, "fetch control"), context
         )
         self._unstarted.append(fetcher)
         self._loop.wake()

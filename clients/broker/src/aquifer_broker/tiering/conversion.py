@@ -245,8 +245,9 @@ class Conversions:
                 )
         stored = await asyncio.gather(*(self._store(key, logs) for key, logs in done.items()))
         for logs, is_stored in zip(done.values(), stored, strict=True):
-            for where in () if is_stored else logs:
-                news[where] = replace(news[where], waits_for=Wait.HAND_OVER, log=None)
+            if not is_stored:
+                for where in logs:
+                    news[where] = replace(news[where], waits_for=Wait.HAND_OVER, log=None)
 
     async def _store(self, topic_id: KafkaUuid, logs: dict[TopicIdPartition, SealedLog]) -> bool:
         topic = self.view.topic_by_id(topic_id)

@@ -121,9 +121,12 @@ class MetadataTopicKeeper:
             for partition in topic.partitions
             if len(partition.replicas) < factor and not partition.target_replicas
         }
-        for result in await self._cluster.reassign(targets) if targets else ():
-            if result.error is not None:
-                raise InvalidRequestError(f"cannot add replicas to {topic.name}: {result.error}")
+        if targets:
+            for result in await self._cluster.reassign(targets):
+                if result.error is not None:
+                    raise InvalidRequestError(
+                        f"cannot add replicas to {topic.name}: {result.error}"
+                    )
 
 
 def _extended(partition: PartitionInfo, live: Sequence[BrokerInfo], factor: int) -> tuple[int, ...]:

@@ -16,8 +16,14 @@ def take_list(unused: dict[str, str], key: str) -> list[str]:
     return unused.pop(key, "").replace(",", " ").split()
 
 
+class _PropertyError(InvalidConfigurationError):
+    """`complaint` is the message without the word that the property is a client's."""
+
+    complaint = ""
+
+
 def invalid(key: str, problem: str) -> InvalidConfigurationError:
     """The error for a property. `problem` must not quote a secret."""
-    return InvalidConfigurationError(
-        f"Kafka client property {key} {problem}", metadata={"key": key}
-    )
+    error = _PropertyError(f"Kafka client property {key} {problem}", metadata={"key": key})
+    error.complaint = f"{key} {problem}"
+    return error

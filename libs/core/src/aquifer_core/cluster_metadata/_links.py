@@ -172,7 +172,9 @@ def acl_text(acl: Acl) -> str:
         "on",
         ResourceType(acl.resource_type).name,
     ]
-    name = shortened(acl.resource_name, 100) + WILDCARD * (acl.pattern_type == PatternType.PREFIXED)
+    name = shortened(acl.resource_name, 100)
+    if acl.pattern_type == PatternType.PREFIXED:
+        name += WILDCARD
     return f"{' '.join(words).lower().replace('_', ' ')} {name} for {shortened(acl.principal, 100)}"
 
 

@@ -15,6 +15,8 @@ USED_STORE: Final = (
     "the database is empty, but its bucket and key prefix already hold a cluster. If that cluster's database was lost,"
     f" {REBUILD_REMEDY}. To start another cluster beside it, run `aquifer store share`"
 )
+USED_STORE_KEY: Final = "usedStore"
+"""Is in the metadata of the error with that text."""
 
 
 def identity_of(cluster: str, rebuilt_at: int) -> str:

@@ -51,7 +51,7 @@ class Unaccounted(NamedTuple):
 
     def findings(self, where: TopicIdPartition, *, is_hidden: bool = False) -> Iterator[Finding]:
         """Yields a finding for each kind of missing offsets, and nothing if every offset is accounted for."""
-        name = f"{where.topic}-{where.partition}" + " in the trash" * is_hidden
+        name = f"{where.topic}-{where.partition}" + (" in the trash" if is_hidden else "")
         accept = accept_command(where.topic, where.partition, where.topic_id if is_hidden else None)
         if self.lost:
             yield FindingCode.OFFSETS_MISSING.found_in(

@@ -6,7 +6,7 @@ from typing import TypeVar
 from aquifer_core.bounds.services import LOG_DESCRIPTIONS
 from aquifer_core.errors import AquiferError
 
-from aquifer_rpc.errors import RESPONSE_TOO_LARGE
+from aquifer_rpc.errors import RESPONSE_LIMIT
 
 _Query = TypeVar("_Query")
 _Answer = TypeVar("_Answer")
@@ -27,5 +27,4 @@ async def in_halves_if_too_large(
 
 
 def _is_too_large(error: AquiferError) -> bool:
-    is_refused = error.metadata.get("limit") == LOG_DESCRIPTIONS.name
-    return is_refused or error.message.startswith(RESPONSE_TOO_LARGE)
+    return error.metadata.get("limit") in (LOG_DESCRIPTIONS.name, RESPONSE_LIMIT)

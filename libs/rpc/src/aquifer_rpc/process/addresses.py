@@ -45,8 +45,10 @@ async def own_addresses(listen: str) -> tuple[str, ...]:
 
 def _interfaces() -> Iterator[str]:
     """Yields the IPv4 address of each interface, because many machines resolve their own name to the loopback. See netdevice(7)."""
+    if sys.platform != "linux":
+        return
     with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as handle:
-        for _, name in socket.if_nameindex() if sys.platform == "linux" else ():
+        for _, name in socket.if_nameindex():
             with suppress(OSError):
                 answer = fcntl.ioctl(handle, _SIOCGIFADDR, name.encode().ljust(40, b"\0"))
                 yield socket.inet_ntoa(answer[20:24])

@@ -32,8 +32,10 @@ def late_segments(
     for epoch, start in sorted(epochs):
         if epoch >= EPOCH_GAP:
             starts.setdefault(epoch, start)
+    if not starts:
+        return set()
     reused: dict[str, range] = {}
-    for segment in (segment.metadata for segment in stored) if starts else ():
+    for segment in (segment.metadata for segment in stored):
         # That rebuild may not have known the segment's epoch, so the step from it can be smaller.
         rebuilt = max(segment.segment_leader_epochs, default=0) + EPOCH_GAP // 2
         cut = min((start for epoch, start in starts.items() if epoch >= rebuilt), default=None)
@@ -41,7 +43,7 @@ def late_segments(
             reused[segment.segment_id.id] = range(segment.start_offset, cut)
     held = [
         range(segment.start_offset, segment.end_offset + 1)
-        for segment in (complete if reused else ())
+        for segment in complete
         if segment.segment_id.id not in reused
     ]
     return {name for name, before in reused.items() if not without([before], held)}

@@ -93,9 +93,11 @@ def _passed_by_compaction(
 
     A segment that only reaches into a gap may have been tiered after the loss, so an offline rebuild keeps it.
     """
+    if not accepted:
+        return set()
     return {
         name
-        for name, segment in (new.items() if accepted else ())
+        for name, segment in new.items()
         if (not without([_offsets(segment)], accepted) if offline else _overlaps(segment, accepted))
         and any(
             other.is_compacted and other.end_offset > segment.end_offset
@@ -114,12 +116,12 @@ def _unsafe(log: _Segments, spare: _Segments, served: set[str], everything: _Seg
         for name, segment in log.items()
         if segment.rewrite and segment.rewrite.erased_after
     }
+    if not erasing:
+        return set()
     outputs = [
         segment for segment in _except(everything, log.keys()).values() if segment.is_compacted
     ]
-    for name, segment in (
-        sorted(log.items(), key=lambda item: item[1].start_offset) if erasing else ()
-    ):
+    for name, segment in sorted(log.items(), key=lambda item: item[1].start_offset):
         later = {key for key, other in erasing.items() if has_outlived(segment, other, outputs)}
         if name in served:
             later -= served

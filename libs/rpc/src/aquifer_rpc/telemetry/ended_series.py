@@ -43,8 +43,9 @@ class ForgettingReader(PeriodicExportingMetricReader):
         with consumer._lock:
             instruments = consumer._reader_storages[self]._instrument_view_instrument_matches
             for instrument, matches in instruments.copy().items():
-                for match in matches if isinstance(instrument, Asynchronous) else ():
-                    _drop_others(match._attributes_aggregation, kept)
+                if isinstance(instrument, Asynchronous):
+                    for match in matches:
+                        _drop_others(match._attributes_aggregation, kept)
 
 
 def _drop_others(states: dict[object, Any], kept: set[int]) -> None:

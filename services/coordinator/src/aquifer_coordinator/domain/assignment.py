@@ -43,8 +43,8 @@ def make_plan(shards: Sequence[ShardInfo], candidates: Mapping[str, frozenset[in
         ring = [address for address in counts if address > owner]
         ring += [address for address in counts if address < owner]
         after_failure = dict(counts)
-        for info in infos if ring else ():
-            if info.shard not in moves:
+        for info in infos:
+            if ring and info.shard not in moves:
                 successors[info.shard] = _give(ring, after_failure)
     return Plan(successors | moves, frozenset(moves))
 

@@ -230,9 +230,10 @@ class ManifestWriter:
         mirror = GrpcJournalMirror(self._storage, cluster_id)
         awaited = {shard: sequence for shard, sequence in sequences.items() if sequence}
         for wait_s in _MIRROR_WAITS_S:
-            for name in await mirror.objects() if awaited else ():
-                if name.last_sequence >= awaited.get(name.shard, math.inf):
-                    del awaited[name.shard]
+            if awaited:
+                for name in await mirror.objects():
+                    if name.last_sequence >= awaited.get(name.shard, math.inf):
+                        del awaited[name.shard]
             if not awaited:
                 return
             await self._clock.sleep(wait_s)

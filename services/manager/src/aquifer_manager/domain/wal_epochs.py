@@ -138,7 +138,8 @@ class EpochCollector:
     def _is_due(self, listing: _Listing, use: EpochUse) -> bool:
         if use.cluster_id != listing.use.cluster_id:
             return True
-        pause_s = max(listing.count / _LISTED_PER_S, _UNCHANGED_PAUSE_S * (use == listing.use))
+        least_s = _UNCHANGED_PAUSE_S if use == listing.use else 0
+        pause_s = max(listing.count / _LISTED_PER_S, least_s)
         return self.clock.monotonic_s() - listing.listed_s >= min(pause_s, self.scan_interval_s)
 
     async def _list(self, use: EpochUse, store: ListedFiles, mirror: ListedMirror) -> _Listing:

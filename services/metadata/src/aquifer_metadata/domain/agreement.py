@@ -101,6 +101,6 @@ def _described(values: Mapping[int, str]) -> str:
     for broker_id, value in values.items():
         holders[value].append(str(broker_id))
     return " and ".join(
-        f"{value or 'none'} on broker{'s' * (len(ids) > 1)} {', '.join(ids[:_NAMED_BROKERS])}{' and others' * (len(ids) > _NAMED_BROKERS)}"
+        f"{value or 'none'} on broker{'s' if len(ids) > 1 else ''} {', '.join(ids[:_NAMED_BROKERS])}{' and others' if len(ids) > _NAMED_BROKERS else ''}"
         for value, ids in holders.items()
     )

@@ -37,7 +37,8 @@ def check_transition(source: TopicState, target: TopicState) -> None:
 
 def check_protected_configs(before: Mapping[str, str], after: Mapping[str, str]) -> None:
     """Raises `InvalidConfigurationError` for a change that could lose segment metadata."""
-    for key in (STATE_CONFIG, *(_PROTECTED if _is_in_use(before) else ())):
+    keys = (STATE_CONFIG, *_PROTECTED) if _is_in_use(before) else (STATE_CONFIG,)
+    for key in keys:
         if before.get(key) != after.get(key):
             raise InvalidConfigurationError(
                 f"{key} is managed by the cluster to protect segment metadata; leave it unchanged",

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 from aquifer_core.cluster_metadata.database_position import REBUILD_REMEDY, DatabasePosition
-from aquifer_core.cluster_metadata.identity import USED_STORE, identity_of, mismatch
+from aquifer_core.cluster_metadata.identity import USED_STORE, USED_STORE_KEY, identity_of, mismatch
 from aquifer_core.errors import ErrorReason, RemoteStorageUnavailableError
 from aquifer_core.ports import Clock
 from aquifer_core.runtime.gathered import RequestBatcher
@@ -132,7 +132,7 @@ class RollbackDetector:
                 self._foreign = _ForeignCall(seen, caller, self._clock.monotonic_s())
                 raise _refusal(_FOREIGN.format(caller=caller))
         if history.outdated:
-            raise _refusal(history.problem)
+            raise _refusal(history.problem, is_used=history.is_refused)
 
     async def require_position(self, seen: DatabasePosition) -> None:
         """Refuses a read replica that has seen a position which the database lacks. It may only read, so no other caller is affected."""
@@ -179,7 +179,7 @@ class RollbackDetector:
         """Calls `refresh`, and raises if the database is outdated."""
         history = await self.refresh()
         if history.outdated:
-            raise _refusal(history.problem)
+            raise _refusal(history.problem, is_used=history.is_refused)
         return history
 
     async def problem(self) -> str:
@@ -254,6 +254,9 @@ class RollbackDetector:
             self.position = position
 
 
-def _refusal(message: str) -> RemoteStorageUnavailableError:
+def _refusal(message: str, *, is_used: bool = False) -> RemoteStorageUnavailableError:
     """Builds DATABASE_OUTDATED as an unavailability, which every client already treats as a reason to change nothing."""
-    return RemoteStorageUnavailableError(message, reason=ErrorReason.DATABASE_OUTDATED)
+    metadata = {USED_STORE_KEY: "true"} if is_used else {}
+    return RemoteStorageUnavailableError(
+        message, reason=ErrorReason.DATABASE_OUTDATED, metadata=metadata
+    )

@@ -96,8 +96,10 @@ def _ends_in(
 ) -> Iterator[pb.SourceEnd]:
     """Yields the log ends of the wanted partitions that a broker leads. The report of a stop repeats earlier ones, and has none."""
     report, owned = KafkaBrokerReport.FromString(recent.report), set(map(str, recent.topic_ids))
-    for topic in () if report.stopped else report.topics:
-        for replica in topic.replicas if topic.topic_id in owned else ():
+    if report.stopped:
+        return
+    for topic in (topic for topic in report.topics if topic.topic_id in owned):
+        for replica in topic.replicas:
             index = indexes.get((topic.topic_id, replica.partition))
             if index is not None and _has_leaders_end(replica):
                 yield pb.SourceEnd(

@@ -3,7 +3,6 @@
 import math
 import time
 from collections import Counter
-from types import TracebackType
 from typing import Final, Self
 
 import structlog
@@ -97,12 +96,7 @@ class RequestRecord:
             self._totals.writes.begin(self, self._body_bytes)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         outcome = _outcome(error)
         if self._operation in _PROMPT_WRITES:
             self._totals.writes.end(self, is_answered=outcome not in ("unavailable", "cancelled"))

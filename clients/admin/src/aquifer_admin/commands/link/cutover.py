@@ -314,7 +314,8 @@ async def _outcome(
         f"the promotion is final, but only the source has {what}; stop their producer, and copy those records yourself"
         for what in result.left_behind or ()
     )
-    notices += [_UNREAD] * (result.outcome == "promoted" and result.left_behind is None)
+    if result.outcome == "promoted" and result.left_behind is None:
+        notices.append(_UNREAD)
     body = [shared.topics_table(after, names), *shared.omissions(after)]
     if is_dry_run and result.checklist is not None:
         body.append(shared.checklist_table(result.checklist))

@@ -332,7 +332,7 @@ def _resources(
         ResourceType.TRANSACTIONAL_ID: transactional_ids,
     }
     found = [(kind, name) for kind, names in named.items() for name in names or ()]
-    return found + [selection.CLUSTER] * cluster
+    return [*found, selection.CLUSTER] if cluster else found
 
 
 def _selection(

@@ -54,9 +54,10 @@ class Generation:
     def add(self, rounds: Sequence[Round], spool: Spool) -> None:
         """Adds a run of consecutive rounds. Runs may be added in any order. Raises `CorruptDataError`."""
         for round_ in rounds:
-            spool.add_entries(
-                round_.term, [entry for entry in round_.entries() if self._note(round_, *entry)]
-            )
+            entries = list(round_.entries())
+            for key, entry in entries:
+                self._note(round_, key, entry)
+            spool.add_entries(round_.term, [pair for pair in entries if _is_spooled(pair[1])])
             self.wal_epoch = max(self.wal_epoch, round_.wal_epoch)
             first = self.first_epochs.get(round_.term, round_.wal_epoch)
             self.first_epochs[round_.term] = min(first, round_.wal_epoch)
@@ -78,19 +79,21 @@ class Generation:
             reached, reached_epoch = max((reached, reached_epoch), (last, wal_epoch))
         return missing
 
-    def _note(self, written: Round, key: LogKey, entry: bytes) -> bool:
-        """Records the floor or bounds in an entry, and returns whether the entry belongs in the spool."""
+    def _note(self, written: Round, key: LogKey, entry: bytes) -> None:
+        """Records what an entry says of the floor, of the generation's use and of its log's bounds."""
         if entry[0] == Kind.FLOOR:
             if (place := (written.term, written.head.sequence)) >= self._floor_round:
                 self._floor_round, self.floor = place, decode_floor(entry)
-            return False
+            return
         self.is_used |= written.term > SEALING_TERM
-        if entry[0] == Kind.NOTICE:
-            return True  # Its log is in another shard.
-        known = self.bounds.setdefault(key, Bounds())
-        if entry[0] == Kind.BOUNDS:
-            self.bounds[key] = Bounds(*map(max, known, Bounds.decode(entry)))
-        return entry[0] != Kind.BOUNDS
+        if entry[0] != Kind.NOTICE:  # A notice is about a log of another shard.
+            known = self.bounds.setdefault(key, Bounds())
+            if entry[0] == Kind.BOUNDS:
+                self.bounds[key] = Bounds(*map(max, known, Bounds.decode(entry)))
+
+
+def _is_spooled(entry: bytes) -> bool:
+    return entry[0] not in (Kind.FLOOR, Kind.BOUNDS)
 
 
 async def read_journal(

@@ -341,7 +341,9 @@ class _Rebuild:
         """Finds the names of topics that are newer than the manifest. If several have one name, the last one written is kept."""
         new = [key for key in self._logs if key not in self._known]
         for key in new:
-            for file in self._files_of(key) if _topic_of(key) not in self._names else ():
+            if _topic_of(key) in self._names:
+                continue
+            for file in self._files_of(key):
                 with suppress(CorruptDataError, RemoteResourceNotFoundError):
                     for where in await self._wal.partitions(file):
                         self._names.setdefault(where.topic_id, where.topic)
@@ -421,7 +423,9 @@ class _Rebuild:
     def _kept_offset(self, key: LogKey, tiered: TieredPart) -> int | None:
         """Finds the unreleased batches that lead up to the log start without a loss."""
         first, reached = None, max(tiered.end_offset, self._logs[key].released_offset)
-        for entry in self._spool.entries(key, reached) if reached < tiered.start_offset else ():
+        if reached >= tiered.start_offset:
+            return None
+        for entry in self._spool.entries(key, reached):
             batch = batch_of(entry)
             if batch.base_offset >= tiered.start_offset:
                 break

@@ -77,10 +77,11 @@ class StaleBatches:
             where, producer = coordinates_of(batch), (batch.producer_id, batch.producer_epoch)
             own = await self._keys(batch) if is_compacted else frozenset()
             overwritten: set[bytes | None] = set()
-            for newer in later if own else ():
-                if (offset := newer.batch.base_offset) not in keys:
-                    keys[offset] = await self._keys(newer.batch) - {None}
-                overwritten |= own & keys[offset]
+            if own:
+                for newer in later:
+                    if (offset := newer.batch.base_offset) not in keys:
+                        keys[offset] = await self._keys(newer.batch) - {None}
+                    overwritten |= own & keys[offset]
             is_superseded = bool(own) and overwritten == own
             is_spare = is_superseded or (
                 not self._lacks_rounds
@@ -142,10 +143,11 @@ class StaleBatches:
                     undecided[batch.producer_id].append(_Placed(term, file, batch))
                 else:
                     yield _Placed(term, file, batch)
-        for notice in self._spool.notices(key) if undecided else ():
-            batches = undecided.get(notice.producer_id)
-            if batches and notice.commit and batches[0].batch.base_offset < notice.end_offset:
-                yield from undecided.pop(notice.producer_id)
+        if undecided:
+            for notice in self._spool.notices(key):
+                batches = undecided.get(notice.producer_id)
+                if batches and notice.commit and batches[0].batch.base_offset < notice.end_offset:
+                    yield from undecided.pop(notice.producer_id)
 
     def _has_overtaken(self, placed: _Placed, file: WalFileId, batch: RecordBatch) -> bool:
         """Whether `batch` would have been committed before `placed` if its broker had still been trying."""

@@ -131,7 +131,7 @@ class Group:
         member_id = self.members.static_id(identity.group_instance_id) or identity.member_id
         if member_id in self.members:
             return member_bytes(request) - member_bytes(self.members[member_id])
-        return member_bytes(request) - MEMBER_BYTES * (member_id in self.members.pending)
+        return member_bytes(request) - (MEMBER_BYTES if member_id in self.members.pending else 0)
 
     def sync_growth_bytes(self, request: SyncRequest) -> int:
         """The most by which a sync can raise `size_bytes`."""

@@ -126,9 +126,9 @@ class DescribeConfigsHandler(ApiHandler):
                 entry["synonyms"] = ()
             if not getattr(call.body, "include_documentation", False):
                 entry["documentation"] = None
-            for setting in (entry, *entry["synonyms"]) if call.version < 4 else ():
-                # A release before 0.3.0 may have stored a value that is too long for a string of these versions.
-                if size_of(setting["value"] or "") > CONFIG_VALUE.most:
+            for setting in (entry, *entry["synonyms"]):
+                # A release before 0.3.0 may have stored a value that is too long for a string of the older versions.
+                if call.version < 4 and size_of(setting["value"] or "") > CONFIG_VALUE.most:
                     setting["value"] = None
         return entries
 

@@ -69,9 +69,10 @@ class DescribeQuorumHandler(ApiHandler):
     def _node(self, broker_id: int, listener: str) -> dict[str, Any]:
         """Describes a voter's addresses. As in Metadata, a client learns only the addresses of its own listener."""
         broker = self._services.view.brokers.get(broker_id)
+        endpoints = broker.endpoints if broker else ()
         listeners = [
             {"name": listener.upper(), "host": endpoint.host, "port": endpoint.port}
-            for endpoint in (broker.endpoints if broker else ())
+            for endpoint in endpoints
             if endpoint.listener == listener
         ]
         return {"node_id": broker_id, "listeners": listeners}

@@ -263,18 +263,16 @@ class FetchPass:
             read.error = hosted
             if hosted is ErrorCode.not_leader_or_follower and self._opens_on_demand(read.target):
                 self.maybe_stale.append(read)
-        elif not hosted.writes_batches and self._is_lost(hosted, read.target.fetch_offset):
+        elif isinstance(hosted, ReadOnlyPartition) and self._is_lost(hosted, read):
+            self._lost.append(hosted.source)
             read.error = ErrorCode.offset_out_of_range
         else:
             read.hosted = hosted
         return read.hosted
 
-    def _is_lost(self, hosted: Partition, offset: int) -> bool:
+    def _is_lost(self, hosted: ReadOnlyPartition, read: PartitionRead) -> bool:
         """Whether the source of a read replica would reset the consumer."""
-        if isinstance(hosted, ReadOnlyPartition) and hosted.source.is_lost(self._positions, offset):
-            self._lost.append(hosted.source)
-            return True
-        return False
+        return hosted.source.is_lost(self._positions, read.target.fetch_offset)
 
     def _sends_away(self, target: FetchTarget) -> bool:
         topic = self._services.view.topic(target.topic.topic) if target.topic else None

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from types import TracebackType
 
 import structlog
 from aquifer_core.errors import NotLeaderError
@@ -52,12 +51,7 @@ class StorageGuard:
         self.check()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         failure = _disk_failure(error)
         if failure is not None:
             self.fail(failure)
@@ -111,12 +105,7 @@ class LogGuard:
         self._users += 1
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         self._users -= 1
         if self.on_idle is not None and not self._users:
             self.on_idle()

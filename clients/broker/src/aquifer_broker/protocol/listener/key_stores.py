@@ -56,7 +56,7 @@ def read_key_stores(
     try:
         trust, identity = stores.Trust.take(properties), stores.Identity.take(properties)
     except InvalidConfigurationError as error:
-        raise _invalid(error.message.removeprefix("Kafka client property ")) from None
+        raise _invalid(getattr(error, "complaint", error.message)) from None
     pem = read_pem_files(
         authorities=truststore if trust.location else None,
         certificates=keystore if identity.chain_file else None,

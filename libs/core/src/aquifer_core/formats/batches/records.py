@@ -117,7 +117,8 @@ def encode_batch(
         if compress is None:
             raise ValueError(f"codec {codec.name} needs a compressor")
         payload = compress(payload)
-    attributes = int(codec) | TRANSACTIONAL_MASK * is_transactional | CONTROL_MASK * is_control
+    attributes = int(codec) | (TRANSACTIONAL_MASK if is_transactional else 0)
+    attributes |= CONTROL_MASK if is_control else 0
     max_timestamp_ms = max(record.timestamp_ms for record in records)
     if log_append_time_ms is not None:
         attributes |= TIMESTAMP_TYPE_MASK

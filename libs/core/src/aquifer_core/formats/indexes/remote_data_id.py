@@ -40,7 +40,8 @@ class RemoteDataId:
 
     def encode(self) -> bytes:
         """Encode as version, flags, position, stored length, CRC-32C, segment id."""
-        flags = _COMPRESSED * self.is_compressed | _ENCRYPTED * self.is_encrypted
+        flags = _COMPRESSED if self.is_compressed else 0
+        flags |= _ENCRYPTED if self.is_encrypted else 0
         return _LAYOUT.pack(
             _VERSION,
             flags,

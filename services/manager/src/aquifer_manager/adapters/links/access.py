@@ -14,7 +14,7 @@ from aquifer_core.errors import InvalidRequestError, PermissionDeniedError
 from aquifer_rpc.client.calls import call_unary
 from aquifer_rpc.convert.access import acl_from_pb, acl_to_pb, quota_to_pb
 
-from aquifer_manager.adapters.links.hidden import may_allow_everyone
+from aquifer_manager.adapters.links.denied import may_allow_everyone
 from aquifer_manager.adapters.links.parts import LinkContext
 from aquifer_manager.adapters.links.source import Source, refusal
 from aquifer_manager.domain.links.checklist import Item, open_source, unread_acls, withheld_acls

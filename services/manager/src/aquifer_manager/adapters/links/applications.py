@@ -39,7 +39,7 @@ class Applications:
         self._transactional: dict[str, set[int]] = {}
         self._failures: dict[str, AquiferError] = {}
         self._unreadable: set[str] = set()
-        self._hidden: set[str] = set()
+        self._denied: set[str] = set()
         self._probed: dict[str, str] = {}
         self._read_s, self._took_s = -math.inf, 0.0
 
@@ -51,7 +51,7 @@ class Applications:
         """What the link's user may not see, with the remedy."""
         what = "whether the moved clients also use"
         texts = named(f"{what} these topics", self._unreadable)
-        if SAMPLE in self._hidden:
+        if SAMPLE in self._denied:
             texts.append(f"{what} topics that the source hides from the link")
         return [f"{text}; grant the link's user Read on all topics" for text in texts]
 
@@ -71,7 +71,7 @@ class Applications:
             if topic not in topics.promoted and topic not in bound
         }
         with_topics = set(map(usage.application, topics.at_source))
-        hidden = (usage.readers(chosen) & self._hidden) - with_topics
+        denied = (usage.readers(chosen) & self._denied) - with_topics
         items = [
             Item(Check.TRANSACTIONS, text, "promote them too")
             for text in named("these topics share transactions with them", bound)
@@ -86,7 +86,7 @@ class Applications:
         if usage.connect_clusters(chosen):
             items += active_groups(groups.workers)
         failed = self._failures if topics.at_source - chosen - topics.promoted.keys() else {}
-        return items + unseen_clients(hidden, failed)
+        return items + unseen_clients(denied, failed)
 
     async def read(self, source: Source, *, is_last: bool) -> None:
         """Reads the producers if that is due. The source logs each refusal, so it is not repeated until `forget`."""
@@ -121,4 +121,4 @@ class Applications:
         if names != self._probed:
             codes = await source.topic_errors(names)
             denied = (name for name in names if codes.get(name) == "topic_authorization_failed")
-            self._hidden, self._probed = {names[name] for name in denied}, names
+            self._denied, self._probed = {names[name] for name in denied}, names

@@ -65,7 +65,7 @@ class GroupOffsets:
         self._context = context
         self._others: set[str] = set()
         self._denied: set[str] = set()
-        self._may_be_hidden = False
+        self._may_be_denied = False
         self._turn = 0
         self._read_for = context.patterns
         self._read: dict[OffsetKey, GroupOffset] = {}
@@ -90,9 +90,9 @@ class GroupOffsets:
             f"{what}; grant the link's user Describe on them, {remedy}"
             for what in named("the offsets of groups that it may not describe", self._denied)
         ]
-        if self._may_be_hidden:
-            hidden = "the offsets of groups that the source may hide from it"
-            missing.append(f"{hidden}; grant the link's user Describe on all groups, {remedy}")
+        if self._may_be_denied:
+            what = "the offsets of groups that the source may hide from it"
+            missing.append(f"{what}; grant the link's user Describe on all groups, {remedy}")
         return missing
 
     def notes(self) -> list[str]:
@@ -165,7 +165,7 @@ class GroupOffsets:
             GroupReading(source, copying, patterns.has_group),
             self._context.clock.now_ms(),
         )
-        self._may_be_hidden = await hides_groups(
+        self._may_be_denied = await hides_groups(
             partial(source.ask, None), self._context.link.groups
         )
         # Only an open transaction can hide an offset.

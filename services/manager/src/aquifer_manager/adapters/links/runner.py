@@ -27,11 +27,11 @@ from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_manager.adapters.links.access import Access
 from aquifer_manager.adapters.links.applications import Applications
 from aquifer_manager.adapters.links.copiers import COPIERS, Copiers, Due
+from aquifer_manager.adapters.links.denied import DeniedTopics
 from aquifer_manager.adapters.links.expiring import ExpiringOffsets
 from aquifer_manager.adapters.links.failure import Failure
 from aquifer_manager.adapters.links.following import Topics
 from aquifer_manager.adapters.links.groups import GroupOffsets
-from aquifer_manager.adapters.links.hidden import HiddenTopics
 from aquifer_manager.adapters.links.partition import PartitionCopy
 from aquifer_manager.adapters.links.parts import LinkContext, LinkParts
 from aquifer_manager.adapters.links.promotion import Promotion, item_to_pb, items_of
@@ -68,7 +68,7 @@ class LinkRunner:
         self._applications = Applications(context, self._topics, self._groups)
         self._settings = Settings(context)
         self._fenced, self._stored_fences = set[str](), set[str]()
-        self._hidden = HiddenTopics(context)
+        self._denied = DeniedTopics(context)
         self._of_clients = Failure()
         self._source: Source | None = None
         self._copiers: Copiers | None = None
@@ -238,7 +238,7 @@ class LinkRunner:
             return
         if everything and not is_last:
             self._applications.forget()
-            await self._hidden.look(source)
+            await self._denied.look(source)
         if with_groups and not self._groups_problem:
             copying = {
                 name: copy.topic_id for name, copy in topics.copying.items() if copy.is_confirmed
@@ -276,7 +276,7 @@ class LinkRunner:
     def _items(self, copies: Collection[TopicCopy]) -> list[Item]:
         """The open items for some topics that are not about their logs."""
         if self._source_problem or not copies:
-            return [Item.of_failure(self._source_problem)] * bool(self._source_problem)
+            return [Item.of_failure(self._source_problem)] if self._source_problem else []
         chosen = {copy.name: copy for copy in copies}
         unsettled = (self._groups.unsettled(copy.name) for copy in copies)
         failures = (
@@ -359,7 +359,7 @@ class LinkRunner:
 
     def _reported(self, own_problem: str, blockers: list[str]) -> pb.LinkReport:
         context = self._context
-        now_s, hidden, rows = context.clock.monotonic_s(), self._hidden, self._topics.progress()
+        now_s, denied, rows = context.clock.monotonic_s(), self._denied, self._topics.progress()
         self._report_due_s = now_s + max(_DETAILS_S, len(rows) * 4 * _ENTRY_S)
         problems = "; ".join(self._client_problems())
         self._of_clients.note(
@@ -370,12 +370,13 @@ class LinkRunner:
             *(() if lasting else self._client_problems()),
             *self._groups.notes(),
             *self._access.notes,
-            *named("topics that the source lacks", hidden.absent(seen)),
-            *named("internal topics", hidden.internal),
-            *["topics that the link's user may not describe, if any match"] * hidden.hides_some,
+            *named("topics that the source lacks", denied.absent(seen)),
+            *named("internal topics", denied.internal),
         ]
+        if denied.denies_some:
+            notes.append("topics that the link's user may not describe, if any match")
         copies = self._topics.copying.values()
-        rows += hidden.refused(seen)
+        rows += denied.refused(seen)
         refused = (Item.of_failure(row.problem).about(row.name) for row in rows if not row.topic_id)
         checklist = shortlist([*refused, *self._items(copies), *items_of(copies)]) if copies else ()
         return pb.LinkReport(

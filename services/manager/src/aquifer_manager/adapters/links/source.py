@@ -466,7 +466,7 @@ class Source:
         last, self._responsive = self._responsive, None
         others = {*self._bootstrap, *self.brokers.values()} - {last}
         failures: list[AquiferError] = []
-        for addresses in ([last] if last else [], others):
+        for addresses in (filter(None, [last]), others):
             tasks = [asyncio.create_task(ask(address)) for address in addresses]
             try:
                 for done in asyncio.as_completed(tasks):

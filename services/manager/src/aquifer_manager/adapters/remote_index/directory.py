@@ -138,8 +138,9 @@ class IndexDirectory:
 
     def segments_from(self, offset: int) -> Iterator[CoveredSegment]:
         number = bisect_right(self._files, offset, key=lambda file: file.base_offset) - 1
-        for file in self._files[number:] if number >= 0 else ():
-            yield from file.segments_from(max(offset, file.base_offset))
+        if number >= 0:
+            for file in self._files[number:]:
+                yield from file.segments_from(max(offset, file.base_offset))
 
     @property
     def last_transactional_offset(self) -> int:

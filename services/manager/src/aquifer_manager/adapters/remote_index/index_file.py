@@ -224,7 +224,9 @@ class IndexFile:
 
     def _from(self, number: int) -> Iterator[CoveredSegment]:
         """Yields the segments from the one with this number in the file."""
-        for index in range(number, len(self._first_offsets)) if number >= 0 else ():
+        if number < 0:
+            return
+        for index in range(number, len(self._first_offsets)):
             start = self._positions[index]
             data = self._read(self._segments, start, self._positions[index + 1] - start)
             for head in self._all_records(data):

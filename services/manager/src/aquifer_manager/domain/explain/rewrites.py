@@ -66,7 +66,7 @@ async def explain_rewrites(
 
 def _amount(stretches: Sequence[Stretch]) -> str:
     count = sum(len(stretch.segments) for stretch in stretches)
-    return f"{count} segment{'s' * (count != 1)} ({as_bytes(size_of(stretches))})"
+    return f"{count} segment{'' if count == 1 else 's'} ({as_bytes(size_of(stretches))})"
 
 
 def _awaited(backlog: Backlog, now_ms: int) -> str:

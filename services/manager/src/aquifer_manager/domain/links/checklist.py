@@ -114,10 +114,10 @@ def needed_topics(
 
 def unseen_clients(applications: Collection[str], topics: Collection[str]) -> list[Item]:
     """The items for Streams applications whose topics the source may hide, and for topics whose producers it has not listed."""
-    hidden = "the link's user may not see the internal topics of these Streams applications"
+    what = "the link's user may not see the internal topics of these Streams applications"
     unlisted = "the source has not said which producers write to these topics"
     return [
-        *_items(Check.TOPICS, hidden, applications, "grant it Read and DescribeConfigs on them"),
+        *_items(Check.TOPICS, what, applications, "grant it Read and DescribeConfigs on them"),
         *_items(Check.TOPICS, unlisted, topics, "check its brokers"),
     ]
 
@@ -156,7 +156,7 @@ def withheld_acls(link: str, first: Sequence[Acl], count: int) -> list[Item]:
     """The item for the ACLs that the link has not applied, for the sake of other topics."""
     if not count:
         return []
-    more = f", and {count - len(first):,} more" * (count > len(first))
+    more = f", and {count - len(first):,} more" if count > len(first) else ""
     text = f"these ACLs are withheld, because they would also affect other topics here: {', '.join(map(acl_text, first))}{more}"
     alter = shell_arguments(link, options="--shared-access")
     return [

@@ -68,8 +68,9 @@ def _of_link(status: pb.ListLinksResponse, reported_ms: int) -> Iterator[Finding
 def _of_reading(status: pb.ListLinksResponse) -> Iterator[Finding]:
     """Says what the link does not get from a source that responds."""
     name, report = status.link.name, status.report
-    for obstacle in report.obstacles if status.topics else ():
-        yield FindingCode.LINK_BLOCKED.found(name, f"link {name} {obstacle}", "")
+    if status.topics:
+        for obstacle in report.obstacles:
+            yield FindingCode.LINK_BLOCKED.found(name, f"link {name} {obstacle}", "")
     if report.matches_no_group and status.topics:
         yield FindingCode.LINK_EMPTY.found(
             name,
@@ -103,10 +104,10 @@ def _of_topics(status: pb.ListLinksResponse) -> Iterator[Finding]:
     for topic in status.report.topics:
         name = topic.name
         if topic.topic_id in promoted and topic.lag:
+            which = f": {topic.left_behind}" if topic.left_behind else ""
             yield FindingCode.SOURCE_WRITTEN.found(
                 name,
-                f"the source of link {link.name} has {topic.lag:,} offsets of {name} that were not copied before its promotion"
-                + f": {topic.left_behind}" * bool(topic.left_behind),
+                f"the source of link {link.name} has {topic.lag:,} offsets of {name} that were not copied before its promotion{which}",
                 f"move their producer here and copy those records yourself; `aquifer link delete {shell_arguments(link.name, options='--force')}` ends this finding",
             )
         if topic.topic_id in promoted and topic.problem:

@@ -65,7 +65,7 @@ def encode_chunks(metadata: RemoteLogSegmentMetadata, table: RemoteLogIndex) -> 
             entry.data_length_bytes,
             entry.data_id.stored_length_bytes,
             entry.data_id.crc32c,
-            _COMPRESSED * entry.data_id.is_compressed,
+            _COMPRESSED if entry.data_id.is_compressed else 0,
         )
         for entry in entries
     )

@@ -93,8 +93,9 @@ class WalObject:
         indexes = self.footer.covering(position, size)
         if self.cipher is None:
             data = memoryview(self.data)
-            touched = self.footer.sections[indexes.start : indexes.stop]
-            for section in () if self.is_verified else touched:
+            if self.is_verified:
+                return data[position : position + size]
+            for section in self.footer.sections[indexes.start : indexes.stop]:
                 if crc32c(data[section.position : section.position + section.size]) != section.crc:
                     raise self._corrupt_section(section)
             return data[position : position + size]

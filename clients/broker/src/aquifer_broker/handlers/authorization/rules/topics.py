@@ -145,7 +145,7 @@ async def metadata(call: Call, access: Access, handler: NextHandler) -> Any:
 
 
 async def describe_topic_partitions(call: Call, access: Access, handler: NextHandler) -> Any:
-    """Describe on each topic. The handler filters, so that its cursor names no hidden topic."""
+    """Describe on each topic. The handler filters, so that its cursor names no topic that ACLs deny."""
     response = await handler(replace(call, allows_topic=access.can_describe))
     _, failed = await ElementRule(on_topic(Operation.DESCRIBE), failed_topic).split(
         call, access, call.body.topics

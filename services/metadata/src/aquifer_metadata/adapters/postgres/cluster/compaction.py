@@ -42,7 +42,7 @@ async def check_may_compact(
 
 
 async def check_may_register(connection: AsyncConnection, broker: BrokerInfo) -> None:
-    """Raises `InvalidConfigurationError` for a broker that would mistake a compacted coordinated topic for an untiered one."""
+    """Raises `InvalidConfigurationError` for a broker that would mistake a compacted coordinated topic for a classic one."""
     if COMPACTION_FEATURE not in broker.features and (
         name := await connection.scalar(_COMPACTED_TOPIC)
     ):

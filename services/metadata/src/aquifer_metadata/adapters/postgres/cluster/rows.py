@@ -108,7 +108,7 @@ class StoredPartition(NamedTuple):
     @property
     def label(self) -> str:
         """Its name in a message."""
-        return f"{self.topic}-{self.state.partition}" + " in the trash" * self.is_hidden
+        return f"{self.topic}-{self.state.partition}" + (" in the trash" if self.is_hidden else "")
 
 
 def to_uuid(value: KafkaUuid) -> uuid.UUID:

@@ -79,8 +79,10 @@ class ConversionDriver:
         self._idle_since_s = -inf if is_converting or has_obsolete else started_s
         if has_obsolete:
             await self._database.execute(delete(conversion_report).where(_IS_OBSOLETE))
+        if not is_converting:
+            return
         blocks_producers = False
-        for situation in await self._database.snapshot(load_situations) if is_converting else ():
+        for situation in await self._database.snapshot(load_situations):
             state = next_phase(situation)
             if state != situation.conversion:
                 state = await self._database.write(partial(_advance, situation.topic.topic_id))

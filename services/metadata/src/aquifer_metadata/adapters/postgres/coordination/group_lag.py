@@ -138,12 +138,13 @@ class SqlGroupLagStore:
             else:
                 topics[topic_id], outdated[topic_id] = _TopicLags(digest), offsets
         largest = defaultdict[KafkaUuid, list[GroupLag]](list)
-        for row in await self._sum(kind, broker_id, outdated, limit) if outdated else ():
-            topic_id = from_uuid(row.topic_id)
-            largest[topic_id].append(GroupLag(row.group_id, topic_id, int(row.lag)))
-            topics[topic_id] = _TopicLags(
-                topics[topic_id].ends, largest[topic_id], row.total_count, int(row.total_lag)
-            )
+        if outdated:
+            for row in await self._sum(kind, broker_id, outdated, limit):
+                topic_id = from_uuid(row.topic_id)
+                largest[topic_id].append(GroupLag(row.group_id, topic_id, int(row.lag)))
+                topics[topic_id] = _TopicLags(
+                    topics[topic_id].ends, largest[topic_id], row.total_count, int(row.total_lag)
+                )
         caller.topics = topics
         return _summary(topics.values(), limit)
 

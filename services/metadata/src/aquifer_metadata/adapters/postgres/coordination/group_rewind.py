@@ -88,8 +88,9 @@ async def rewind_groups(connection: AsyncConnection, logs: Sequence[ResumedLog])
 
     Call it before the logs take writes: afterwards it would move back groups that have read the new records.
     """
-    for statement in _STATEMENTS if logs else ():
-        await connection.execute(statement, _columns(logs))
+    if logs:
+        for statement in _STATEMENTS:
+            await connection.execute(statement, _columns(logs))
 
 
 async def rewind_saved_groups(connection: AsyncConnection, logs: Sequence[ResumedLog]) -> None:

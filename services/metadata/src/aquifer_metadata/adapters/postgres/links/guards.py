@@ -102,7 +102,9 @@ def _left_at_source(stored: pb.StoredLink, report: pb.LinkReport) -> str:
     link, watched = stored.link, {row.topic_id: row for row in report.topics}
     if stored.fenced:
         return f"writes to {stored.fenced[0]} may still be denied at the source; run {unfence_command(link.name, needs_login=bool(link.key_id))}, or add --force"
-    for promoted in stored.promoted if link.bootstrap else ():
+    if not link.bootstrap:
+        return ""
+    for promoted in stored.promoted:
         row = watched.get(promoted.topic_id)
         if row is not None and row.lag:
             return f"only the source has {row.left_behind or f'{row.lag:,} offsets of {row.name}'}; copy those records yourself, and add --force"

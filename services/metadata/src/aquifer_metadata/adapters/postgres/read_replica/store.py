@@ -121,10 +121,11 @@ class SqlReadReplicaStore:
 
 
 async def _remove(changes: ClusterTransaction, topic_ids: Sequence[KafkaUuid]) -> None:
-    for table in (topic_partition, topic) if topic_ids else ():
-        named = has_id_of(table.c.topic_id, map(to_uuid, topic_ids))
-        deletion = delete(table).where(named).returning(table.c.topic_id)
-        changes.deleted_topic_ids.update(await changes.connection.scalars(deletion))
+    if topic_ids:
+        for table in (topic_partition, topic):
+            named = has_id_of(table.c.topic_id, map(to_uuid, topic_ids))
+            deletion = delete(table).where(named).returning(table.c.topic_id)
+            changes.deleted_topic_ids.update(await changes.connection.scalars(deletion))
 
 
 async def _add(

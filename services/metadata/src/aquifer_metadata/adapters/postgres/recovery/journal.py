@@ -63,11 +63,8 @@ def known_logs(
 
     Their offsets come from the stored manifest, as the database may hold an earlier attempt.
     """
-    written = {
-        (topic.topic_id, partition.partition): partition
-        for topic in (stored.topics if stored else ())
-        for partition in topic.partitions
-    }
+    topics = stored.topics if stored else ()
+    written = {(t.topic_id, info.partition): info for t in topics for info in t.partitions}
     decided, accepted = defaultdict(list), defaultdict(list)
     for stored_decision in decisions:
         for topic_id, _, number in stored_decision.partitions:
@@ -79,8 +76,9 @@ def known_logs(
     # A topic that is only reserved gets its logs when it is created, since it may still receive segments.
     trashed = (kept.as_topic() for kept in newest.trash if kept.restored_from is None)
     for topic in trashed if in_trash else newest.topics:
-        has_logs = is_coordinated(topic.configs) and not is_being_copied(topic.configs)
-        for partition in topic.partitions if has_logs else ():
+        if not is_coordinated(topic.configs) or is_being_copied(topic.configs):
+            continue
+        for partition in topic.partitions:
             old = written.get((topic.topic_id, partition.partition))
             starts = (
                 partition.log_start_offset,

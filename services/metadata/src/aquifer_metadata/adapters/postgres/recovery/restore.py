@@ -175,11 +175,12 @@ async def restore(
     await connection.execute(delete(tables.pending_group_offset))
     for table in (tables.wal_pin, tables.wal_file):  # rebuilt by the next scan of the store
         await connection.execute(delete(table))
+    journal = [AWAITED_JOURNAL] if options.restores_journal else []
     await save_state(
         connection,
         RecoveryState(
             manifest_sequence=max(state.manifest_sequence, options.stored_sequence) + 1,
-            awaited_brokers=[*[AWAITED_JOURNAL] * options.restores_journal, *result.brokers],
+            awaited_brokers=[*journal, *result.brokers],
             cluster_id_unknown=unknown and not options.restores_journal,
             # These are never forgotten. An erased topic has rows that exclude it until nothing of it is left.
             excluded_topic_ids=[topic_id for topic_id in excluded if topic_id not in erased],
@@ -235,10 +236,8 @@ def _source(
 def _gaps(stored: ClusterManifest | None, current: ClusterManifest) -> dict[uuid.UUID, list[Gap]]:
     """Returns the gaps to restore. Unaccepted ones from an earlier attempt are left out, because their objects may be back."""
     gaps = defaultdict(list)
-    for recorded in (
-        *(stored.gaps if stored else ()),
-        *(gap for gap in current.gaps if gap.accepted),
-    ):
+    stored_gaps = stored.gaps if stored else ()
+    for recorded in (*stored_gaps, *(gap for gap in current.gaps if gap.accepted)):
         gaps[recorded.topic_id].append(recorded.gap)
     return gaps
 

@@ -203,7 +203,9 @@ async def _not_owed(
         yield MissingOffsets(**gap._asdict())
     for stored in await connection.scalars(text(_OF_TOPIC), _key(request)):
         restore = TrashRequest.FromString(stored).restore
-        for held in restore.partitions if restore.is_served and restore.is_partial else ():
+        if not (restore.is_served and restore.is_partial):
+            continue
+        for held in restore.partitions:
             number, whole = held.partition, range(held.start_offset, held.end_offset + 1)
             gaps = (e for e in restore.gaps if e.partition == number)
             for e in without([whole], (range(gap.start_offset, gap.end_offset) for gap in gaps)):

@@ -120,8 +120,8 @@ class _Watch:
         batch = list(islice(queue.values(), _MAX_BATCH))
         for partition in batch:
             partition.is_woken = False
-        news = []
-        for partition, update in zip(batch, await read(batch) if batch else (), strict=False):
+        news, updates = [], await read(batch) if batch else ()
+        for partition, update in zip(batch, updates, strict=False):
             del queue[partition.id]
             if not partition.has_caught_up or update.cursor != partition.cursor:
                 news.append(update)

@@ -24,17 +24,17 @@ _INTERNAL: Final = (
 _ALLOW_EVERYONE: Final = "allow.everyone.if.no.acl.found"
 
 
-class HiddenTopics:
+class DeniedTopics:
     """The topics that a link's pattern names or may match, and that the link cannot get.
 
     Attributes:
         internal: Named topics that belong to the brokers.
-        hides_some: The link's user may not describe every topic that could match.
+        denies_some: The link's user may not describe every topic that could match.
     """
 
     def __init__(self, context: LinkContext) -> None:
         self.internal: list[str] = []
-        self.hides_some = False
+        self.denies_some = False
         self._context = context
         self._absent: list[str] = []
         self._denied: list[str] = []
@@ -50,7 +50,7 @@ class HiddenTopics:
         absent = (name for name, code in codes.items() if code == "unknown_topic_or_partition")
         self._absent = [name for name in absent if asked.get(name)]
         self._denied = [name for name in denied if asked.get(name)]
-        self.hides_some = len(denied) > len(self._denied)
+        self.denies_some = len(denied) > len(self._denied)
         self.internal = [name for name in codes if name in _INTERNAL]
 
     def absent(self, seen: Collection[str]) -> list[str]:
