@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
+from aquifer_core import __version__
 from confluent_kafka.admin import AdminClient, NewTopic
 from fixtures.clients.kafka_traffic import (
     assert_same,
@@ -14,6 +15,7 @@ from fixtures.clients.kafka_traffic import (
     records_of,
 )
 from fixtures.polling import eventually
+from fixtures.stack.admin_command import AdminCommand
 from fixtures.stack.scrub import scrub_topic, stored_objects
 from fixtures.stack.suite import quick_settings, running_suite
 from fixtures.stack.tiered_topic import SETTLE_S, SMALL_SEGMENT_BYTES, TieredTopic
@@ -109,6 +111,14 @@ async def test_a_coordinated_topic_is_read_from_wal_files_and_then_from_segments
         assert suite.stack.wal_keys(coordinated=True)
         assert not await topic.segments()
         await assert_every_client_reads(topic, acked)
+
+        names = ("metadata", "manager", "storage")
+        admin = AdminCommand(**{name: suite.stack.address(name) for name in names})
+        status = (await admin.run("status", "--json")).document
+        processes = [*status["services"], *status["brokers"], *status["coordinators"]]
+        assert [row["version"] for row in processes] == [__version__] * 6
+        made = await admin.json("topics", "create", "t", "--kind=coordinated", "--validate-only")
+        assert made["topics"][0]["topic_kind"] == "coordinated"
 
         acked += await write(topic, 260, seed=1)
 

@@ -22,7 +22,7 @@ KINDS = {
     "untiered": (),
     "tiered": ("--tiered", "--config=segment.bytes=64KiB", "--config=local.retention.ms=1h"),
     "diskless": ("--diskless",),
-    "coordinated": ("--diskless-mode=coordinator",),
+    "coordinated": ("--kind=coordinated",),
 }
 VALUES = [b"v" * 1000] * 200
 
@@ -114,6 +114,12 @@ async def test_every_kind_of_topic_is_measured_where_its_records_are(coordinated
 
     document = await admin.json("cost")
     rows = {each["kind"]: each for each in document["topics"]}
+    assert {kind: each["topic_kind"] for kind, each in rows.items()} == {
+        "untiered": "classic",
+        "tiered": "tiered",
+        "diskless": "leader-based",
+        "coordinated": "coordinated",
+    }
     assert {each["no_estimate"] for each in rows.values()} == {"too_little_data"}
     assert document["total_cost"] is None
     assert rows["tiered"]["measured"]["remote_bytes"] == found["tiered"].remote_bytes

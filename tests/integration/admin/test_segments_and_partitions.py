@@ -196,7 +196,7 @@ async def test_status_lists_services_and_exits_1_if_one_is_down(
     assert (broker["alive"], broker["kafka_reachable"]) == (True, True)
     assert broker["log_service_state"] == "serving"
     assert status["partitions"]["partitions"] == status["partitions"]["managed_partitions"] == 1
-    assert "Everything is up." in (await admin.run("status")).out
+    assert (await admin.run("status")).out.startswith("Everything is up.\n")
 
     await admin_suite.storage.stop(0)
     outcome = await admin.run("status", "--json")

@@ -7,8 +7,11 @@ import pytest
 from aquifer.metadata.v1 import cluster_metadata_service_pb2 as pb
 from aquifer_core.ids import KafkaUuid
 from aquifer_metadata.app import running_server
+from aquifer_metadata.domain.stateless import FIRST_ID
 from aquifer_rpc.client.calls import call_unary
+from aquifer_rpc.convert.cluster import broker_to_pb
 from aquifer_rpc.server.lifecycle import GrpcServer
+from fixtures.broker.cluster_steps import STATELESS_FEATURES, new_process
 from fixtures.closed_port import CLOSED_ADDRESS
 from fixtures.metadata.metadata_service import metadata_settings
 from fixtures.stack.admin_command import AdminCommand
@@ -51,6 +54,7 @@ async def test_a_topic_lives_from_create_to_delete(admin: AdminCommand) -> None:
         "partition_count": 3,
         "replication_factor": 1,
         "leaderless_partitions": 0,
+        "topic_kind": "tiered",
         "tiered": True,
         "configs": {"remote.storage.enable": "true", "retention.ms": "1000"},
         "remote_segments": None,
@@ -103,18 +107,66 @@ async def test_partitions_and_settings_are_changed_together_or_not_at_all(
     assert (listed["partition_count"], listed["configs"]) == (2, done["configs"])
 
 
-async def test_table_matches_json_document(admin: AdminCommand) -> None:
-    await admin.json("topics", "create", "orders", "--partitions", "2")
+async def test_a_kind_has_one_name_in_the_option_and_in_every_table(admin: AdminCommand) -> None:
+    """No coordinator runs here, so the tests of the main job try the fourth kind."""
+    for kind, fields in {
+        "classic": (False, None),
+        "tiered": (True, None),
+        "leader-based": (True, "leader"),
+    }.items():
+        [made] = (await admin.json("topics", "create", f"t-{kind}", "--kind", kind))["topics"]
+        assert (made["topic_kind"], made["tiered"], made.get("diskless_mode")) == (kind, *fields)
+        assert f"KIND {kind} " in " ".join(
+            (await admin.run("topics", "describe", f"t-{kind}")).out.split()
+        )
     shown = await admin.run("topics", "list")
-    assert shown.code == 0
-    assert shown.err == ""
-    title, header, row = shown.out.splitlines()
-    assert title.strip() == "Topics"
+    title, header, *rows = shown.out.splitlines()
+    assert (shown.code, shown.err, title.strip()) == (0, "", "Topics")
     assert header.split() == [
-        *("TOPIC", "TOPIC", "ID", "PARTITIONS", "REPLICAS", "LEADERLESS", "TIERED")
+        "TOPIC",
+        "TOPIC",
+        "ID",
+        "PARTITIONS",
+        "REPLICAS",
+        "LEADERLESS",
+        "KIND",
     ]
-    assert row.split()[0] == "orders"
-    assert row.split()[2:] == ["2", "1", "0", "no"]
+    assert [row.split()[2:] for row in rows] == [
+        ["1", "1", "0", kind] for kind in ("classic", "leader-based", "tiered")
+    ]
+
+    advised = {"--diskless": True, "--diskless-mode=leader": False, "--kind=leader-based": False}
+    for option, is_advised in advised.items():
+        done = await admin.run("topics", "create", "t", "--validate-only", "--diskless", option)
+        assert (done.code, "leader-based" in done.out) == (0, True)
+        assert ("--kind coordinated" in " ".join(done.out.split())) == is_advised
+
+
+@pytest.mark.wide
+async def test_stateless_brokers_refuse_every_kind_that_needs_disks(
+    metadata_server: GrpcServer, cluster_stub: Any
+) -> None:
+    broker = broker_to_pb(new_process(FIRST_ID, features=STATELESS_FEATURES))
+    await call_unary(cluster_stub.RegisterBroker, pb.RegisterBrokerRequest(broker=broker))
+    admin = AdminCommand(metadata=f"127.0.0.1:{metadata_server.port}")
+    for kind in ("classic", "tiered", "leader-based"):
+        done = await admin.run("topics", "create", "t", "--kind", kind)
+        assert (done.code, "use --kind coordinated" in done.err) == (1, True), done
+    assert (await admin.json("topics", "list"))["topics"] == []
+
+
+async def test_a_kind_that_another_option_contradicts_is_a_usage_error() -> None:
+    for options in (
+        "--kind=classic --tiered",
+        "--kind=classic --config=remote.storage.enable=TRUE",
+        "--kind=tiered --diskless",
+        "--kind=tiered --config=remote.storage.enable=false",
+        "--kind=leader-based --diskless-mode=coordinator",
+        "--kind=coordinated --diskless-mode=leader",
+        "--kind=coordinated --config=diskless.enable=false",
+    ):
+        done = await AdminCommand().run("topics", "create", "t", *options.split())
+        assert (done.code, "contradicts" in done.err) == (2, True), options
 
 
 async def test_failed_creation_reports_its_reason(admin: AdminCommand) -> None:

@@ -141,6 +141,7 @@ def test_a_topic_counts_partitions_without_leader() -> None:
         "partition_count": 2,
         "replication_factor": 2,
         "leaderless_partitions": 1,
+        "topic_kind": "tiered",
         "tiered": True,
         "configs": {"remote.storage.enable": "TRUE", "retention.ms": "5"},
         "remote_segments": None,

@@ -1,7 +1,10 @@
 """A failure is one line with cause and remedy; exit code 1, or 2 for invalid usage."""
 
+import re
+
 import pytest
 from aquifer_admin import cli
+from aquifer_admin.catalog import COMMANDS
 from aquifer_admin.services.connection import ConnectionOptions, Session
 from aquifer_admin.services.peer import Role, cause
 from aquifer_core.errors import (
@@ -179,3 +182,17 @@ async def test_replicas_are_asked_one_by_one_and_connected_once() -> None:
         assert [peer.address for peer in replicas] == ["a:1", "b:2"]
         assert session.replicas(Role.MANAGER) == replicas
         assert session.metadata is session.replicas(Role.METADATA)[0]
+
+
+def test_the_help_lists_the_everyday_commands_first(capsys: Captured) -> None:
+    assert cli.main(["--help"]) == 0
+    listed = re.findall(r"^│ ([a-z]+) ", capsys.readouterr().out, re.MULTILINE)
+    assert listed[:5] == ["status", "topics", "produce", "consume", "groups"]
+    assert sorted(listed) == sorted(COMMANDS)
+
+
+@pytest.mark.parametrize("words", ["", "topics", "topics create", "status", "link promote"])
+def test_the_help_shows_no_value_for_a_flag(capsys: Captured, words: str) -> None:
+    assert cli.main([*words.split(), "--help"]) == 0
+    assert re.search(r"--help +Show this message", shown := capsys.readouterr().out)
+    assert "<bool>" not in shown

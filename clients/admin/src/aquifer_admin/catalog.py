@@ -9,34 +9,45 @@ from typing import Annotated, Final
 import typer
 from aquifer_core import __version__
 
-COMMANDS: Final = {
-    "status": "Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error.",
-    "produce": "Write one record for each line of a file or standard input. Text is stored as UTF-8.",
-    "consume": "Print a topic's records, one per line, up to the log end. With --json, each line is an object.",
-    "rebalance": "Spread replicas and leaders over brokers and racks, or change a topic's replication factor.",
-    "console": "Serve a read-only web console until interrupted. With TLS it needs a viewer's --token-file.",
-    "scrub": "Audit a topic's offsets, and find missing, extra and corrupt segments, and damage to WAL files and the journal's mirror.",
-    "why": "Explain why segments are still local, when they roll or expire, and whether they can be read.",
-    "cost": "Estimate what each topic costs a month, and what it would cost untiered, tiered and diskless.",
-    "wal": "Show the WAL files of diskless topics, their ages and what pins them.",
-    "topics": "List, describe, create, change and delete topics.",
-    "trash": "List, restore and erase deleted topics and segments.",
-    "segments": "List, describe, verify and warm remote segments.",
-    "partitions": "Tiering of partitions: offsets, lag, tasks.",
-    "groups": "List and describe groups, and reset or copy their offsets.",
-    "transactions": "End the hanging transactions that `aquifer status` reports.",
-    "brokers": "List brokers with their load, and retire them.",
-    "services": "Forget a dead replica of a service.",
-    "link": "Copy topics from a Kafka cluster with their offsets, and take them over.",
-    "kafka": "Check an Apache Kafka cluster, count its segments by plugin, or forget it.",
-    "store": "Check, adopt or share the object store.",
-    "users": "List, create and delete SCRAM users.",
-    "acls": "List, create, delete and explain ACLs.",
-    "quotas": "List, create and delete client quotas.",
-    "access": "Confirm restored ACLs and SCRAM users.",
-    "keys": "Find and retire encryption keys.",
-    "metadata": "Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
+from aquifer_admin.terminal.help import PlainGroup
+
+_PANELS: Final = {
+    "Every day": {
+        "status": "Check every service and broker, and that every offset is accounted for; exit code 1 if a finding is an error.",
+        "topics": "List, describe, create, change and delete topics.",
+        "produce": "Write one record for each line of a file or standard input. Text is stored as UTF-8.",
+        "consume": "Print a topic's records, one per line, up to the log end. With --json, each line is an object.",
+        "groups": "List and describe groups, and reset or copy their offsets.",
+        "why": "Explain why segments are still local, when they roll or expire, and whether they can be read.",
+        "console": "Serve a read-only web console until interrupted. With TLS it needs a viewer's --token-file.",
+        "cost": "Estimate what each topic costs a month, and what it would cost as another kind.",
+    },
+    "Brokers and access": {
+        "brokers": "List brokers with their load, and retire them.",
+        "rebalance": "Spread replicas and leaders over brokers and racks, or change a topic's replication factor.",
+        "users": "List, create and delete SCRAM users.",
+        "acls": "List, create, delete and explain ACLs.",
+        "quotas": "List, create and delete client quotas.",
+        "keys": "Find and retire encryption keys.",
+    },
+    "Set up and move in": {
+        "store": "Check, adopt or share the object store.",
+        "kafka": "Check an Apache Kafka cluster, count its segments by plugin, or forget it.",
+        "link": "Copy topics from a Kafka cluster with their offsets, and take them over.",
+    },
+    "Inspect and repair": {
+        "trash": "List, restore and erase deleted topics and segments.",
+        "partitions": "Tiering of partitions: offsets, lag, tasks.",
+        "segments": "List, describe, verify and warm remote segments.",
+        "wal": "Show the WAL files of diskless topics, their ages and what pins them.",
+        "scrub": "Audit a topic's offsets, and find missing, extra and corrupt segments, and damage to WAL files and the journal's mirror.",
+        "metadata": "Rebuild remote segment metadata, or move it to and from Kafka's metadata topic.",
+        "access": "Confirm restored ACLs and SCRAM users.",
+        "transactions": "End the hanging transactions that `aquifer status` reports.",
+        "services": "Forget a dead replica of a service.",
+    },
 }
+COMMANDS: Final = {name: text for panel in _PANELS.values() for name, text in panel.items()}
 """The first paragraph of each one's help. Its module in `commands` has an `app`, which has a help text only if it is a group."""
 _ELSEWHERE: Final = {
     "console": "serve_console",
@@ -60,17 +71,18 @@ def needed_by(arguments: Sequence[str]) -> tuple[str, ...]:
 @cache
 def build_app(loaded: tuple[str, ...]) -> typer.Typer:
     """The application. Commands other than `loaded` only appear in its help and suggestions."""
-    app = typer.Typer(name="aquifer", no_args_is_help=True, pretty_exceptions_enable=False)
+    app = typer.Typer(
+        name="aquifer", cls=PlainGroup, no_args_is_help=True, pretty_exceptions_enable=False
+    )
     app.callback()(_root)
-    for name, summary in COMMANDS.items():
-        if name not in loaded:
-            app.add_typer(typer.Typer(), name=name, help=summary)
-            continue
-        module = importlib.import_module(module_of(name))
-        if module.app.info.help:
-            app.add_typer(module.app, name=name)
-        else:
-            app.registered_commands += module.app.registered_commands
+    for panel, commands in _PANELS.items():
+        for name, summary in commands.items():
+            if name not in loaded:
+                app.add_typer(typer.Typer(), name=name, help=summary, rich_help_panel=panel)
+            elif (own := importlib.import_module(module_of(name)).app).info.help:
+                app.add_typer(own, name=name, cls=PlainGroup, rich_help_panel=panel)
+            else:
+                app.registered_commands += own.registered_commands
     return app
 
 

@@ -100,7 +100,7 @@ def _parser() -> argparse.ArgumentParser:
     )
 
     diskless = commands.add_parser(
-        "demo-diskless", help="compare classic, leader-based and coordinated topics in three zones"
+        "demo-diskless", help="compare tiered, leader-based and coordinated topics in three zones"
     )
     _add_demo_options(
         diskless,

@@ -10,6 +10,7 @@ from typing import Final
 import structlog
 from aquifer.metadata.v1.roster_service_pb2 import DescribeRosterRequest, ReportProcessRequest
 from aquifer.metadata.v1.roster_service_pb2_grpc import RosterServiceStub
+from aquifer_core import __version__
 from aquifer_core.errors import AquiferError
 from aquifer_core.health._roster import RUNNING, STOPPED, Callee, Replica
 
@@ -46,7 +47,8 @@ async def present(
     """Reports a process while the context is open. Leaving it without an exception reports an orderly stop, which waits up to 2 s."""
     process_id, addresses = secrets.randbits(63), await own_addresses(address)
     name = name or f"{service} at {addresses[0]}"
-    own = Replica(service, name, socket.gethostname(), (*addresses, *aliases), peers.zone)
+    host, known_as = socket.gethostname(), (*addresses, *aliases)
+    own = Replica(service, name, host, known_as, peers.zone, version=__version__)
     send = metadata if callable(metadata) else _through(metadata)
 
     async def report() -> None:

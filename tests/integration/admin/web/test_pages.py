@@ -34,7 +34,7 @@ def closed():
 async def test_every_kind_of_topic_and_then_a_stopped_broker(coordinated_cluster, closed):
     await fill(coordinated_cluster)
     async with running_console(coordinated_cluster._endpoints) as visitor:
-        kinds = ("plain untiered", "orders tiered", "clicks diskless", "events coordinated")
+        kinds = ("plain classic", "orders tiered", "clicks leader-based", "events coordinated")
         pages = [await visitor.until("/", "Everything is up", "Broker 2 up", *kinds)]
         plots = await visitor.until("/", "Throughput up to", "PUTs of WAL files up to")
         assert "up to 0" not in plots.text.partition("Time to an acknowledgement")[2][:12]

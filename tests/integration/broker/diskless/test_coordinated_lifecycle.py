@@ -68,7 +68,7 @@ async def test_a_coordinated_topic_stays_one_and_tools_converge(coordinated_clus
     await command.json("topics", "create", "led", "--diskless")
     listed = (await command.json("topics", "list"))["topics"]
     assert [each["diskless_mode"] for each in listed] == ["leader", "coordinator"]
-    assert re.search(r"DISKLESS +coordinator", (await command.run("topics", "describe", "t")).out)
+    assert re.search(r"KIND +coordinated", (await command.run("topics", "describe", "t")).out)
     await eventually(lambda: all(node.view.topic("led") for node in cluster.nodes.values()))
 
     async with ClusterMetadataClient.connect(command.metadata) as client:

@@ -47,7 +47,7 @@ async def find_apache_topic(
         raise apache.problem
     if apache.asked is None and (apache.clusters or await _is_in_store(session, name)):
         raise RemoteResourceNotFoundError(
-            f"no broker of Apache Kafka reports a topic {name!r}; add --bootstrap to find one that is untiered, or whose"
+            f"no broker of Apache Kafka reports a topic {name!r}; add --bootstrap to find a classic one, or one whose"
             " segment metadata Kafka keeps itself",
             reason=ErrorReason.TOPIC_NOT_FOUND,
             metadata={"topic": name},

@@ -105,7 +105,7 @@ class Retention:
         """The configs that tier the topic so that it frees disks. A local retention that does so is kept."""
         changes: dict[str, Any] = {REMOTE_STORAGE_ENABLE: True, _COPY_DISABLE: False}
         for key in ("retention.ms", "retention.bytes"):
-            # Accepted on an untiered topic, but refused on a tiered one.
+            # Accepted on a classic topic, but refused on a tiered one.
             if self._local(key) > _bound(self[key]):
                 changes[f"local.{key}"] = _SAME_AS_TOTAL
         tiered = self.changed(changes)

@@ -14,11 +14,12 @@ from rich.text import Text
 
 from aquifer_admin.cluster.lookup import topic_in
 from aquifer_admin.cluster.retention import Limit
-from aquifer_admin.costs.extents import Kind, read_extents
+from aquifer_admin.costs.extents import read_extents
 from aquifer_admin.costs.model import Assumptions, Bill, Costs, Estimate, TopicCost, estimate_costs
 from aquifer_admin.costs.prices import PRICES_VARIABLE, load_prices
 from aquifer_admin.costs.trash import read_trash_costs
 from aquifer_admin.output.documents import Document
+from aquifer_admin.output.kinds import Kind
 from aquifer_admin.output.values import as_count, as_money
 from aquifer_admin.services.connection import Session
 from aquifer_admin.terminal.columns import TOPIC
@@ -75,14 +76,13 @@ _PRICED: Final = {
     "traffic_cost": "TRAFFIC",
     "total_cost": "TOTAL",
 }
-_ALTERNATIVES: Final = ("untiered", "tiered", "diskless")
+_ALTERNATIVES: Final = {"untiered": "IF CLASSIC", "tiered": "IF TIERED", "diskless": "IF DISKLESS"}
+_RELEASED_NAMES: Final = {Kind.CLASSIC: "untiered", Kind.LEADER_BASED: "diskless"}
 _COSTS: Final = (
     TOPIC,
     *(
         Column(key=key, header=header, show=as_money, justify="right")
-        for key, header in (
-            _PRICED | {alternative: f"IF {alternative.upper()}" for alternative in _ALTERNATIVES}
-        ).items()
+        for key, header in (_PRICED | _ALTERNATIVES).items()
     ),
 )
 app = typer.Typer()
@@ -122,7 +122,7 @@ async def cost(
         ),
     ] = None,
 ) -> Report:
-    """Estimate what each topic costs a month, and what it would cost untiered, tiered and diskless."""
+    """Estimate what each topic costs a month, and what it would cost as another kind."""
     try:
         prices = load_prices(price_file)
     except InvalidRequestError as error:
@@ -196,7 +196,8 @@ def _document(priced: TopicCost) -> Document:
     return {
         "topic": topic.name,
         "topic_id": topic.topic_id,
-        "kind": topic.kind.value,
+        "topic_kind": topic.kind.value,
+        "kind": _RELEASED_NAMES.get(topic.kind, topic.kind.value),
         "apache_kafka": topic.is_apache_kafka,
         **({} if topic.kafka_cluster_id is None else {"cluster_id": topic.kafka_cluster_id}),
         "measured": _measured(priced),
@@ -248,7 +249,7 @@ def _name(priced: TopicCost) -> str:
     topic = priced.extents
     if topic.kafka_cluster_id is not None:
         return f"{topic.name} (Apache Kafka {topic.kafka_cluster_id[:6]})"
-    return topic.name + " (Apache Kafka)" * topic.is_apache_kafka
+    return f"{topic.name} (Apache Kafka)" if topic.is_apache_kafka else topic.name
 
 
 def _row(name: str, estimate: Estimate) -> Document:

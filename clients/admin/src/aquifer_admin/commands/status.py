@@ -1,4 +1,4 @@
-"""`aquifer status`: the findings, with the state of processes and partitions."""
+"""`aquifer status`: the verdict and the findings, and then the state of processes and partitions."""
 
 from collections.abc import Iterator
 from dataclasses import asdict
@@ -12,6 +12,7 @@ from rich.console import RenderableType
 from aquifer_admin.health.processes import ServiceState, State
 from aquifer_admin.health.read_replica import ReadReplicaState
 from aquifer_admin.health.reader import Health, read_health
+from aquifer_admin.health.roster import Roster
 from aquifer_admin.output.documents import Document
 from aquifer_admin.output.values import as_time
 from aquifer_admin.services.connection import Session
@@ -27,11 +28,12 @@ _STATE = Column(
 )
 _ADDRESS = Column(key="address", header="ADDRESS")
 _ERROR = Column(key="error", header="ERROR", wraps=True)
+_VERSION = Column(key="version", header="VERSION")
 _SERVICE = (
     Column(key="service", header="SERVICE"),
     _ADDRESS,
     _STATE,
-    Column(key="version", header="VERSION"),
+    _VERSION,
     Column(key="capabilities", header="CAPABILITIES", wraps=True),
     _ERROR,
 )
@@ -40,6 +42,7 @@ _REPORTED = (
     _ADDRESS,
     Column(key="host", header="HOST"),
     Column(key="state", header="STATE", bad=lambda state: state != RUNNING),
+    _VERSION,
 )
 _BROKER = (
     Column(key="broker_id", header="BROKER", justify="right"),
@@ -50,6 +53,7 @@ _BROKER = (
     Column(
         key="log_service_state", header="STATE", bad=lambda state: state not in (None, "serving")
     ),
+    _VERSION,
     _ERROR,
 )
 _KAFKA_BROKER = (
@@ -61,7 +65,7 @@ _KAFKA_BROKER = (
     Column(key="reported_ago_ms", header="LAST REPORT", show=as_duration, justify="right"),
 )
 _LOAD = Column(key="load", header="LOAD", show=lambda load: f"{load:.0%}", justify="right")
-_COORDINATOR = (_ADDRESS, Column(key="role", header="ROLE"), _STATE, _LOAD, _ERROR)
+_COORDINATOR = (_ADDRESS, Column(key="role", header="ROLE"), _STATE, _VERSION, _LOAD, _ERROR)
 _SHARD = (
     Column(key="shard", header="SHARD", justify="right"),
     Column(key="owner", header="OWNER", bad=lambda owner: owner is None),
@@ -134,6 +138,11 @@ async def status(session: Session) -> Report:
         for row in health.services
         if row.outage and not row.is_serving
     ]
+    version_of = health.roster.version_of
+    brokers = [
+        asdict(row) | {"version": version_of("broker", row.log_service_address)}
+        for row in health.brokers or ()
+    ]
     document: Document = {
         "ok": not any(finding.is_error for finding in health.findings),
         "down": [*down, *cut_off],
@@ -141,11 +150,14 @@ async def status(session: Session) -> Report:
         "warnings": [finding.text for finding in texts if not finding.is_error],
         "findings": finding_documents(health.findings),
         "audit": {"partitions": health.audit.partitions, "age_ms": health.audit.age_ms},
-        "services": list(map(_service_document, health.services)),
+        "services": [_service_document(row, health.roster) for row in health.services],
         "replicas": list(map(_replica_document, health.roster.replicas)),
-        "brokers": None if health.brokers is None else list(map(asdict, health.brokers)),
+        "brokers": None if health.brokers is None else brokers,
         "kafka_clusters": [await _cluster_document(view) for view in health.kafka_clusters],
-        "coordinators": list(map(asdict, health.journal.coordinators)),
+        "coordinators": [
+            asdict(row) | {"version": version_of("coordinator", row.address)}
+            for row in health.journal.coordinators
+        ],
         "shards": list(map(asdict, health.journal.shards)),
         "shards_note": health.journal.note or None,
         "partitions": health.partitions and asdict(health.partitions) | asdict(health.tiering),
@@ -157,7 +169,7 @@ async def status(session: Session) -> Report:
     failing = f"Down: {', '.join(document['down'])}." if document["down"] else "There are errors."
     verdict = "Everything is up." if document["ok"] else failing
     notices = filter(None, [*health.notices, health.trash.notice if health.trash else None])
-    body = stacked(*_tables(health, document), *notices, *finding_lines(health.findings), verdict)
+    body = stacked(verdict, *finding_lines(health.findings), *notices, *_tables(health, document))
     return Report(document=document, body=body, exit_code=int(not document["ok"]))
 
 
@@ -184,11 +196,11 @@ def _read_replica_tables(replica: ReadReplicaState) -> Iterator[RenderableType]:
 
 
 def _replica_document(replica: Replica) -> Document:
-    keys = ("service", "address", "host", "zone", "state", "reported_ago_ms")
+    keys = ("service", "address", "host", "zone", "state", "version", "reported_ago_ms")
     return {key: getattr(replica, key) for key in keys}
 
 
-def _service_document(service: ServiceState) -> Document:
+def _service_document(service: ServiceState, roster: Roster) -> Document:
     row: Document = {
         "service": service.role,
         "address": service.address,
@@ -196,7 +208,10 @@ def _service_document(service: ServiceState) -> Document:
         "error": service.error,
     }
     if (store := service.capabilities) is None:
-        return row | {"version": None, "capabilities": None}
+        return row | {
+            "version": roster.version_of(service.role, service.address),
+            "capabilities": None,
+        }
     return row | {
         "version": store.version,
         "capabilities": {

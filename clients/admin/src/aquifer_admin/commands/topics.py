@@ -36,6 +36,7 @@ from aquifer_admin.costs.extents import Extents, PartitionExtents, TopicExtents,
 from aquifer_admin.kafka.settings import ClientSettings
 from aquifer_admin.output import documents
 from aquifer_admin.output.documents import Document
+from aquifer_admin.output.kinds import Kind, kind_of
 from aquifer_admin.output.values import as_configs
 from aquifer_admin.recovery.deleted_topic import resume_notice
 from aquifer_admin.recovery.returned_topic import audit_returned_topic
@@ -77,7 +78,7 @@ _TOPIC = (
     Column(key="partition_count", header="PARTITIONS", justify="right"),
     Column(key="replication_factor", header="REPLICAS", justify="right"),
     Column(key="leaderless_partitions", header="LEADERLESS", justify="right", bad=bool),
-    Column(key="tiered", header="TIERED"),
+    Column(key="topic_kind", header="KIND"),
 )
 _PARTITION = (
     PARTITION,
@@ -86,12 +87,18 @@ _PARTITION = (
     Column(key="replicas", header="REPLICAS"),
     Column(key="isr", header="ISR"),
 )
-_DISKLESS = Column(key="diskless_mode", header="DISKLESS")
 _LINK = Column(key="link", header="LINK")
 _CLUSTER = Column(key="cluster_id", header="KAFKA CLUSTER")
 _CONFIGS = Column(key="configs", header="SETTINGS", show=as_configs)
 _OUTCOME = (TOPIC, TOPIC_ID)
-_SHAPE = (*(column for column in _TOPIC[2:] if column.key != "leaderless_partitions"), _DISKLESS)
+_SHAPE = tuple(column for column in _TOPIC[2:] if column.key != "leaderless_partitions")
+_OLDER = "Older forms of --kind"
+_KIND_CONFIGS = {
+    Kind.COORDINATED: {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"},
+    Kind.TIERED: {REMOTE_STORAGE_ENABLE: "true"},
+    Kind.LEADER_BASED: {DISKLESS_ENABLE: "true"},
+}
+_ADVICE = "--diskless means a leader-based topic, which needs the brokers' disks. Most users want --kind coordinated."
 
 CheckOnly = Annotated[
     bool, typer.Option("--validate-only", help="Validate the request without changing anything.")
@@ -113,7 +120,7 @@ async def list_topics(
     found = [(topic, view) for view in views for topic in view.snapshot.topics]
     found.sort(key=lambda pair: pair[0].name)
     rows = [_row(topic, view) for topic, view in found]
-    shown = [*_TOPIC, *_used((_DISKLESS, _LINK, _CLUSTER), rows)]
+    shown = [*_TOPIC, *_used((_LINK, _CLUSTER), rows)]
     notices: Sequence[str] = clusters.notices
     if sizes:
         extents = await _read_sizes(session, clusters, None)
@@ -144,7 +151,7 @@ async def describe(
             reason=ErrorReason.TOPIC_NOT_FOUND,
         )
     row |= _topic_sizes(found, measured)
-    columns = _used((*_TOPIC, _DISKLESS, _LINK, _CLUSTER, *_SIZES, _CONFIGS), [row])
+    columns = _used((*_TOPIC, _LINK, _CLUSTER, *_SIZES, _CONFIGS), [row])
     if view.kafka_cluster_id is None and (implied := implied_of(found.configs)):
         row["implied_configs"] = implied
         columns.append(Column(key="implied_configs", header="IMPLIED", show=as_configs))
@@ -170,6 +177,14 @@ async def create(
     session: Session,
     topic: TopicArgument,
     *,
+    kind: Annotated[
+        Kind | None,
+        typer.Option(
+            "--kind",
+            metavar="KIND",
+            help="coordinated, tiered, classic or leader-based. Default: coordinated if all brokers are stateless, or else classic.",
+        ),
+    ] = None,
     partitions: Annotated[
         int, typer.Option(min=-1, max=MAX_INT32, help="Partitions; -1: the cluster's default.")
     ] = -1,
@@ -185,16 +200,15 @@ async def create(
         ),
     ] = None,
     tiered: Annotated[
-        bool, typer.Option("--tiered", help=f"Short for --config {REMOTE_STORAGE_ENABLE}=true.")
+        bool, typer.Option("--tiered", help="Means --kind tiered.", rich_help_panel=_OLDER)
     ] = False,
     diskless: Annotated[
-        bool, typer.Option("--diskless", help=f"Short for --config {DISKLESS_ENABLE}=true.")
+        bool, typer.Option("--diskless", help=_ADVICE, rich_help_panel=_OLDER)
     ] = False,
     diskless_mode: Annotated[
         str | None,
         typer.Option(
-            metavar="leader|coordinator",
-            help=f"Short for --diskless --config {DISKLESS_MODE}=MODE. A coordinated topic stays one.",
+            metavar="leader|coordinator", help=f"Sets {DISKLESS_MODE}.", rich_help_panel=_OLDER
         ),
     ] = None,
     topic_id: Annotated[
@@ -216,6 +230,10 @@ async def create(
     if diskless_mode is not None:
         _imply(configs, "--diskless-mode", DISKLESS_ENABLE, "true")
         _imply(configs, "--diskless-mode", DISKLESS_MODE, diskless_mode)
+    if kind is not None:
+        configs = _KIND_CONFIGS.get(kind, {}) | configs
+        if kind_of(configs) is not kind:
+            raise typer.BadParameter(f"--kind {kind} contradicts another option; omit one")
     new = NewTopic(
         name=topic,
         num_partitions=partitions,
@@ -223,11 +241,16 @@ async def create(
         configs=configs,
     )
     login = partial(ClientSettings.read, file=command_config)
-    made = await create_topic(session, new, topic_id, validate_only=validate_only, login=login)
+    made = await create_topic(
+        session, new, topic_id, validate_only=validate_only, login=login, kind=kind
+    )
     has_returned = topic_id is not None and not validate_only and not made.result.reason
     state = await session.metadata.recovery_state() if has_returned else None
     report = _outcomes("Would be created" if validate_only else "Created", [made.result])
     report = with_notices(report, [*made.notices, *await _trash_notices(session, made.result)])
+    is_leader_based = _shape(made.result).get("topic_kind") == Kind.LEADER_BASED
+    if is_leader_based and diskless and kind is None and DISKLESS_MODE not in configs:
+        report = with_notices(report, [_ADVICE])
     if not has_returned or report.exit_code:
         return report
     # The topic exists now. Only a loss fails the command, not a broker or a manager that has yet to start.
@@ -401,7 +424,8 @@ def _row(topic: TopicInfo, view: ClusterView) -> Document:
 
 def _shape(result: TopicResult) -> Document:
     known = documents.topic(result.topic) if result.topic else {}
-    return {column.key: known[column.key] for column in _SHAPE if column.key in known}
+    keys = (*(column.key for column in _SHAPE), "tiered", "diskless_mode")
+    return {key: known[key] for key in keys if key in known}
 
 
 def _outcomes(title: str, results: Iterable[TopicResult]) -> Report:

@@ -4,19 +4,13 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from aquifer.broker.v1.broker_log_service_pb2 import LogUsage, RecentTraffic, WalLimits
 from aquifer.metadata.v1.remote_store_service_pb2 import RemoteUsage
 from aquifer_core.cluster_metadata.topology import TopicInfo
 from aquifer_core.config._linked import link_of
-from aquifer_core.config.topic import (
-    REMOTE_STORAGE_ENABLE,
-    diskless_mode,
-    is_true,
-    may_have_placeholders,
-)
+from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, may_have_placeholders
 
 from aquifer_admin.cluster.lookup import partitions_of, topic_in
 from aquifer_admin.cluster.retention import Retention, read_topic_defaults, retention_of
@@ -26,20 +20,12 @@ from aquifer_admin.costs.sources import (
     read_remote_usage,
     uses_metadata_topic,
 )
+from aquifer_admin.output.kinds import Kind, kind_of
 from aquifer_admin.services.connection import Session
 from aquifer_admin.views.cluster_view import ClusterView
 from aquifer_admin.views.lookup import Clusters, read_clusters
 
 METADATA_TOPIC_NOTICE: Final = "Remote sizes need segment metadata in PostgreSQL."
-
-
-class Kind(StrEnum):
-    """How a topic stores new records."""
-
-    UNTIERED = "untiered"
-    TIERED = "tiered"
-    DISKLESS = "diskless"
-    COORDINATED = "coordinated"
 
 
 class Extent(NamedTuple):
@@ -178,7 +164,7 @@ class TopicExtents:
     @property
     def pending(self) -> Pending | None:
         """The work that merging and compaction have left; None unless the topic is diskless."""
-        if self.kind not in (Kind.DISKLESS, Kind.COORDINATED):
+        if self.kind not in (Kind.LEADER_BASED, Kind.COORDINATED):
             return None
         total = Pending(*map(sum, zip(*(part.pending for part in self.partitions), strict=True)))
         if self.retention.is_compacted:
@@ -303,12 +289,6 @@ def combine(
     )
 
 
-def _kind_of(configs: Mapping[str, str]) -> Kind:
-    if mode := diskless_mode(configs):
-        return Kind.DISKLESS if mode == "leader" else Kind.COORDINATED
-    return Kind.TIERED if is_true(configs, REMOTE_STORAGE_ENABLE) else Kind.UNTIERED
-
-
 def _topic(
     cluster: ClusterView,
     topic: TopicInfo,
@@ -324,7 +304,7 @@ def _topic(
     return TopicExtents(
         name=topic.name,
         topic_id=str(topic.topic_id),
-        kind=_kind_of(topic.configs),
+        kind=kind_of(topic.configs),
         partitions=partitions,
         retention=retention,
         cluster=cluster,

@@ -11,7 +11,7 @@ from aquifer_core.cluster_metadata.topology import BrokerInfo
 from aquifer_core.runtime.clock import SystemClock
 
 from aquifer_admin.cluster.retention import ADVISED_LOCAL_MS, Limit, Retention
-from aquifer_admin.costs.extents import Extents, Kind, TopicExtents
+from aquifer_admin.costs.extents import Extents, TopicExtents
 from aquifer_admin.costs.prices import DEFAULT_PRICES, FREE_PUTS_PER_S, GIB, MONTH_S, Prices
 from aquifer_admin.costs.rates import (
     RELIABLE_WINDOW_MS,
@@ -23,6 +23,7 @@ from aquifer_admin.costs.rates import (
 )
 from aquifer_admin.costs.storage import projected_bytes
 from aquifer_admin.costs.zones import assumed_of_storage, crossing_share
+from aquifer_admin.output.kinds import Kind
 from aquifer_admin.views.cluster_view import ClusterView
 
 DEFAULT_WAL_LIMITS: Final = WalLimits(puts_per_second=4, file_bytes=8 << 20, segment_ms=600_000)
@@ -34,7 +35,7 @@ _MAX_NAMED: Final = 3
 _PLACEHOLDER_BYTES: Final = 112
 _PART_BYTES: Final = 32 << 20
 _MIRROR_PUTS_PER_S: Final = 1.0
-_DISKLESS: Final = (Kind.DISKLESS, Kind.COORDINATED)
+_DISKLESS: Final = (Kind.LEADER_BASED, Kind.COORDINATED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -189,9 +190,9 @@ def estimate_costs(
     joining = [
         load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
     ]
-    together = _WalWriters(cluster.limits, Kind.DISKLESS, sharing[Kind.DISKLESS] + joining)
+    together = _WalWriters(cluster.limits, Kind.LEADER_BASED, sharing[Kind.LEADER_BASED] + joining)
     all_diskless = (
-        cluster.bill(load, Kind.DISKLESS, {Kind.DISKLESS: together})
+        cluster.bill(load, Kind.LEADER_BASED, {Kind.LEADER_BASED: together})
         if priced.diskless and load.topic.kind is not Kind.COORDINATED
         else priced.current
         for load, priced in estimates
@@ -321,9 +322,9 @@ class _Cluster:
 
     def estimate(self, load: _Load, writers: Mapping[Kind, _WalWriters]) -> Estimate:
         topic = load.topic
-        diskless = topic.kind if topic.kind in _DISKLESS else Kind.DISKLESS
+        diskless = topic.kind if topic.kind in _DISKLESS else Kind.LEADER_BASED
         bills = {
-            kind: self.bill(load, kind, writers) for kind in (Kind.UNTIERED, Kind.TIERED, diskless)
+            kind: self.bill(load, kind, writers) for kind in (Kind.CLASSIC, Kind.TIERED, diskless)
         }
         can_be_tiered = load.settings.can_be_tiered
         return Estimate(
@@ -331,7 +332,7 @@ class _Cluster:
             retention=None if load.settings.is_compacted else load.settings.total,
             local_retention=load.tiered_settings.local if can_be_tiered else None,
             current=bills[topic.kind],
-            untiered=bills[Kind.UNTIERED],
+            untiered=bills[Kind.CLASSIC],
             tiered=bills[Kind.TIERED] if can_be_tiered and not load.settings.is_compacted else None,
             diskless=bills[diskless] if can_be_tiered else None,
         )
@@ -405,7 +406,8 @@ class _Cluster:
         if self._storage_zones is None or self._assumptions.zones is not None:
             return {-1: 0}
         shares = {}
-        for broker in cluster.snapshot.brokers if cluster else ():
+        brokers = cluster.snapshot.brokers if cluster else ()
+        for broker in brokers:
             if broker.alive:
                 preferred = self._preferred.get(cluster, {}).get(broker.broker_id, broker.rack)
                 shares[broker.broker_id] = crossing_share(
@@ -443,7 +445,7 @@ class _Cluster:
             files, mirror = writers[kind].share_of(load)
             puts = files + mirror + _segment_puts_per_s(load.rate, segment)
             gets = files * load.zones
-            crossings = load.crossings if kind is Kind.DISKLESS else elsewhere * load.zones
+            crossings = load.crossings if kind is Kind.LEADER_BASED else elsewhere * load.zones
             traffic = load.rate.batches_per_s * _PLACEHOLDER_BYTES * (crossings + elsewhere)
             # A record is uploaded in a WAL file, read in each other zone, and copied in a segment.
             traffic += load.rate.bytes_per_s * (load.zones * load.wal_share + load.copy_share)
@@ -501,7 +503,7 @@ def _stored(load: _Load, kind: Kind, segment: Limit) -> tuple[float, float]:
         if kind is Kind.COORDINATED:
             return projected_bytes(rate, segment), retained_bytes
         return retained_bytes * load.replicas, 0
-    if kind is Kind.UNTIERED:
+    if kind is Kind.CLASSIC:
         return projected_bytes(rate, total, segment) * load.replicas, 0
     if kind in _DISKLESS:
         return projected_bytes(rate, segment), projected_bytes(rate, total)

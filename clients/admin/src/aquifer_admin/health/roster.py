@@ -43,6 +43,13 @@ class Roster:
             if row.service != "coordinator" or row.state == SILENT
         ]
 
+    def version_of(self, service: str, address: str | None) -> str | None:
+        """Returns the release that the running replica at an address reports."""
+        found = [replica for replica, row in self.probed if row.address == address]
+        found += (replica for replica in self.replicas if address in replica.addresses)
+        running = (row for row in found if row.service == service and not row.is_gone)
+        return next((row.version or None for row in running), None)
+
     def without_stopped(self, rows: Sequence[ServiceState]) -> list[ServiceState]:
         """Leaves out the replicas that were stopped on purpose, if another of their service serves."""
         serving = {row.role for row in rows if row.is_serving}

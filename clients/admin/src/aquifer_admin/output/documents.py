@@ -14,6 +14,8 @@ from aquifer_core.metadata_manager import SegmentEvent
 from aquifer_core.segment import RemoteLogSegmentMetadata, StoredSegment
 from aquifer_rpc.convert import segment_metadata_from_pb, task_pause_from_pb
 
+from aquifer_admin.output.kinds import kind_of
+
 Document = dict[str, Any]
 
 
@@ -91,6 +93,7 @@ def topic(described: TopicInfo) -> Document:
         "partition_count": len(described.partitions),
         "replication_factor": declared or replicas,
         "leaderless_partitions": sum(partition.leader < 0 for partition in described.partitions),
+        "topic_kind": kind_of(described.configs).value,
         "tiered": described.configs.get(REMOTE_STORAGE_ENABLE, "false").lower() == "true",
         **({"diskless_mode": mode} if mode else {}),
         **({"link": linked.link} if (linked := link_of(described.configs)) else {}),

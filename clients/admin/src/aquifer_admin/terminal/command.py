@@ -20,13 +20,13 @@ from aquifer_core.errors import (
 )
 from aquifer_core.text.redaction import quotable
 from aquifer_rpc.settings import TlsClientSettings
-from typer.core import TyperCommand
 
 from aquifer_admin.cluster.lookup import serves_only_apache_kafka
 from aquifer_admin.services.blocking import waking_on_signals
 from aquifer_admin.services.connection import ConnectionOptions, KafkaOptions, Session
 from aquifer_admin.services.peer import Role
 from aquifer_admin.terminal import kafka_options
+from aquifer_admin.terminal.help import PlainCommand
 from aquifer_admin.terminal.render import Report, emit, with_notices
 from aquifer_admin.terminal.units import seconds
 from aquifer_admin.trash.contents import hint_for
@@ -135,7 +135,7 @@ _CONSENTS = ("yes", "write", "apply")
 _NODES_ONLY = "applies only to broker nodes, and this deployment has none"
 
 
-class _Command(TyperCommand):
+class _Command(PlainCommand):
     """Refuses an option that is given twice with different values, unless it takes a list. Typer would keep the last one."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:

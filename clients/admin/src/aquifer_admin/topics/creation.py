@@ -5,14 +5,15 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
-from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult
+from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult, are_all_stateless
 from aquifer_core.config.topic import is_coordinated
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, InvalidConfigurationError
 
 from aquifer_admin.cluster.lookup import in_parallel
 from aquifer_admin.kafka.cluster import BROKER_RESOURCE, connect
 from aquifer_admin.kafka.failures import refusal
 from aquifer_admin.kafka.settings import ClientSettings
+from aquifer_admin.output.kinds import Kind
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Snapshot
 from aquifer_admin.topics.local_retention import read_disk_notices
@@ -38,10 +39,15 @@ async def create_topic(
     *,
     validate_only: bool,
     login: Callable[[], ClientSettings],
+    kind: Kind | None = None,
 ) -> Creation:
     """Creates a topic. Not idempotent. `login` is used only to ask brokers for defaults that the metadata service does not report."""
     metadata = session.metadata
     snapshot = await metadata.snapshot()
+    if kind not in (None, Kind.COORDINATED) and are_all_stateless(snapshot.brokers):
+        raise InvalidConfigurationError(
+            f"a {kind} topic needs disks, and every broker is stateless; use --kind coordinated, or add a broker with a disk"
+        )
     unknown = _left_to_brokers(new, topic_id) if snapshot.brokers else set()
     if unknown:
         unknown -= set(await metadata.topic_defaults("") or ())

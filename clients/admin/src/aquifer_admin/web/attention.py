@@ -14,6 +14,8 @@ def findings(services: Sequence[ServiceState], health: Health | None) -> list[Fi
 
     A check that failed because its service is down, or unused, is left out.
     """
+    if health is None:
+        return errors_first(list(service_findings(services)))
     serving = {service.role for service in services} - {
         service.role for service in services if not service.is_serving
     }
@@ -22,10 +24,10 @@ def findings(services: Sequence[ServiceState], health: Health | None) -> list[Fi
     }
     others = (
         finding
-        for finding in (health.findings if health else ())
+        for finding in health.findings
         if finding.code != FindingCode.SERVICE_DOWN
         and (finding.code, finding.subject) not in explained
     )
-    reported = health.roster.findings if health else ()
+    reported = health.roster.findings
     unprobed = (finding for finding in reported if finding.code == FindingCode.SERVICE_DOWN)
     return errors_first([*service_findings(services), *unprobed, *others])

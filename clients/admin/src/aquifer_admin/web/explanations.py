@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from aquifer_admin.costs.extents import Kind
+from aquifer_admin.output.kinds import Kind
 from aquifer_admin.segments.explanations import Explanation, as_diskless
 
 
@@ -15,6 +15,6 @@ def shown_explanations(
     def shown(row: Explanation) -> Explanation:
         if row.finding == "readable" and has_outage:
             return replace(row, finding="not_checked", text="something is down, so reads may fail")
-        return as_diskless(row) if kind in (Kind.DISKLESS, Kind.COORDINATED) else row
+        return as_diskless(row) if kind in (Kind.LEADER_BASED, Kind.COORDINATED) else row
 
     return list(map(shown, rows))

@@ -110,7 +110,7 @@ def assignment_text(partitions: Iterable[PartitionKey]) -> str:
     named = [
         f"{name} {_ranges(numbers)}" for name, numbers in islice(topics.items(), _MAX_NAMED_TOPICS)
     ]
-    return "; ".join([*named, *["..."] * (len(topics) > len(named))])
+    return "; ".join([*named, "..."] if len(topics) > len(named) else named)
 
 
 def _ranges(numbers: Sequence[int]) -> str:
@@ -119,7 +119,7 @@ def _ranges(numbers: Sequence[int]) -> str:
     for _, run in islice(runs, _MAX_NAMED_RANGES + 1):
         first, *others = (number for _, number in run)
         texts.append(f"{first}-{others[-1]}" if others else str(first))
-    return ", ".join([*texts[:_MAX_NAMED_RANGES], *["..."] * (len(texts) > _MAX_NAMED_RANGES)])
+    return ", ".join([*texts[:-1], "..."] if len(texts) > _MAX_NAMED_RANGES else texts)
 
 
 def _of_smallest_groups(groups: Sequence[Group]) -> set[PartitionKey]:

@@ -140,11 +140,8 @@ class Queries(AbstractAsyncContextManager["Queries"]):
             return await coordinator_status(watch, cluster.snapshot)
 
         status = (await self._read_of_cluster("coordinators", read)).current.value
-        return [
-            finding
-            for finding in (status.findings_of(shards) if status else ())
-            if finding.is_error and finding.code != FindingCode.CHECK_FAILED
-        ]
+        found = status.findings_of(shards) if status else ()
+        return [each for each in found if each.is_error and each.code != FindingCode.CHECK_FAILED]
 
     async def health(self) -> Reading[Health]:
         return (await self._read_of_cluster("health", lambda: read_health(self._session))).current

@@ -1,4 +1,4 @@
-"""`aquifer-standalone demo-diskless`: the same records as a classic, a leader-based and a coordinated topic, in three zones."""
+"""`aquifer-standalone demo-diskless`: the same records as a tiered, a leader-based and a coordinated topic, in three zones."""
 
 import asyncio
 import time
@@ -21,14 +21,13 @@ from aquifer_standalone.process import ProcessState
 from aquifer_standalone.stack import StackSettings
 from aquifer_standalone.zones.stack import STORE_DELAY_S, ZonedStack, zone_client
 
-_LEADER_BASED: Final = "diskless"
+_LEADER_BASED: Final = "leader-based"
 _COORDINATED: Final = "coordinated"
 _TOPICS: Final = {
-    "classic": {"remote.storage.enable": "true"},
+    "tiered": {"remote.storage.enable": "true"},
     _LEADER_BASED: {"diskless.enable": "true"},
     _COORDINATED: {"diskless.enable": "true", "diskless.mode": "coordinator"},
 }
-_TITLES: Final = {_LEADER_BASED: "diskless, leader-based", _COORDINATED: "diskless, coordinated"}
 _PROBE: Final = "{}-latency"
 _ZONES: Final = 3
 _PARTITIONS: Final = 6
@@ -62,7 +61,7 @@ async def run_diskless_demo(
         async with ZonedStack(settings, meter_brokers=True, meter_clients=True) as stack:
             settings.backends.record(folder)
             console.rule(
-                "[bold]Aquifer: classic, leader-based and coordinated topics in three zones"
+                "[bold]Aquifer: tiered, leader-based and coordinated topics in three zones"
             )
             console.print(
                 f"replication factor 3, acks=all, clients in zone 1, {STORE_DELAY_S * 1000:.0f} ms added to store requests"
@@ -104,9 +103,7 @@ async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
     produced = measured[_COORDINATED].produced
     ok &= await _reads_back(newcomers, _COORDINATED, produced, "from the new brokers")
     ok &= await _drains(stack, newcomers, _COORDINATED, produced)
-    console.print(
-        comparison({_TITLES.get(topic, topic): result for topic, result in measured.items()})
-    )
+    console.print(comparison(measured))
     console.print(ASSUMPTIONS)
     return ok
 
@@ -114,7 +111,7 @@ async def _story(stack: ZonedStack, lines: list[Line], min_bytes: int) -> bool:
 async def _survives_one_broker(stack: ZonedStack, measured: Mapping[str, Measurement]) -> bool:
     async with ManagerTierWatch.open(stack, _LEADER_BASED, _PARTITIONS) as tiers:
         survivors, ok = await kill_leader(stack, _LEADER_BASED, tiers), True
-    for topic in ("classic", _LEADER_BASED):
+    for topic in ("tiered", _LEADER_BASED):
         ok &= await _reads_back(survivors, topic, measured[topic].produced, "with one broker down")
     for process in stack.supervisor.status():
         if process.state is ProcessState.STOPPED:

@@ -29,6 +29,7 @@ class Replica(NamedTuple):
     unreachable: Sequence[Callee] = ()
     reported_ago_ms: int = 0
     is_replaced: bool = False
+    version: str = ""
 
     @property
     def address(self) -> str:

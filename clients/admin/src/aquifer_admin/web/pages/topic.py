@@ -11,8 +11,9 @@ from aquifer_core.config.conversion import conversion_of
 from aquifer_core.errors import RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
 
-from aquifer_admin.costs.extents import Kind, PartitionExtents, TopicExtents
+from aquifer_admin.costs.extents import PartitionExtents, TopicExtents
 from aquifer_admin.output import documents
+from aquifer_admin.output.kinds import Kind
 from aquifer_admin.web.bars import bar_of
 from aquifer_admin.web.explanations import shown_explanations
 from aquifer_admin.web.pages.replica import replica_page
@@ -104,8 +105,9 @@ async def _partitions(
         rows = shown_explanations(why.value, topic.kind, has_outage=bool(outage.value))
         why = Reading(is_pending=True) if outage.is_missing else replace(why, value=rows)
     by_partition = defaultdict(list)
-    for position in positions.value.offsets if positions and positions.value else ():
-        by_partition[position.partition].append(position)
+    if positions and positions.value:
+        for position in positions.value.offsets:
+            by_partition[position.partition].append(position)
     listed = page_of(
         request, ((segments and segments.value) or [])[::-1], _SEGMENTS_PER_PAGE, "segment_page"
     )
@@ -144,7 +146,7 @@ async def _state(queries: Queries, topic: TopicExtents) -> dict[str, Any]:
 
 
 def _is_tiered(topic: TopicExtents) -> bool:
-    return topic.kind is not Kind.UNTIERED or bool(topic.remote_segments)
+    return topic.kind is not Kind.CLASSIC or bool(topic.remote_segments)
 
 
 async def _not_asked() -> None:

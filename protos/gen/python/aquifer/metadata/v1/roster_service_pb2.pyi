@@ -34,6 +34,7 @@ class ServiceReplica(_message.Message):
     UNREACHABLE_FIELD_NUMBER: _builtins.int
     REPORTED_AGO_MS_FIELD_NUMBER: _builtins.int
     IS_REPLACED_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """`storage`, `metadata`, `manager`, `coordinator` or `broker`."""
     name: _builtins.str
@@ -48,6 +49,8 @@ class ServiceReplica(_message.Message):
     """In a response: the age of its last report."""
     is_replaced: _builtins.bool
     """In a response: it is stopped or silent, and a later replica has taken its place."""
+    version: _builtins.str
+    """Its release of Aquifer."""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Each `host:port` at which it may be called. The first is shown."""
@@ -68,10 +71,11 @@ class ServiceReplica(_message.Message):
         unreachable: _abc.Iterable[_health_pb2.UnreachablePeer] | None = ...,
         reported_ago_ms: _builtins.int = ...,
         is_replaced: _builtins.bool = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "host", b"host", "is_replaced", b"is_replaced", "name", b"name", "reported_ago_ms", b"reported_ago_ms", "service", b"service", "state", b"state", "unreachable", b"unreachable", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "host", b"host", "is_replaced", b"is_replaced", "name", b"name", "reported_ago_ms", b"reported_ago_ms", "service", b"service", "state", b"state", "unreachable", b"unreachable", "version", b"version", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
