@@ -22,9 +22,12 @@ DATA ?= data
 BROKERS ?=
 INPUT ?=
 # Set on the command line only: environments often define these names for other purposes.
+STATELESS :=
 STORE :=
 DATABASE :=
 PORT_OFFSET :=
+STATELESS_true := --stateless
+STATELESS_false := --no-stateless
 TARGETS := requests batches wal manifests
 # For two cores: tests spend part of their time waiting for timers.
 JOBS ?= 3
@@ -132,8 +135,8 @@ demo-kafka: setup ## The same with a real Apache Kafka broker and the plugin (ne
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-kafka
 demo-diskless: setup ## Compare tiered, leader-based and coordinated topics in three zones, and replace every broker (INPUT=FILE)
 	$(RUN) $(BIN)/python -m aquifer_standalone demo-diskless $(if $(INPUT),--input "$(INPUT:~/%=$(HOME)/%)")
-up: setup ## Start a local cluster and its console in the background (DATA=folder, BROKERS=3, COORDINATORS=1, PORT_OFFSET=10000, STORE=minio|azurite|fake-gcs|existing, DATABASE=existing)
-	$(RUN_WITH_STORES) $(BIN)/aquifer-standalone up --data "$(DATA:~/%=$(HOME)/%)" $(if $(BROKERS),--brokers $(BROKERS)) $(if $(COORDINATORS),--coordinators $(COORDINATORS)) $(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
+up: setup ## Start a local cluster and its console in the background (DATA=folder, STATELESS=true, BROKERS=3, COORDINATORS=1, PORT_OFFSET=10000, STORE=minio|azurite|fake-gcs|existing, DATABASE=existing)
+	$(RUN_WITH_STORES) $(BIN)/aquifer-standalone up --data "$(DATA:~/%=$(HOME)/%)" $(if $(STATELESS),$(or $(STATELESS_$(STATELESS)),$(error STATELESS is true or false))) $(if $(BROKERS),--brokers $(BROKERS)) $(if $(COORDINATORS),--coordinators $(COORDINATORS)) $(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(STORE),--store $(STORE)) $(if $(DATABASE),--database $(DATABASE))
 down: setup ## Stop the local cluster
 	$(RUN) $(BIN)/aquifer-standalone down --data "$(DATA:~/%=$(HOME)/%)"
 status: setup ## Show the local cluster's processes and addresses

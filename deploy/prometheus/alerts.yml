@@ -226,7 +226,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partitions have no leader"
-          description: "Partitions have no leader. Start the brokers that `aquifer status` names; see offline partitions (docs/operate/replication.md#offline-partitions)."
+          description: "Partitions have no leader. Start the brokers that `aquifer status` names; see offline partitions (docs/side/replication.md#offline-partitions)."
           runbook_url: "{{ $externalLabels.aquifer_source_url }}docs/operate/monitoring.md#alerts"
       - alert: AquiferTransactionsHanging
         expr: sum(aquifer_transactions_hanging) > 0

@@ -107,7 +107,7 @@ def variables_page() -> str:
     parts = [MARK, _INDEX_INTRODUCTION]
     for group, title in _SHARED_GROUPS.items():
         names = (name for prefix in _uses(group) for name, _, _ in variables(group, prefix))
-        parts += ["\n", table((title,), ((f"`{name}`",) for name in sorted(names)))]
+        parts += [f"\n## {title}\n\n```text\n", *(f"{name}\n" for name in sorted(names)), "```\n"]
     return "".join(parts)
 
 
@@ -116,7 +116,7 @@ def _tables(*, advanced: bool) -> Iterator[str]:
 
     def section(heading: str, header: Row, rows: Iterable[Row]) -> str:
         chosen = [row for row in rows if is_advanced(_name(row), row[-1]) == advanced]
-        return f"\n{heading}\n\n{table(header, chosen)}" if chosen else ""
+        return f"\n{heading}\n\n{table(header, _without_repeats(chosen))}" if chosen else ""
 
     for service in SERVICES:
         yield section(f"## {service.capitalize()} service", _SERVICE_HEADER, _own_rows(service))
@@ -129,6 +129,14 @@ def _tables(*, advanced: bool) -> Iterator[str]:
     yield section("## Broker: server.properties", _BROKER_HEADER, broker_rows)
     topic_rows = map(_topic_row, TOPIC_DEFINITIONS.values())
     yield section("## Broker: topic settings", _TOPIC_HEADER, topic_rows)
+
+
+def _without_repeats(rows: Iterable[Row]) -> Iterator[Row]:
+    """Replaces a description that an earlier row has with that row's name."""
+    first: dict[str, str] = {}
+    for row in rows:
+        name = first.setdefault(row[-1], _name(row))
+        yield row if name == _name(row) else (*row[:-1], f"As `{name}`.")
 
 
 def _name(row: Row) -> str:
@@ -335,7 +343,10 @@ def _broker_row(definition: Definition) -> Row:
     also = "".join(f", also `{alias}`" for alias in definition.aliases)
     dynamic = "yes" if definition.dynamic else ""
     key, kind = f"`{definition.name}`{also}", definition.type.value.lower()
-    return (key, kind, _value(definition.default), dynamic, definition.doc)
+    # A default's description begins with that of its topic config, which has a row of its own.
+    _, found, rest = definition.doc.rpartition("Default for the topic config ")
+    meaning = f"Default for {rest}" if found else definition.doc
+    return (key, kind, _value(definition.default), dynamic, meaning)
 
 
 def _topic_row(definition: Definition) -> Row:

@@ -67,7 +67,7 @@ ESSENTIAL = {
         ),
         Essential("aquifer.metadata.endpoints", "metadata:7200", "The metadata replicas."),
         Essential("default.replication.factor", "3", "For every new topic."),
-        Essential("min.insync.replicas", "2", "See [replication](../operate/replication.md)."),
+        Essential("min.insync.replicas", "2", "See [replication](../side/replication.md)."),
     ),
     "broker, for tiered and diskless topics": (
         Essential("remote.log.storage.enable", "true", "Off by default."),
@@ -80,7 +80,7 @@ ESSENTIAL = {
         Essential(
             "remote.log.metadata.manager.class.name",
             "aquifer_client.GrpcRemoteLogMetadataManager",
-            "Keeps segment metadata in PostgreSQL instead of [a topic](../install/metadata-topic.md).",
+            "Keeps segment metadata in PostgreSQL instead of [a topic](../side/metadata-topic.md).",
         ),
         Essential("aquifer.manager.endpoints", "manager:7300", "The manager replicas."),
         Essential(

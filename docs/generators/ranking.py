@@ -4,10 +4,10 @@ import re
 
 MOST_IMPORTANT = {
     "diskless.mode": "`coordinator` makes a [coordinated topic](../concepts.md), whose records need no broker's disk.",
-    "remote.storage.enable": "Tiers a classic topic.",
+    "remote.storage.enable": "Makes a classic topic a tiered one.",
     "retention.ms": "Records are deleted after this many milliseconds, also from the bucket.",
     "local.retention.ms": "Tiering frees no disk space until this is shorter than `retention.ms`.",
-    "segment.bytes": "A classic topic's records reach the bucket only when their segment is closed.",
+    "segment.bytes": "A tiered topic's records reach the bucket only when their segment is closed.",
     "default.replication.factor": "With one replica, a lost disk loses the records that are not tiered yet.",
     "min.insync.replicas": "A write with `acks=all` is acknowledged only while this many replicas are in sync.",
     "log.dirs": "The default does not survive a restart of the machine.",
@@ -36,6 +36,17 @@ ADVANCED_NAMES = (
     # Details of gRPC.
     r"MAX_(MESSAGE_BYTES|RPC_S|CONCURRENT_RPCS|QUEUE_SPANS)|STREAM_WINDOW_BYTES|REUSE_PORT",
     "REFLECTION|DOWN_S|ROUND_ROBIN|DNS_REFRESH_S|PRIVATE_CONNECTION",
+    r"AQUIFER_STORAGE_(\w+__(CONNECTIONS|SIGN_PAYLOADS|MAX_TRANSFERS|READ_AHEAD_BYTES|ANONYMOUS))",
+    r"AQUIFER_MANAGER_(THREAD_POOL|READER|INDEX_CACHE|RETENTION)\w*",
+    r"AQUIFER_METADATA_(CLUSTER__(BROKER_LEASE|DEFAULT|MAX_REP)|REMOTE_LOG__\w*HISTORY)\w*",
+    r"MAX_CONNECTIONS|DRAIN_\w+",
+    # Keys of Kafka whose defaults suit nearly every cluster.
+    r"group\.(?!max\.size)\S+|offset\.metadata\.max\.bytes|log\.cleaner\.(?!io)\S+",
+    r"log\.(flush|roll\.(jitter|hours)|retention\.(minutes|hours)|segment\.delete|message)\S*",
+    r"sasl\.oauthbearer\.(allow|scope|clock|jwt)\S+|principal\.builder\.class|ssl\.\w+store\.type",
+    r"\S+\.replication\.throttled\.\S+|replica\.alter\.\S+|remote\.log\.retention\.\S+",
+    r"(socket\.request|fetch|max\.decompressed\.message)\.(max\.)?bytes|request\.timeout\.ms",
+    r"diskless\.wal\.(file|buffer)\.bytes|max\.request\.partition\.size\.limit|controller\.\S+",
     # Kafka's bounds of other settings, and the intervals of its periodic work.
     r"group\.(consumer|share)\.m(in|ax)\.(?!size|share)\S+",
     r"\S+\.((check|cleanup|checkpoint|scheduler)\.interval|backoff|backoff\.max)\.(ms|seconds)",

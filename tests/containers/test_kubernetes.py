@@ -91,9 +91,7 @@ def test_every_part_scales_up_and_down(installed):
         scale(installed, 2)
         installed.until_settled()
         installed.operate("rebalance --apply")
-    removal = block("docs/operate/replication.md", "Removing a broker").replace(
-        "aquifer ", "operate "
-    )
+    removal = block("docs/side/replication.md", "Removing a broker").replace("aquifer ", "operate ")
     drain, remove = removal.split("# stop the broker")
     with installed.load.during("scaling down"):
         scale(installed, 1)

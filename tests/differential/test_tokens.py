@@ -1,4 +1,4 @@
-"""The same tokens at the broker node and at Apache Kafka. docs/secure/kafka-security.md lists the differences."""
+"""The same tokens at the broker node and at Apache Kafka. docs/reference/compatibility.md lists the differences."""
 
 import json
 import time

@@ -1,4 +1,4 @@
-"""Follows docs/install/moving-from-kafka.md with the real MirrorMaker 2."""
+"""Follows docs/side/mirror-maker.md with the real MirrorMaker 2."""
 
 import asyncio
 import os

@@ -28,7 +28,7 @@ from fixtures.supervised import running
 # These are steps of a procedure, which the named test follows from the page. The numbers keep a new one from hiding among them.
 ELSEWHERE = {
     ("deploy/kafka/README.md", "edit"): (6, "e2e/kafka_plugin/test_moving_in_and_out.py"),
-    ("docs/install/moving-from-kafka.md", "MirrorMaker"): (1, "soak/test_mirror_maker.py"),
+    ("docs/side/mirror-maker.md", "MirrorMaker"): (1, "soak/test_mirror_maker.py"),
     ("docs/operate/lost-region.md", "aquifer-standalone"): (1, "e2e/test_lost_region.py"),
     ("docs/install/kubernetes.md", "kubectl"): (1, "containers/test_kubernetes.py"),
 }

@@ -11,9 +11,9 @@ import pytest
 from confluent_kafka import ShareConsumer
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from fixtures.apache_kafka.linking import Move, command_of
-from fixtures.apache_kafka.mirror_maker import PAGE
 from fixtures.clients.kafka_clients import create_topic, in_thread, produce
 from fixtures.clients.wire_transactions import WireProducer, read_committed
+from fixtures.deployment.members import ROOT
 from fixtures.stack.read_replica import Served
 
 pytestmark = pytest.mark.xdist_group("differential")
@@ -23,7 +23,7 @@ async def test_the_page_moves_topics_and_groups(broker_pair, tmp_path):
     stack, file = broker_pair.stack, tmp_path / "kafka.properties"
     kafka, nodes, admin = stack.kafka.bootstrap, stack.bootstrap, command_of(stack)
     file.write_text("security.protocol=PLAINTEXT\n")
-    section = PAGE.read_text().split("\n## ")[1]
+    section = (ROOT / "docs/install/moving-from-kafka.md").read_text().split("\n## ")[1]
     section = section.replace("kafka:9092", kafka).replace("kafka.properties", str(file))
     lines = re.findall(r"^ +aquifer (.*)", section, re.M)
     # This Kafka has no authorizer, and so cannot have a fence.

@@ -117,9 +117,9 @@ def test_make_help_lists_every_documented_target() -> None:
     assert re.findall(r"^  ([\w-]+) ", shown, re.MULTILINE) == explained
 
 
-def test_the_front_page_says_what_this_does_not_replace() -> None:
+def test_the_concepts_say_what_this_does_not_replace() -> None:
     """SR-38."""
-    assert "Not a replacement for ETL pipelines" in (ROOT / "README.md").read_text()
+    assert "not a replacement for ETL pipelines" in (ROOT / "docs/concepts.md").read_text()
 
 
 @every_page

@@ -76,7 +76,7 @@ class TopicBasedRemoteLogMetadataManager(RemoteLogMetadataManager):
         return self._log.records_read
 
     async def configure(self, configs: Mapping[str, str]) -> None:
-        """Start without waiting for the topic; docs/install/metadata-topic.md lists the properties.
+        """Start without waiting for the topic; docs/side/metadata-topic.md lists the properties.
 
         Raises:
             InvalidConfigurationError: a property is invalid, or it is configured already.

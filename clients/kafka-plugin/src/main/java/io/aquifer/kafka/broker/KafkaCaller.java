@@ -9,6 +9,20 @@ import org.apache.kafka.server.log.remote.storage.RemoteLogMetadataManager;
 /**
  * On whose behalf Kafka calls, which its interfaces do not say. A caller that is not recognized is served like a background task: it
  * may wait, and nothing is deleted that it did not name.
+ *
+ * <p>In Kafka 3.9 to 4.4, only the remote reader pool and the pools of tasks may wait for a service. These threads must not:
+ *
+ * <ul>
+ *   <li>The metadata publisher holds {@code replicaStateChangeLock} while it changes leaders, stops partitions and deletes their remote
+ *       data. It tries a deletion once, and is known by the call stack.
+ *   <li>A replica fetcher or log directory mover holds its {@code partitionMapLock}, which a leader change needs, in {@code
+ *       TierStateMachine.start}. It truncates a new replica before it reads the leader epochs and the producer snapshot, so the metadata
+ *       manager fetches both first, and fails the lookup until they are at hand.
+ *   <li>In 3.9, a request handler holds the partition's {@code leaderIsrUpdateLock} in {@code findOffsetByTimestamp}.
+ * </ul>
+ *
+ * <p>Kafka loads the two managers with separate class loaders, so they find each other through JMX. With another storage manager beside
+ * Aquifer's metadata manager there is nobody to delete later, and Kafka deletes on its own thread.
  */
 public final class KafkaCaller {
     /** {@link Shields} tests that Kafka has these names. */

@@ -48,7 +48,10 @@ import org.slf4j.LoggerFactory;
  * <p>Tiering may be enabled again before that is done, and Kafka then relies on the segments that are left. So a deletion goes on only
  * while the broker is caught up with the cluster and has not been assigned the partition again, and it takes the newest segments first.
  * Kafka copies those again, and expires the old ones itself. A broker that is cut off from the cluster does not learn of the assignment, so
- * the service also refuses its marks once a later leader reports the partition. Thread-safe.
+ * the service also refuses its marks once a later leader reports the partition.
+ *
+ * <p>An unanswered mark is repeated only by a broker that has led all along and still has the records locally. After tiering is disabled,
+ * only a broker that still has the replica online goes on, since no other would learn that it is enabled again. Thread-safe.
  */
 final class PartitionDeletions implements AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(PartitionDeletions.class);
