@@ -74,7 +74,8 @@ def test_the_demo_tiers_a_little_data_fails_over_and_shows_a_fetch(prefix, tmp_p
     assert "already holds a cluster" in run(*demo, cwd=tmp_path, exit_code=1)
 
 
-async def test_the_readme_and_the_tutorial_do_what_they_say(prefix, tmp_path):
+async def test_the_readme_and_the_tutorial_do_what_they_say(prefix, tmp_path, monkeypatch):
+    monkeypatch.delenv("AQUIFER_METADATA_REMOTE_LOG__UNDELETE_GRACE_S")
     start, *rest = (ROOT / "docs/tutorial.md").read_text().split("\n## ")[1:]
     [hello] = re.findall(r"^```sh\n(.*?)^```", (ROOT / "README.md").read_text(), re.M | re.S)
     async with reader_in(tmp_path, prefix / "bin") as reader:

@@ -317,7 +317,9 @@ async def test_a_restore_that_ends_inside_transactions_knows_their_outcomes(sour
         return sum(each["offsets"] for each in listed["segments"]) == end
 
     await eventually(is_trashed, SETTLE_S, 1)
-    restored = Served(source.replica.bootstrap, f"{topic.topic}-restored")
+    # Broker nodes serve the new topic themselves. Their markers are not tiered, so a replica stops before them.
+    cluster = source.suite if source.process == "broker" else source.replica
+    restored = Served(cluster.bootstrap, f"{topic.topic}-restored")
 
     await command.json("trash", "restore", topic.topic, "--as", restored.topic)
 

@@ -39,12 +39,9 @@ def printed(stack, program):
     return [word for line in lines if line.startswith(program) for word in shlex.split(line)[1:]]
 
 
-def command_of(stack):
-    return lambda *words: (
-        "env",
-        *printed(stack, "export"),
-        *aquifer_command(stack.address)(*words),
-    )
+def command_of(stack, **addresses):
+    aquifer = aquifer_command(lambda name: addresses.get(name) or stack.address(name))
+    return lambda *words: ("env", *printed(stack, "export"), *aquifer(*words))
 
 
 async def assert_logs_are_clean(suite):
@@ -166,7 +163,7 @@ async def test_a_read_replica_with_its_own_role_and_groups(secure_suite):
         with Puller(replica.bootstrap, "replayed", **security) as puller:
             assert await asyncio.to_thread(puller.pull, 20) == written
         await secure_suite.wait_for_trace(lambda trace: "aquifer-read-replica" in trace.services())
-        await succeed(command_of(stack)("status", f"--metadata={replica.metadata}"))
+        await succeed(command_of(stack, metadata=replica.metadata)("status"))
         for name in ("replica-1", "replica-metadata"):
             assert "PERMISSION_DENIED" not in secure_suite.log_text(name)
     await asyncio.wrap_future(admin.delete_topics(["replayed"])["replayed"])
