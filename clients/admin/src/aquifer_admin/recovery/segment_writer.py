@@ -9,6 +9,7 @@ from typing import Final
 from aquifer.common.v1 import segment_pb2
 from aquifer.metadata.v1.cluster_recovery_service_pb2 import SegmentRun
 from aquifer_core._concurrency.fan_out import in_order
+from aquifer_core.cluster_metadata._trash import REBUILT
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_rpc.rebuild.plan import DELETING, FINISHED, Action, PlannedSegment
 
@@ -18,7 +19,7 @@ from aquifer_admin.recovery.rebuild_plan import PlannedSegments
 from aquifer_admin.services.metadata import Metadata
 from aquifer_admin.services.peer import if_supported
 
-_REASON: Final = "rebuilt from the object store"
+_REASON: Final = f"{REBUILT} from the object store"
 _SEGMENTS_PER_REQUEST: Final = 1000
 _BYTES_PER_REQUEST: Final = 1024**2
 _REQUESTS_AT_ONCE: Final = 4

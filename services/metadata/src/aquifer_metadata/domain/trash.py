@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from aquifer_core.cluster_metadata._trash import TRASH_ENABLE, TrashReason, TrashRules
+from aquifer_core.cluster_metadata._trash import REBUILT, TRASH_ENABLE, TrashReason, TrashRules
 from aquifer_core.cluster_metadata.topology import TopicPartition
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
@@ -30,7 +30,7 @@ _REASONS: Final = {
     "PARTITION_DELETED": TrashReason.PARTITION_DELETED,
     KAFKA_TOPIC_DELETED: TrashReason.PARTITION_DELETED,
     KAFKA_TIERING_DISABLED: TrashReason.PARTITION_DELETED,
-    "rebuilt": TrashReason.REBUILD,
+    REBUILT: TrashReason.REBUILD,
     "scrub": TrashReason.SCRUB,
     "": TrashReason.APACHE_KAFKA,
 }

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Final
 
+from aquifer_core.cluster_metadata._trash import REBUILT
 from aquifer_core.ids import TopicIdPartition
 from aquifer_core.ports import Clock
 from aquifer_core.segment import MAX_CUSTOM_METADATA_BYTES, RemoteLogSegmentMetadata
@@ -24,7 +25,7 @@ Run = Sequence[RemoteLogSegmentMetadata]
 
 _STARTED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_STARTED)
 _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
-_REASON: Final = "rebuilt from the object store"
+_REASON: Final = f"{REBUILT} from the object store"
 
 # The tables grow from nothing during a rebuild, so a plan that was made for their size must not scan them.
 _PLANNER: Final = text(

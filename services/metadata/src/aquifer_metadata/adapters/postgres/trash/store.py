@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import structlog
 from aquifer.metadata.v1 import trash_service_pb2 as pb
-from aquifer_core.cluster_metadata._trash import Disposal
+from aquifer_core.cluster_metadata._trash import REBUILT, Disposal
 from aquifer_core.config.topic import REMOTE_STORAGE_ENABLE, is_coordinated
 from aquifer_core.errors import InvalidRequestError, PreconditionError
 from aquifer_core.ids import KafkaUuid, RemoteLogSegmentId, TopicIdPartition
@@ -54,7 +54,7 @@ _FINISHED: Final = int(RemoteLogSegmentState.COPY_SEGMENT_FINISHED)
 _OWN: Final = "x.topic_id = q.topic_id AND x.partition = q.partition"
 _SEGMENTS: Final = text(f"""
 SELECT c.cluster_id, {FATE_COLUMNS}, e.reason, g.start_offset AS first_offset, g.end_offset,
-  coalesce(e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE 'rebuilt %', false) AS is_failed_copy,
+  coalesce(e.from_state = {RemoteLogSegmentState.COPY_SEGMENT_STARTED:d} AND e.reason NOT LIKE '{REBUILT} %', false) AS is_failed_copy,
   t.topic_id IS NULL AND p.delete_state IS NOT NULL
     AND NOT EXISTS (SELECT FROM deleted_topic WHERE topic_id = q.topic_id)
     AND NOT EXISTS (SELECT FROM kafka_topic WHERE topic_id = q.topic_id) AS is_released,
