@@ -160,6 +160,8 @@ async def test_a_kind_that_another_option_contradicts_is_a_usage_error() -> None
         "--kind=classic --tiered",
         "--kind=classic --config=remote.storage.enable=TRUE",
         "--kind=tiered --diskless",
+        "--kind=tiered --config=diskless.mode=coordinator",
+        "--kind=coordinated --topic-id=3_y6tiNORtCCVvDm6UZtOQ",
         "--kind=tiered --config=remote.storage.enable=false",
         "--kind=leader-based --diskless-mode=coordinator",
         "--kind=coordinated --diskless-mode=leader",

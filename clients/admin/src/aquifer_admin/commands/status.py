@@ -140,7 +140,7 @@ async def status(session: Session) -> Report:
     ]
     version_of = health.roster.version_of
     brokers = [
-        asdict(row) | {"version": version_of("broker", row.log_service_address)}
+        asdict(row) | {"version": version_of("broker", f"broker {row.broker_id}")}
         for row in health.brokers or ()
     ]
     document: Document = {

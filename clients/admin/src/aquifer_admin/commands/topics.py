@@ -20,6 +20,7 @@ from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
     REMOTE_STORAGE_ENABLE,
+    is_coordinated,
     may_have_placeholders,
 )
 from aquifer_core.errors import (
@@ -98,7 +99,7 @@ _KIND_CONFIGS = {
     Kind.TIERED: {REMOTE_STORAGE_ENABLE: "true"},
     Kind.LEADER_BASED: {DISKLESS_ENABLE: "true"},
 }
-_ADVICE = "--diskless means a leader-based topic, which needs the brokers' disks. Most users want --kind coordinated."
+_ADVICE = "--diskless gives a leader-based topic, which needs the brokers' disks. Most users want --kind coordinated."
 
 CheckOnly = Annotated[
     bool, typer.Option("--validate-only", help="Validate the request without changing anything.")
@@ -200,10 +201,10 @@ async def create(
         ),
     ] = None,
     tiered: Annotated[
-        bool, typer.Option("--tiered", help="Means --kind tiered.", rich_help_panel=_OLDER)
+        bool, typer.Option("--tiered", help="Turns tiering on.", rich_help_panel=_OLDER)
     ] = False,
     diskless: Annotated[
-        bool, typer.Option("--diskless", help=_ADVICE, rich_help_panel=_OLDER)
+        bool, typer.Option("--diskless", help=f"Sets {DISKLESS_ENABLE}.", rich_help_panel=_OLDER)
     ] = False,
     diskless_mode: Annotated[
         str | None,
@@ -232,7 +233,9 @@ async def create(
         _imply(configs, "--diskless-mode", DISKLESS_MODE, diskless_mode)
     if kind is not None:
         configs = _KIND_CONFIGS.get(kind, {}) | configs
-        if kind_of(configs) is not kind:
+        if topic_id is not None:
+            raise typer.BadParameter("--kind contradicts --topic-id, whose topic keeps its kind")
+        if kind_of(configs) is not kind or is_coordinated(configs) != (kind is Kind.COORDINATED):
             raise typer.BadParameter(f"--kind {kind} contradicts another option; omit one")
     new = NewTopic(
         name=topic,

@@ -43,10 +43,10 @@ class Roster:
             if row.service != "coordinator" or row.state == SILENT
         ]
 
-    def version_of(self, service: str, address: str | None) -> str | None:
-        """Returns the release that the running replica at an address reports."""
-        found = [replica for replica, row in self.probed if row.address == address]
-        found += (replica for replica in self.replicas if address in replica.addresses)
+    def version_of(self, service: str, known_as: str) -> str | None:
+        """Returns the release that the running replica with an address or name reports."""
+        found = [replica for replica, row in self.probed if row.address == known_as]
+        found += (row for row in self.replicas if known_as in (row.name, *row.addresses))
         running = (row for row in found if row.service == service and not row.is_gone)
         return next((row.version or None for row in running), None)
 
