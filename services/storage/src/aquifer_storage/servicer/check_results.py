@@ -3,6 +3,7 @@
 from typing import Final
 
 from aquifer.storage.v1 import remote_storage_service_pb2 as pb
+from aquifer_rpc.convert import alike
 
 from aquifer_storage.domain.maintenance.store_check import CheckResult, Outcome
 
@@ -15,12 +16,4 @@ _OUTCOMES: Final = {
 
 def check_result_to_pb(result: CheckResult) -> pb.CheckStoreResponse:
     """Convert a result."""
-    return pb.CheckStoreResponse(
-        name=result.name,
-        outcome=_OUTCOMES[result.outcome],
-        message=result.message,
-        duration_ms=result.duration_ms,
-        number=result.number,
-        total=result.total,
-        keeping=result.keeping,
-    )
+    return alike(pb.CheckStoreResponse, result, outcome=_OUTCOMES[result.outcome])
