@@ -250,7 +250,7 @@ def _report(outcome: procedure.Outcome, *, applied: bool) -> Report:
         and {"generation": journal.generation, "partitions": logs, "damage": journal.damage},
         "findings": finding_documents(findings),
     }
-    title = "Rebuilt" if applied else "To rebuild; nothing is written without --apply"
+    title = "Rebuilt segments" if applied else "Segments to rebuild; --apply writes them"
     unless_empty = (
         ("Damage to the journal", _DAMAGE, damage, _DAMAGE_CAPTION),
         ("Stale batches left out", _STALE, stale, _STALE_CAPTION),
@@ -281,7 +281,7 @@ def _next_step(restore: ClusterRestore | None, *, applied: bool) -> str:
     services = "managers, the coordinators" if restore.options.restores_journal else "managers"
     brokers = "all of these brokers" if restore.result.brokers else "the brokers"
     trash = " A topic that was restored from the trash after the manifest is there again; repeat `aquifer trash restore TOPIC`."
-    return f"Start the {services} and {brokers}. Groups resume at the restored offsets, so even exactly-once applications repeat later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`.{trash if restore.result.trashed_topics else ''}"
+    return f"Start the {services} and {brokers}. Groups resume at the restored offsets, so even exactly-once applications repeat later work. Expiration is paused until `aquifer metadata confirm --apply`. Any ACLs and SCRAM users are suspended until `aquifer access confirm --apply`; the bucket has no SCRAM users, so create any missing ones again.{trash if restore.result.trashed_topics else ''}"
 
 
 def _cluster_row(restore: ClusterRestore) -> Document:

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
+from aquifer_core.cluster_metadata._links import ENFORCED_ACLS_FEATURE
 from aquifer_core.cluster_metadata.internal_topics import INTERNAL_TOPICS
 from aquifer_core.cluster_metadata.recovery import AWAITED_JOURNAL, JOURNAL_PENDING
 from aquifer_core.errors import AquiferError
@@ -15,6 +16,8 @@ from aquifer_admin.cluster.lookup import in_parallel, is_expiration_paused
 from aquifer_admin.output.values import counted
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.metadata import Metadata, Snapshot
+
+_LISTING_S = 3.0
 
 
 async def database_findings(session: Session, snapshot: Snapshot) -> list[Finding]:
@@ -45,7 +48,27 @@ async def database_findings(session: Session, snapshot: Snapshot) -> list[Findin
     ]
     for refusal in sorted({refusal for _, _, refusal in described}):
         found += refusal_findings(refusal)
+    is_enforced = any(ENFORCED_ACLS_FEATURE in broker.features for broker in snapshot.brokers)
+    if is_enforced and (await session.metadata.describe_access_control()).suspended:
+        cause = (
+            "ACLs and SCRAM users are suspended after a recovery, so only super users are served"
+        )
+        remedy = "review them, and see `aquifer access confirm`"
+        found.append(FindingCode.ACCESS_SUSPENDED.found("access", cause, remedy))
     return [*found, *_of_topics(snapshot)]
+
+
+async def lost_segment_findings(session: Session) -> list[Finding]:
+    """Reports a database without segments beside a bucket with Apache Kafka's, which has no cluster manifest to reveal that."""
+    if not (await session.metadata.sample_segments()).segments:
+        own = (await session.metadata.describe_owner()).cluster_id
+        async with session.storage.list_stored_segments.within(_LISTING_S).open() as listing:
+            first = await anext(listing, None)
+        if first is not None and first.external and first.cluster_id != own:
+            cause = "database: it has no segments, but the bucket has some that Apache Kafka tiered with another database"
+            remedy = "keep Kafka away from it, and see `aquifer metadata rebuild --segments-only`"
+            return [FindingCode.DATABASE_OUTDATED.found("database", cause, remedy)]
+    return []
 
 
 def _of_topics(snapshot: Snapshot) -> Iterator[Finding]:

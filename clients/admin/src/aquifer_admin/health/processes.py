@@ -14,6 +14,7 @@ from aquifer_core.errors import AquiferError, ErrorReason, RemoteResourceNotFoun
 from aquifer_core.health.findings import Finding, FindingCode
 from aquifer_rpc.client.readiness import dependency_trouble
 from aquifer_rpc.dependency_health import DATABASE, KEY_RING, OBJECT_STORE, STORE_WRITES, Trouble
+from aquifer_rpc.errors import is_handshake_failure
 
 from aquifer_admin.services.connection import Session
 from aquifer_admin.services.peer import Peer, Role, cause
@@ -137,7 +138,8 @@ async def probe(peer: Peer, service: str = "", deadline_s: float | None = None) 
     try:
         is_serving = await peer.is_serving(service, deadline_s)
     except AquiferError as error:
-        return Probe(State.UNREACHABLE, cause(error))
+        hint = ", or it needs --tls-ca and a login" if is_handshake_failure(error) else ""
+        return Probe(State.UNREACHABLE, cause(error) + hint)
     return Probe(State.SERVING if is_serving else State.NOT_SERVING)
 
 

@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final
 
-from aquifer_core.errors import AquiferError
+from aquifer_core.errors import AquiferError, ErrorReason
 from aquifer_core.health.findings import Finding, FindingCode, errors_first
 from aquifer_rpc.audit_evidence import default_findings
 from aquifer_rpc.request_context import despite_outdated_database
@@ -24,7 +25,7 @@ from aquifer_admin.health.audit import Audit, audit_hidden, joined, read_audit
 from aquifer_admin.health.clients import producer_findings, read_findings, sign_in_findings
 from aquifer_admin.health.clocks import clock_findings
 from aquifer_admin.health.coordinators import CoordinatorStatus, coordinator_status
-from aquifer_admin.health.database import database_findings
+from aquifer_admin.health.database import database_findings, lost_segment_findings
 from aquifer_admin.health.read_replica import ReadReplicaState, read_replica_state
 from aquifer_admin.health.roster import Roster, read_roster, roster_findings
 from aquifer_admin.health.service_watch import ServiceWatch
@@ -99,7 +100,7 @@ async def read_health(session: Session) -> Health:
             services=(),
             findings=[*health.findings, processes.failed_check("cluster", Role.METADATA, error)],
             read_replica=health.read_replica,
-            has_nodes=health.has_nodes,
+            has_nodes=health.has_nodes and error.reason is not ErrorReason.SCHEMA_MISMATCH,
             roster=health.roster,
         )
     health.services = _own_services(watch, health)
@@ -136,6 +137,9 @@ async def _check_cluster(watch: ServiceWatch, health: Health) -> None:
         of_database = await database_findings(session, snapshot)
         await watch.sample_stores()
     health.has_nodes = has_broker_nodes(snapshot)
+    if not health.has_nodes and not any(finding.is_error for finding in of_database):
+        with suppress(AquiferError):  # An outage has its own finding.
+            of_database += await watch.unless_silent(Role.STORAGE, lost_segment_findings(session))
     health.findings += of_database
     is_trusted = not any(finding.is_error for finding in of_database)
 

@@ -42,6 +42,7 @@ class FindingCode(StrEnum):
     DATABASE_OUTDATED = "database_outdated", "error", "The database has lost commits, or is empty beside a used bucket."
     DATABASE_NOT_DURABLE = "database_not_durable", "warning", "A setting of PostgreSQL lets it lose commits."
     RECOVERY_INCOMPLETE = "recovery_incomplete", "error", "A rebuild was interrupted, or awaits brokers."
+    ACCESS_SUSPENDED = "access_suspended", "warning", "After a recovery, brokers with an authorizer serve only super users until `aquifer access confirm --apply`."
     EXPIRATION_PAUSED = "expiration_paused", "warning", "Recovered and restored topics delete nothing until `aquifer metadata confirm --apply`."
     OFFSETS_MISSING = "offsets_missing", "error", "Offsets are in no segment, journal or replica."
     OFFSETS_UNREADABLE = "offsets_unreadable", "error", "A leader or read replica found an object missing or corrupt in the last minute."

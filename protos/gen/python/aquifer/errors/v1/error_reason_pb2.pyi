@@ -71,7 +71,7 @@ class _ErrorReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ErrorReas
     ERROR_REASON_OFFSET_CONSTRAINT: _ErrorReason.ValueType  # 23
     """The operation would break an offset constraint; the message has the offsets. Retry later."""
     ERROR_REASON_SCHEMA_MISMATCH: _ErrorReason.ValueType  # 24
-    """The database schema is older or newer than this service. Metadata: `found`, `expected`. Migrate."""
+    """The database schema is older or newer than this service. Metadata: `found`, `expected`. Migrate; if its tables are gone, rebuild it."""
     ERROR_REASON_CONCURRENT_UPDATE: _ErrorReason.ValueType  # 25
     """A concurrent update conflicted with this one. Read again, then retry."""
     ERROR_REASON_COPY_QUOTA: _ErrorReason.ValueType  # 26
@@ -169,7 +169,7 @@ ERROR_REASON_NOT_LEADER: ErrorReason.ValueType  # 22
 ERROR_REASON_OFFSET_CONSTRAINT: ErrorReason.ValueType  # 23
 """The operation would break an offset constraint; the message has the offsets. Retry later."""
 ERROR_REASON_SCHEMA_MISMATCH: ErrorReason.ValueType  # 24
-"""The database schema is older or newer than this service. Metadata: `found`, `expected`. Migrate."""
+"""The database schema is older or newer than this service. Metadata: `found`, `expected`. Migrate; if its tables are gone, rebuild it."""
 ERROR_REASON_CONCURRENT_UPDATE: ErrorReason.ValueType  # 25
 """A concurrent update conflicted with this one. Read again, then retry."""
 ERROR_REASON_COPY_QUOTA: ErrorReason.ValueType  # 26

@@ -405,7 +405,7 @@ class Database(AbstractAsyncContextManager["Database"]):
             )
         if state in _SCHEMA:
             return PreconditionError(
-                f"the database schema does not fit this service: {describe(error.orig)}",
+                f"the database schema does not fit this service: {describe(error.orig)}; if the database was lost or emptied, restart this service and follow docs/operate/recovery.md",
                 reason=ErrorReason.SCHEMA_MISMATCH,
             )
         if state in _UNSTORABLE or (state is None and isinstance(error, DataError)):
