@@ -107,7 +107,7 @@ def variables_page() -> str:
     parts = [MARK, _INDEX_INTRODUCTION]
     for group, title in _SHARED_GROUPS.items():
         names = (name for prefix in _uses(group) for name, _, _ in variables(group, prefix))
-        parts += [f"\n## {title}\n\n```text\n", *(f"{name}\n" for name in sorted(names)), "```\n"]
+        parts += ["\n", table((title,), ((f"`{name}`",) for name in sorted(names)))]
     return "".join(parts)
 
 

@@ -7,7 +7,7 @@ from fixtures.deployment.members import ROOT, tracked_files
 
 def test_the_manual_has_at_most_85000_words():
     words = sum(len(page.read_text().split()) for page in (ROOT / "docs").rglob("*.md"))
-    assert 0 < words <= 85_000, "drop a subject; do not compress sentences"
+    assert 0 < words <= 75_000, "drop a subject; do not compress sentences"
 
 
 def test_no_folder_has_more_than_25_files():

@@ -71,7 +71,7 @@ def test_the_pages_have_every_setting_and_are_always_the_same() -> None:
 @pytest.mark.parametrize("service", configuration.SERVICES)
 def test_every_variable_heads_one_row_under_its_full_name(service: str) -> None:
     pages = settings_pages() + configuration.variables_page()
-    listed = re.findall(rf"^(?:\| `)?(AQUIFER_{service.upper()}_\w+)", pages, re.MULTILINE)
+    listed = re.findall(rf"^\| `(AQUIFER_{service.upper()}_\w+)`", pages, re.MULTILINE)
     found = configuration.variables(*configuration.service_settings(service))
     assert sorted(listed) == sorted(name for name, _, _ in found)
 
