@@ -3,9 +3,11 @@
 import json
 import os
 import re
+from contextlib import AsyncExitStack
 
 import pytest
 from aquifer_broker.log import trash_keeper
+from aquifer_client import GrpcRemoteLogMetadataManager
 from aquifer_core.errors import AlreadyExistsError, InvalidRequestError, RemoteResourceNotFoundError
 from aquifer_core.ids import KafkaUuid
 from aquifer_storage.adapters.filesystem import FilesystemObjectStore
@@ -146,10 +148,13 @@ async def test_erasing_a_topic_takes_data_without_a_manifest_and_spares_what_oth
     await cluster.json(f"aquifer trash empty {topic} --yes")
 
     await eventually(lambda: not unlisted.exists())
-    async with cluster.session() as session:
+    async with AsyncExitStack() as stack:
+        metadata = GrpcRemoteLogMetadataManager()
+        stack.push_async_callback(metadata.close)
+        await metadata.configure({"endpoints": cluster._addresses["metadata"]})
 
         async def is_finished():
-            return not any(e.partitions for e in await session.metadata.list_partition_deletions())
+            return not [each async for each in metadata.list_partition_deletions()]
 
         await eventually(is_finished)
     assert foreign.exists()
