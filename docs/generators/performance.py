@@ -51,15 +51,14 @@ With 1,000 partitions, each record of the steady load is a batch of its own. The
 
 ## Reading from the bucket
 
-Apache Kafka 4.4 runs with Aquifer's plugin, and beside it with Aiven's tiered storage plugin 1.0.0 and its demo settings. Records are 1 KB of random bytes, and the JVMs are warmed up.
+Apache Kafka 4.4 runs with Aquifer's plugin, and beside it with Aiven's tiered storage plugin 1.0.0 and its demo settings. Both brokers have the [advised limits](../../clients/kafka-plugin/README.md#kafkas-limits).
+Records are 1 KB of random bytes, and the JVMs are warmed up.
 A *seek* lasts from librdkafka's `assign` at a cold offset to its first record. *First byte* is the time of one fetch of 1 MiB there.
 
 ![Cold reads and seeks with a distant store](performance-reading.svg)
 
 {_distant_reading(figures)}
 A relay also limits each connection to 85 MB/s. Segments have 128 MiB with one partition, 6 MiB with 64, and 32 MiB for the seeks.
-With 64 partitions, Kafka's own work bounds both plugins: the JVM copies all that is left of a response whenever the socket takes another 100 KiB.
-`socket.send.buffer.bytes=-1` removes most of that cost.
 
 With the store on loopback, and four partitions with segments of 32 MiB:
 
