@@ -56,6 +56,8 @@ async def test_a_repeated_marker_excuses_only_its_own_offset(broker_pair, extra_
         async def commit_slowly(self, producer):
             [topic] = [each for each in self.topics if each.end]
             phase, epoch = newest_row(producer)
+            # A manifest that waits for the mirror would delay the fence until the first marker has timed out.
+            await eventually(broker_pair.journal_is_mirrored)
             with broker_pair.paused_coordinator():
                 ending = asyncio.create_task(producer.end(commit=True))
                 await eventually(lambda: newest_row(producer)[0] != phase)
