@@ -110,7 +110,7 @@ class _Client:
     """A new diskless topic and a producer in the first zone, warmed up with one record per partition."""
 
     def __init__(self, stack, topic, partitions, settings=None):
-        config = {"diskless.enable": "true", "min.insync.replicas": "2"}
+        config = {"diskless.enable": "true", "diskless.mode": "leader", "min.insync.replicas": "2"}
         create_topic(stack.bootstrap, topic, partitions, config, len(_ZONES))
         self._topic, self._partitions = topic, partitions
         self._producer = Producer({**_settings(stack, 0), "acks": "all", **(settings or {})})

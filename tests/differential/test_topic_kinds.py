@@ -15,7 +15,7 @@ TIERING, OWN = "remote.storage.enable", 1
 KINDS = {
     "classic": {},
     "tiered": {TIERING: "true"},
-    "leader-based": {"diskless.enable": "true"},
+    "leader-based": {"diskless.enable": "true", "diskless.mode": "leader"},
     "coordinated": {"diskless.enable": "true", "diskless.mode": "coordinator"},
 }
 BY_DEFAULT = "by-default"

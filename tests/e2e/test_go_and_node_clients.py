@@ -35,8 +35,8 @@ TOPICS = {
     "compacted-tombstones": COMPACTED,
     "compacted-aborted": COMPACTED,
     "tiered": TIERED,
-    "diskless-wal": {"diskless.enable": "true"},
-    "diskless-tiered": TIERED | {"diskless.enable": "true"},
+    "diskless-wal": {"diskless.enable": "true", "diskless.mode": "leader"},
+    "diskless-tiered": TIERED | {"diskless.enable": "true", "diskless.mode": "leader"},
 }
 # Two of these do not fit in one segment, whatever the codec.
 LARGE_VALUE = hashlib.shake_128().digest(SMALL_SEGMENT_BYTES * 5 // 8)

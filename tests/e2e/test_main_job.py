@@ -89,7 +89,9 @@ async def test_a_tiered_topic_is_read_from_the_store(suite):
 
 
 async def test_a_diskless_topic_is_read_from_wal_files_and_then_from_segments(suite):
-    async with replicated_topic(suite, "diskless", TIERED | {"diskless.enable": "true"}) as topic:
+    async with replicated_topic(
+        suite, "diskless", TIERED | {"diskless.enable": "true", "diskless.mode": "leader"}
+    ) as topic:
         acked = await write(topic, 40)
         first_files = set(suite.stack.wal_keys(coordinated=False))
         assert first_files

@@ -48,7 +48,7 @@ async def test_emulator(tmp_path, monkeypatch, kind):
         assert stack.wal_keys(coordinated=True)
 
         admin = AdminClient({"bootstrap.servers": stack.bootstrap, "log_level": 0})
-        topic = NewTopic("led", 1, config={"diskless.enable": "true"})
+        topic = NewTopic("led", 1, config={"diskless.enable": "true", "diskless.mode": "leader"})
         await asyncio.wrap_future(admin.create_topics([topic])["led"])
         written = await asyncio.to_thread(produce, stack.bootstrap, "led", records_of(20))
         with Puller(stack.bootstrap, "led") as puller:

@@ -207,7 +207,9 @@ STATES = {
         COMPACTED, "live, disks, replicas, compacted", (records.erase_key,)
     ),
     "tiered": State(TIERED, f"{_BUCKET}, disks, replicas, tiered, segments", (_tier(2),)),
-    "leader_based": State({"diskless.enable": "true"}, f"{_BUCKET}, disks, replicas"),
+    "leader_based": State(
+        {"diskless.enable": "true", "diskless.mode": "leader"}, f"{_BUCKET}, disks, replicas"
+    ),
     "in_wal_files": State(COORDINATED, _BUCKET),
     "in_many_wal_files": State(COORDINATED, _BUCKET, (_write_one_by_one,)),
     "rolled": State(COORDINATED | _TWO_HOURS, f"{_BUCKET}, segments", (_tier(1),)),

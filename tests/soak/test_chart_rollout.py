@@ -12,7 +12,7 @@ from fixtures.deployment.port_map import PortMap
 from fixtures.polling import eventually
 
 ZONES = ["a", "b"]
-TOPICS = {"classic": {}, "diskless": {"diskless.enable": "true"}}
+TOPICS = {"classic": {}, "diskless": {"diskless.enable": "true", "diskless.mode": "leader"}}
 
 
 def client_security(manifests, folder):

@@ -206,7 +206,11 @@ async def test_moving_to_broker_nodes_and_back(
                 lambda: {topic: nodes.own_configs(topic) for topic in SOURCES},
                 {
                     "orders": SOURCES["orders"] | TIERED | {"local.retention.ms": "3600000"},
-                    "clicks": {"diskless.enable": "true", "segment.ms": "60000"},
+                    "clicks": {
+                        "diskless.enable": "true",
+                        "diskless.mode": "leader",
+                        "segment.ms": "60000",
+                    },
                     "archive": {},
                     "users": SOURCES["users"],
                 },

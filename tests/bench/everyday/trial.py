@@ -43,7 +43,7 @@ LOADS = {
     "paced_10000p": Load(10_000, 4, 2000),
 }
 _DISKLESS = {
-    "leader": {"diskless.enable": "true"},
+    "leader": {"diskless.enable": "true", "diskless.mode": "leader"},
     "coordinated": {"diskless.enable": "true", "diskless.mode": "coordinator"},
 }
 SIDES = ("kafka", "classic", *_DISKLESS, "minio")

@@ -19,6 +19,8 @@ from fixtures.broker.cluster_steps import (
     stored_topic,
 )
 
+LEADER_BASED = {"diskless.enable": "true", "diskless.mode": "leader"}
+
 
 async def altered(metadata, operation, key, value=None):
     change = ConfigChange(key=key, value=value, operation=ConfigOperation[operation])
@@ -74,8 +76,8 @@ async def test_topic_configs_must_suit_the_defaults_of_every_broker(metadata):
 
 async def test_a_topic_that_is_or_was_diskless_stays_tiered(metadata):
     await register(metadata, 1)
-    topic = await create(metadata, (1,), configs={"diskless.enable": "true"})
-    assert topic.configs == {"diskless.enable": "true", "remote.storage.enable": "true"}
+    topic = await create(metadata, (1,), configs=LEADER_BASED)
+    assert topic.configs == LEADER_BASED | {"remote.storage.enable": "true"}
     await altered(metadata, "DELETE", "diskless.enable")
     with pytest.raises(InvalidConfigurationError, match="was diskless"):
         await configure(
@@ -84,7 +86,7 @@ async def test_a_topic_that_is_or_was_diskless_stays_tiered(metadata):
 
 
 async def test_declared_tiering_is_told_from_implied_tiering(metadata):
-    tiered, diskless = {"remote.storage.enable": "true"}, {"diskless.enable": "true"}
+    tiered, diskless = {"remote.storage.enable": "true"}, LEADER_BASED
     await register(metadata, 1)
     await create(metadata, (1,), configs=tiered)
 
@@ -98,7 +100,8 @@ async def test_declared_tiering_is_told_from_implied_tiering(metadata):
     assert await declared() == tiered | diskless
     await altered(metadata, "DELETE", "remote.storage.enable")
     assert await declared() == diskless
-    await altered(metadata, "DELETE", "diskless.enable")
+    for key in LEADER_BASED:
+        await altered(metadata, "DELETE", key)
     assert await declared() == {}
     await configure(metadata, tiered)
     assert await declared() == tiered

@@ -137,7 +137,11 @@ async def test_a_topic_that_allows_unclean_elections_holds_one_after_the_reports
 
 
 async def test_an_unclean_leader_of_a_diskless_topic_must_be_able_to_recover(metadata):
-    await lose_the_isr(metadata, {"diskless.enable": "true"}, features=(REPLICATION_FEATURE,))
+    await lose_the_isr(
+        metadata,
+        {"diskless.enable": "true", "diskless.mode": "leader"},
+        features=(REPLICATION_FEATURE,),
+    )
     [result] = await metadata.elect_leaders([("t", 0)], unclean=True)
     assert (result.error.reason, result.partition.leader) == (ErrorReason.NOT_LEADER, NO_LEADER)
     await register(metadata, 2)

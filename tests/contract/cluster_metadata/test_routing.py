@@ -19,7 +19,7 @@ from fixtures.broker.cluster_steps import (
     stored_topic,
 )
 
-LEADER_BASED = {"diskless.enable": "true"}
+LEADER_BASED = {"diskless.enable": "true", "diskless.mode": "leader"}
 
 
 async def join(metadata, broker_id, rack=""):

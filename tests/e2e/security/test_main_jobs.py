@@ -72,7 +72,7 @@ async def test_each_kind_of_topic(secure_suite):
     async with asyncio.TaskGroup() as jobs:
         for topic, config in (
             ("main-classic", {}),
-            ("main-diskless", {"diskless.enable": "true"}),
+            ("main-diskless", {"diskless.enable": "true", "diskless.mode": "leader"}),
             ("main-coordinated", COORDINATED),
         ):
             jobs.create_task(

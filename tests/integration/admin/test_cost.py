@@ -21,7 +21,7 @@ pytestmark = pytest.mark.wide
 KINDS = {
     "untiered": (),
     "tiered": ("--tiered", "--config=segment.bytes=64KiB", "--config=local.retention.ms=1h"),
-    "diskless": ("--diskless",),
+    "diskless": ("--kind=leader-based",),
     "coordinated": ("--kind=coordinated",),
 }
 VALUES = [b"v" * 1000] * 200

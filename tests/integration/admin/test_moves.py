@@ -32,7 +32,11 @@ async def refusal(admin, *arguments):
 async def test_a_broker_is_retired_and_every_record_stays(coordinated_cluster):
     cluster = coordinated_cluster
     admin = AdminCommand(**cluster.endpoints)
-    kinds = {"classic": (), "led": ("--diskless",), "homed": ("--diskless-mode=coordinator",)}
+    kinds = {
+        "classic": (),
+        "led": ("--kind=leader-based",),
+        "homed": ("--diskless-mode=coordinator",),
+    }
     values = [bytes(20_000) + b"%d" % number for number in range(10)]
     for name, options in kinds.items():
         await admin.json(

@@ -74,13 +74,14 @@ async def test_a_topic_lives_from_create_to_delete(admin: AdminCommand) -> None:
 async def test_implied_configs_are_shown_apart_from_those_that_were_set(
     admin: AdminCommand,
 ) -> None:
-    tiered, diskless = {"remote.storage.enable": "true"}, {"diskless.enable": "true"}
-    await admin.json("topics", "create", "events", "--diskless", "--tiered")
+    tiered, led = {"remote.storage.enable": "true"}, {"diskless.mode": "leader"}
+    diskless = led | {"diskless.enable": "true"}
+    await admin.json("topics", "create", "events", "--kind=leader-based", "--tiered")
     [listed] = (await admin.json("topics", "list"))["topics"]
     assert listed["configs"] == diskless | tiered
     for key, left, implied in (
         ("remote.storage.enable", diskless, tiered),
-        ("diskless.enable", {}, tiered | {"aquifer.diskless.used": "true"}),
+        ("diskless.enable", led, tiered | {"aquifer.diskless.used": "true"}),
     ):
         assert (await admin.json("topics", "alter", "events", "--unset", key))["configs"] == left
         topic = (await admin.json("topics", "describe", "events"))["topic"]
@@ -135,11 +136,13 @@ async def test_a_kind_has_one_name_in_the_option_and_in_every_table(admin: Admin
         ["1", "1", "0", kind] for kind in ("classic", "leader-based", "tiered")
     ]
 
-    advised = {"--diskless": True, "--diskless-mode=leader": False, "--kind=leader-based": False}
-    for option, is_advised in advised.items():
+    for option in ("--diskless-mode=leader", "--kind=leader-based"):
         done = await admin.run("topics", "create", "t", "--validate-only", "--diskless", option)
         assert (done.code, "leader-based" in done.out) == (0, True)
-        assert ("--kind coordinated" in " ".join(done.out.split())) == is_advised
+    # This cluster cannot have coordinated topics.
+    for option in ("--diskless", "--config=diskless.enable=true"):
+        done = await admin.run("topics", "create", "t", option)
+        assert (done.code, "diskless.mode='coordinator'" in done.err) == (1, True), done
 
 
 @pytest.mark.wide
@@ -270,7 +273,7 @@ async def test_a_tiered_topic_that_frees_no_disk_says_so(
         return sum("set local.retention.ms" in line for line in done.out.splitlines())
 
     assert await notices("create", "tiered", "--tiered") == 1
-    assert await notices("create", "diskless", "--diskless") == 0
+    assert await notices("create", "diskless", "--kind=leader-based") == 0
     assert await notices("create", "plain") == 0
     assert await notices("alter", "plain", "--set=remote.storage.enable=true") == 1
     assert await notices("alter", "plain", "--set=local.retention.ms=1h") == 0

@@ -37,7 +37,7 @@ from fixtures.polling import eventually
 from fixtures.storage.key_rings import new_key_ring
 from fixtures.storage.linked_storage import linked_services
 
-DISKLESS = {"diskless.enable": "true"}
+DISKLESS = {"diskless.enable": "true", "diskless.mode": "leader"}
 OLD, FUTURE = 100, 2**60
 
 
@@ -358,7 +358,7 @@ async def test_a_restore_fences_every_file_and_keeps_it_until_confirmed(world, m
 
 
 async def test_the_command_shows_files_and_pins(world, services, cluster_stub):
-    await services.admin.json("topics", "create", "created", "--diskless")
+    await services.admin.json("topics", "create", "created", "--kind=leader-based")
     topics = {each.name: each for each in (await snapshot(cluster_stub)).snapshot.topics}
     assert dict(topics["created"].configs) == DISKLESS | {"remote.storage.enable": "true"}
     file = await world.upload(world.a, world.b)

@@ -102,7 +102,7 @@ async def test_the_topic_has_the_configured_shape_and_is_protected(cluster):
     for change in (
         "--set retention.ms=1",
         "--unset retention.bytes",
-        "--set diskless.enable=true",
+        "--set diskless.enable=true --set diskless.mode=leader",
         f"--unset {STATE_CONFIG}",
     ):
         with pytest.raises(InvalidConfigurationError, match="protect segment metadata"):

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.wide
 KINDS = {
     "classic": "",
     "tiered": "--tiered",
-    "diskless": "--diskless",
+    "diskless": "--kind leader-based",
     "coordinated": "--diskless-mode coordinator",
 }
 

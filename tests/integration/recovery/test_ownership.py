@@ -114,7 +114,9 @@ async def test_strays_and_diskless_logs_come_back(cluster):
     await cluster.wait_for_manifest(lambda found: found["topics"])
     await cluster.stop("manager")
     await create(cluster.stub, "unknown")
-    await create(cluster.stub, "diskless", configs={"diskless.enable": "true"})
+    await create(
+        cluster.stub, "diskless", configs={"diskless.enable": "true", "diskless.mode": "leader"}
+    )
     names = ["diskless", "emptied", "unknown"]
     for name in names:
         await cluster.produce(name, RECORDS)

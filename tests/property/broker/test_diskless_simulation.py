@@ -160,7 +160,9 @@ async def test_commit_waits_for_the_log_of_a_new_partition(cluster):
         return await open_log(*args, **options)
 
     logs.open_log = open_slowly
-    creating = cluster.spawn(cluster.create((1,), {"diskless.enable": "true"}))
+    creating = cluster.spawn(
+        cluster.create((1,), {"diskless.enable": "true", "diskless.mode": "leader"})
+    )
     await asyncio.sleep(1)
     sent = [await cluster.send(2, client_batch(), timeout_s=6) for _ in range(2)]
     assert await offsets(sent) == [0, 1]

@@ -79,7 +79,7 @@ async def described(handler, zone, pace=None):
 async def test_another_leader_has_a_higher_epoch_and_is_a_listed_replica(seed):
     rng, metadata, view = random.Random(seed), InMemoryClusterMetadata(), ClusterView()
     running = [await join(metadata, n, zone, HOME_FEATURES) for n, zone in enumerate(ZONES, 1)]
-    led = {"diskless.enable": "true"}
+    led = {"diskless.enable": "true", "diskless.mode": "leader"}
     await metadata.create_topics(
         [
             NewTopic(
@@ -131,7 +131,7 @@ async def test_a_cached_response_equals_a_new_one(seed):
     kinds = [
         COORDINATED,
         COORDINATED | {"min.insync.replicas": "2"},
-        {"diskless.enable": "true"},
+        {"diskless.enable": "true", "diskless.mode": "leader"},
         {},
     ]
     await metadata.create_topics(

@@ -112,7 +112,7 @@ async def switch_tiering_twice(life):
 
 @operation("replicas", is_interrupted=False)
 async def make_leader_based(life):
-    return await alter(life, {"diskless.enable": "true"}, is_final=True)
+    return await alter(life, {"diskless.enable": "true", "diskless.mode": "leader"}, is_final=True)
 
 
 @operation("replicas")
@@ -122,7 +122,7 @@ async def convert(life):
 
 @operation("converting", is_interrupted=False)
 async def cancel_conversion(life):
-    return await alter(life, {"diskless.mode": None})
+    return await alter(life, {"diskless.mode": "leader"})
 
 
 @operation(is_interrupted=False)

@@ -73,8 +73,6 @@ def test_the_stored_topic_stays_leader_based_while_users_see_their_request():
         ({"diskless.mode": "coordinator"}, True),
         ({"diskless.mode": "coordinator", CONVERSION: None}, True),
         ({"diskless.mode": "leader"}, False),
-        ({"diskless.mode": None}, False),
-        ({CONVERSION: None}, False),
     ],
 )
 def test_a_change_of_configs_keeps_the_phase_or_cancels(change, continues):
@@ -196,7 +194,7 @@ def compacted(now, **configs):
 def test_cancelling_is_neither_proposed_nor_allowed_if_it_may_delete_an_only_copy(change):
     now = compacted(situation(Phase.WAITING, failures=6))
     check_copies_redundant(now, {0, 1})
-    assert "--unset diskless.mode" in finding(now).remedy
+    assert "--unset diskless.enable --unset diskless.mode" in finding(now).remedy
 
     now = replace(now, reports=now.reports | {1: replace(now.reports[1], **change)})
     check_copies_redundant(now, {0})

@@ -65,7 +65,7 @@ def own_configs(bootstrap, topic):
 async def test_a_coordinated_topic_stays_one_and_tools_converge(coordinated_cluster, command):
     cluster = coordinated_cluster
     await command.json("topics", "create", "t", "--diskless-mode", "coordinator")
-    await command.json("topics", "create", "led", "--diskless")
+    await command.json("topics", "create", "led", "--kind=leader-based")
     listed = (await command.json("topics", "list"))["topics"]
     assert [each["diskless_mode"] for each in listed] == ["leader", "coordinator"]
     assert re.search(r"KIND +coordinated", (await command.run("topics", "describe", "t")).out)
@@ -74,7 +74,7 @@ async def test_a_coordinated_topic_stays_one_and_tools_converge(coordinated_clus
     async with ClusterMetadataClient.connect(command.metadata) as client:
         for topic, before, change, remedy in (
             ("t", COORDINATED, {"diskless.mode": "leader"}, "copy the records"),
-            ("t", COORDINATED, {"diskless.mode": None}, "keep diskless.mode=coordinator"),
+            ("t", COORDINATED, dict.fromkeys(COORDINATED), "keep diskless.enable=true"),
             ("t", COORDINATED, {"diskless.enable": "false"}, "always diskless"),
             ("t", COORDINATED, {"diskless.enable": None}, "always diskless"),
         ):

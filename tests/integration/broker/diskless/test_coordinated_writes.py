@@ -182,7 +182,7 @@ async def test_acks_timestamps_quotas_metrics_and_traces(cluster, monkeypatch):
 async def test_a_transaction_spans_all_kinds_of_topics_and_refuses_late_batches(cluster):
     """DL-59, DL-60"""
     await create(cluster, "classic", {})
-    await create(cluster, "led", {"diskless.enable": "true"})
+    await create(cluster, "led", {"diskless.enable": "true", "diskless.mode": "leader"})
     refusals = {1: ErrorCode.invalid_txn_state, 2: ErrorCode.invalid_producer_epoch}
     for protocol, refusal in refusals.items():
         producer = await new_producer(cluster, f"v{protocol}", protocol)
@@ -292,7 +292,7 @@ async def test_a_delayed_marker_does_not_end_the_next_transaction(cluster, monke
 async def test_an_outage_causes_retriable_errors_and_neither_uploads_nor_duplicates(
     cluster, monkeypatch
 ):
-    await create(cluster, "led", {"diskless.enable": "true"})
+    await create(cluster, "led", {"diskless.enable": "true", "diskless.mode": "leader"})
     probe, commit, stopped = cluster.probes[1], CoordinatorClient.commit, asyncio.Event()
 
     async def lose_response(client, commits, *more):

@@ -18,7 +18,7 @@ from fixtures.polling import eventually
 
 pytestmark = pytest.mark.wide
 
-KINDS = {"leader": {}, "coordinated": {"diskless.mode": "coordinator"}}
+KINDS = {"leader": {"diskless.mode": "leader"}, "coordinated": {"diskless.mode": "coordinator"}}
 PACING = "diskless.producer.pacing.enable"
 
 

@@ -22,7 +22,7 @@ from kio.schema.errors import ErrorCode
 pytestmark = pytest.mark.wide
 
 USUAL, CAP = "diskless.wal.puts.per.second", "diskless.wal.max.puts.per.second"
-KINDS = {"leader": {}, "coordinated": {"diskless.mode": "coordinator"}}
+KINDS = {"leader": {"diskless.mode": "leader"}, "coordinated": {"diskless.mode": "coordinator"}}
 
 
 async def keep_five_in_flight(port, name):

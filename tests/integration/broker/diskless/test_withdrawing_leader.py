@@ -8,7 +8,7 @@ from fixtures.clients.kafka_clients import in_thread, produce
 from fixtures.polling import eventually
 from fixtures.stack.trash_cluster import Cluster
 
-CONFIGS = {"diskless.enable": "true", "remote.storage.enable": "true"}
+CONFIGS = {"diskless.enable": "true", "diskless.mode": "leader", "remote.storage.enable": "true"}
 
 
 @pytest.mark.wide

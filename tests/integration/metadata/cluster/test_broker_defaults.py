@@ -53,7 +53,7 @@ async def test_a_topic_that_any_broker_compacts_cannot_be_tiered(cluster, cluste
     if source != "file":
         await alter(cluster, source, COMPACTING, ConfigResource.BROKER)
     await create(cluster_stub, "t")
-    for configs in (TIERED, {"diskless.enable": "true"}):
+    for configs in (TIERED, {"diskless.enable": "true", "diskless.mode": "leader"}):
         created = await create(cluster_stub, "new", configs=configs)
         assert created.error_reason == "INVALID_CONFIGURATION"
         with pytest.raises(InvalidConfigurationError, match=r"compacted.*defaults of broker"):

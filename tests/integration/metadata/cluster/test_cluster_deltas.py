@@ -134,7 +134,9 @@ class RandomChanges:
         return -1
 
     async def create_topic(self, metadata, state):
-        configs = self.rng.choice([COORDINATED, COORDINATED, {}, {"diskless.enable": "true"}])
+        configs = self.rng.choice(
+            [COORDINATED, COORDINATED, {}, {"diskless.enable": "true", "diskless.mode": "leader"}]
+        )
         name, factor = f"t{self.rng.randrange(6)}", self.rng.randint(1, 2)
         new = NewTopic(name=name, num_partitions=7, replication_factor=factor, configs=configs)
         await metadata.create_topics([new])

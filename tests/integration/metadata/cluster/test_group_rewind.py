@@ -142,7 +142,11 @@ async def test_share_state_keeps_what_survives_and_loses_its_writer(cluster):
 
 async def test_an_unclean_election_of_a_diskless_partition_begins_a_recovery(cluster):
     epoch = await cluster.register(2)
-    topic = NewTopic(name="d", assignments={0: (1, 2)}, configs={"diskless.enable": "true"})
+    topic = NewTopic(
+        name="d",
+        assignments={0: (1, 2)},
+        configs={"diskless.enable": "true", "diskless.mode": "leader"},
+    )
     await cluster.metadata.unregister_broker(1, cluster.broker_epoch)
     await cluster.metadata.create_topics([topic])
     await cluster.metadata.unregister_broker(2, epoch)

@@ -198,7 +198,7 @@ def test_an_untiered_topic_pays_for_replicas_and_traffic():
         100 * GIB,
     )
     assert topic.diskless.gets == 12 * 3 * MONTH_S
-    assert topic.diskless.puts == pytest.approx((12 + (5 + 600 / 32) / 600) * MONTH_S)
+    assert topic.diskless.puts == pytest.approx((12 + 1 + (5 + 600 / 32) / 600) * MONTH_S)
 
 
 def test_a_tiered_topic_counts_each_record_once_in_its_alternatives():
@@ -237,7 +237,7 @@ def test_diskless_topics_share_their_uploads_and_an_idle_one_pays_for_none():
     topics["idle"] = (DISKLESS, LogUsage(segment_bytes=GIB, segment_ms=1))
     costs = priced(extents(topics))
     files = {name: each.diskless.gets / 3 / MONTH_S for name, each in costs.items()}
-    assert files == {"a": 6, "b": 6, "classic": 4, "coordinated": 12, "idle": 0}
+    assert files == {"a": 6, "b": 6, "classic": 6, "coordinated": 12, "idle": 0}
     assert costs["coordinated"].current.puts - costs["a"].current.puts == 7 * MONTH_S
     assert costs["idle"].current.total_cost == 0
 
@@ -265,7 +265,7 @@ def test_topics_that_become_diskless_together_pay_for_their_files_once():
         )
 
     before, after = costs({}), costs(DISKLESS)
-    files, copies = 12 * (0.005 + 3 * 0.0004), 3 * (5 + 600 / 32) / 600 * 0.005
+    files, copies = 12 * (0.005 + 3 * 0.0004) + 0.005, 3 * (5 + 600 / 32) / 600 * 0.005
     assert requests(before) == pytest.approx((files + copies) * MONTH_S / 1000)
     assert after.all_diskless_cost == pytest.approx(after.total_cost)
 

@@ -99,7 +99,7 @@ def test_the_replication_factor_must_be_valid_and_goes_with_a_cancelled_conversi
     asked = DISKLESS | {"diskless.mode": "coordinator"}
     converting = with_factor(configs_to_store(asked, {}, asked), 3)
     assert (declared_factor(converting), declared_configs(converting)) == (3, asked)
-    assert REPLICATION_FACTOR not in configs_to_store(converting, converting, {"diskless.mode"})
+    assert REPLICATION_FACTOR not in configs_to_store({}, converting, converting)
     for text in ("0", "101", "x", "9" * 5000):
         with pytest.raises(InvalidConfigurationError, match="between 1 and 100"):
             configs_to_store(converting | {REPLICATION_FACTOR: text}, converting)

@@ -97,9 +97,8 @@ _OLDER = "Older forms of --kind"
 _KIND_CONFIGS = {
     Kind.COORDINATED: {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"},
     Kind.TIERED: {REMOTE_STORAGE_ENABLE: "true"},
-    Kind.LEADER_BASED: {DISKLESS_ENABLE: "true"},
+    Kind.LEADER_BASED: {DISKLESS_ENABLE: "true", DISKLESS_MODE: "leader"},
 }
-_ADVICE = "--diskless gives a leader-based topic, which needs the brokers' disks. Most users want --kind coordinated."
 
 CheckOnly = Annotated[
     bool, typer.Option("--validate-only", help="Validate the request without changing anything.")
@@ -204,7 +203,12 @@ async def create(
         bool, typer.Option("--tiered", help="Turns tiering on.", rich_help_panel=_OLDER)
     ] = False,
     diskless: Annotated[
-        bool, typer.Option("--diskless", help=f"Sets {DISKLESS_ENABLE}.", rich_help_panel=_OLDER)
+        bool,
+        typer.Option(
+            "--diskless",
+            help="Makes the topic coordinated, unless a mode is given.",
+            rich_help_panel=_OLDER,
+        ),
     ] = False,
     diskless_mode: Annotated[
         str | None,
@@ -251,9 +255,6 @@ async def create(
     state = await session.metadata.recovery_state() if has_returned else None
     report = _outcomes("Would be created" if validate_only else "Created", [made.result])
     report = with_notices(report, [*made.notices, *await _trash_notices(session, made.result)])
-    is_leader_based = _shape(made.result).get("topic_kind") == Kind.LEADER_BASED
-    if is_leader_based and diskless and kind is None and DISKLESS_MODE not in configs:
-        report = with_notices(report, [_ADVICE])
     if not has_returned or report.exit_code:
         return report
     # The topic exists now. Only a loss fails the command, not a broker or a manager that has yet to start.

@@ -190,10 +190,10 @@ def estimate_costs(
     joining = [
         load for load, priced in estimates if priced.diskless and load.topic.kind not in _DISKLESS
     ]
-    together = _WalWriters(cluster.limits, Kind.LEADER_BASED, sharing[Kind.LEADER_BASED] + joining)
+    together = _WalWriters(cluster.limits, Kind.COORDINATED, sharing[Kind.COORDINATED] + joining)
     all_diskless = (
-        cluster.bill(load, Kind.LEADER_BASED, {Kind.LEADER_BASED: together})
-        if priced.diskless and load.topic.kind is not Kind.COORDINATED
+        cluster.bill(load, Kind.COORDINATED, {Kind.COORDINATED: together})
+        if priced.diskless and load.topic.kind is not Kind.LEADER_BASED
         else priced.current
         for load, priced in estimates
     )
@@ -322,7 +322,7 @@ class _Cluster:
 
     def estimate(self, load: _Load, writers: Mapping[Kind, _WalWriters]) -> Estimate:
         topic = load.topic
-        diskless = topic.kind if topic.kind in _DISKLESS else Kind.LEADER_BASED
+        diskless = topic.kind if topic.kind in _DISKLESS else Kind.COORDINATED
         bills = {
             kind: self.bill(load, kind, writers) for kind in (Kind.CLASSIC, Kind.TIERED, diskless)
         }

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from aquifer_core.cluster_metadata.topology import ConfigChange, TopicResult
 from aquifer_core.config.conversion import conversion_of
-from aquifer_core.config.topic import DISKLESS_MODE
+from aquifer_core.config.topic import DISKLESS_ENABLE, DISKLESS_MODE
 from aquifer_core.errors import AquiferError
 from aquifer_core.text.escaping import shell_arguments
 
@@ -59,7 +59,9 @@ async def alter_topic(
         text = f"the partitions were added, the settings were not changed: {error.message}"
         raise type(error)(text, reason=error.reason, metadata=error.metadata) from error
     notices = await read_disk_notices(metadata, name, configs)
-    if not validate_only and any(change.key == DISKLESS_MODE for change in changes):
+    if not validate_only and any(
+        change.key in (DISKLESS_ENABLE, DISKLESS_MODE) for change in changes
+    ):
         notices += await _conversion_notices(metadata, name)
     return Alteration(extended=extended, configs=configs, omitted_configs=omitted, notices=notices)
 

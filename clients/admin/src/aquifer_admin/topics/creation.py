@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from aquifer_core.cluster_metadata.defaults import DEFAULT_REPLICATION_FACTOR, NUM_PARTITIONS
 from aquifer_core.cluster_metadata.topology import NewTopic, TopicResult, are_all_stateless
+from aquifer_core.config.declared import with_diskless_default
 from aquifer_core.config.topic import is_coordinated
 from aquifer_core.errors import AquiferError, InvalidConfigurationError
 
@@ -75,7 +76,7 @@ def _left_to_brokers(new: NewTopic, topic_id: str | None) -> set[str]:
     keys = set()
     if new.num_partitions == -1 and topic_id is None:
         keys.add(NUM_PARTITIONS)
-    if new.replication_factor == -1 and not is_coordinated(new.configs):
+    if new.replication_factor == -1 and not is_coordinated(with_diskless_default(new.configs)):
         keys.add(DEFAULT_REPLICATION_FACTOR)
     return keys
 

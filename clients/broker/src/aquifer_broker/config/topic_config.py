@@ -8,7 +8,7 @@ import structlog
 from aquifer_core.cluster_metadata.defaults import ClusterDefault, default_text, relies_on
 from aquifer_core.config._linked import is_being_copied
 from aquifer_core.config.conversion import conversion_of
-from aquifer_core.config.declared import INTERNAL_KEYS, unused_configs
+from aquifer_core.config.declared import INTERNAL_KEYS, unused_configs, with_diskless_default
 from aquifer_core.config.definitions import refusal
 from aquifer_core.config.sizes import check_config_sizes
 from aquifer_core.config.topic import (
@@ -53,6 +53,7 @@ def validate_topic_configs(
     given = {key: value for key, value in configs.items() if value is not None}
     if before is None:
         check_not_internal(given)
+        given = dict(with_diskless_default(given))
     values = {
         field.name.replace("_", "."): getattr(defaults, field.name) for field in fields(defaults)
     }

@@ -48,7 +48,7 @@ class LogConfig:
     min_compaction_lag_ms: int = 0
     max_compaction_lag_ms: int = LONG_MAX
     diskless_enable: bool = False
-    diskless_mode: str = "leader"
+    diskless_mode: str | None = None
     remote_storage_enable: bool = False
     remote_log_copy_disable: bool = False
     remote_log_delete_on_disable: bool = False

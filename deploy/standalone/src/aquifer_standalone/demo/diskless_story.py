@@ -25,7 +25,7 @@ _LEADER_BASED: Final = "leader-based"
 _COORDINATED: Final = "coordinated"
 _TOPICS: Final = {
     "tiered": {"remote.storage.enable": "true"},
-    _LEADER_BASED: {"diskless.enable": "true"},
+    _LEADER_BASED: {"diskless.enable": "true", "diskless.mode": "leader"},
     _COORDINATED: {"diskless.enable": "true", "diskless.mode": "coordinator"},
 }
 _PROBE: Final = "{}-latency"

@@ -22,9 +22,11 @@ from aquifer_core.config.topic import (
     DISKLESS_USED,
     DISKLESS_VALUES,
     REMOTE_STORAGE_ENABLE,
+    diskless_mode,
     implied_configs,
     is_converting_compacted,
     is_coordinated,
+    is_true,
     may_have_placeholders,
 )
 
@@ -34,10 +36,12 @@ __all__ = [
     "configs_to_store",
     "declared_configs",
     "declared_factor",
+    "described_configs",
     "implied_of",
     "operator_configs",
     "requested_configs",
     "unused_configs",
+    "with_diskless_default",
     "with_factor",
     "with_implied_mode",
 ]
@@ -52,6 +56,8 @@ _MARKERS: Final = {
 # Users normally set these two, so their markers record the opposite.
 _COORDINATED: Final = {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator"}
 _IMPLIED_MARKERS: Final = {key: f"aquifer.implied.{key}" for key in _COORDINATED}
+# Stands for the mode's marker during a conversion. Release 0.7.0 takes that marker to mean that the topic is coordinated already.
+_IMPLIED_CONVERSION: Final = "aquifer.implied.diskless.conversion"
 
 _UNUSED: Final = {key: f"aquifer.unused.{key}" for key in DISKLESS_VALUES}
 
@@ -60,6 +66,7 @@ INTERNAL_KEYS: Final = frozenset(
         *(CONVERSION, DISKLESS_USED, LINKED, READ_REPLICA_OF, REPLICATION_FACTOR),
         *_MARKERS.values(),
         *_IMPLIED_MARKERS.values(),
+        _IMPLIED_CONVERSION,
         *_UNUSED.values(),
     }
 )
@@ -71,13 +78,15 @@ def configs_to_store(
 ) -> dict[str, str]:
     """A topic's configs with the implied ones and the markers. A change to the mode `coordinator` is stored as a conversion.
 
+    A topic that becomes diskless without a mode gets `coordinator`. Stored configs without a mode mean `leader`, and stay so.
+
     Args:
         configs: The configs of a new topic, or `before` with the changes applied.
         before: What was stored before the change; None for a new topic.
         given: The keys that the change names.
 
     Raises:
-        InvalidConfigurationError: The change sets a link or an invalid replication factor.
+        InvalidConfigurationError: The change sets a link or an invalid replication factor, or leaves a conversion without a mode.
     """
     configs = _with_mode_deferred(configs, before, given)
     for key, marker in _IMPLIED_MARKERS.items():
@@ -85,6 +94,8 @@ def configs_to_store(
             configs.pop(marker, None)
         elif marker in (before or {}):
             configs |= {key: _COORDINATED[key], marker: "true"}
+    if before is None or is_coordinated(before):
+        configs = dict(with_diskless_default(configs))
     _set_unused_aside(configs, before or {}, given)
     _keep_factor(configs, before or {})
     _keep_link(configs, before or {})
@@ -108,6 +119,11 @@ def with_implied_mode(configs: Mapping[str, str]) -> dict[str, str]:
     return {**configs, **implied}
 
 
+def with_diskless_default(configs: Mapping[str, str]) -> Mapping[str, str]:
+    """The configs of a new topic, which is coordinated if it is diskless and names no mode."""
+    return with_implied_mode(configs) if is_true(configs, DISKLESS_ENABLE) else configs
+
+
 def with_factor(stored: Mapping[str, str], replication_factor: int) -> dict[str, str]:
     """The configs with a declared replication factor, if the topic is coordinated or being converted."""
     factor = {REPLICATION_FACTOR: str(replication_factor)} if _has_factor(stored) else {}
@@ -128,17 +144,29 @@ def unused_configs(stored: Mapping[str, str]) -> dict[str, str]:
 
 def requested_configs(stored: Mapping[str, str]) -> dict[str, str]:
     """The configs that a topic will have once its conversion, if any, is complete."""
-    configs = {key: value for key, value in stored.items() if key != CONVERSION}
-    return configs | {DISKLESS_MODE: "coordinator"} if conversion_of(stored) else configs
+    configs = _without_conversion(stored)
+    if not conversion_of(stored):
+        return configs
+    if _IMPLIED_CONVERSION in stored:
+        return with_implied_mode(configs)
+    return configs | {DISKLESS_MODE: "coordinator"}
+
+
+def described_configs(stored: Mapping[str, str]) -> dict[str, str]:
+    """The requested configs with the mode of a diskless topic spelt out, so that a tool which sends them back changes nothing."""
+    requested = requested_configs(stored)
+    mode = diskless_mode(requested)
+    return requested | {DISKLESS_MODE: mode} if mode else requested
 
 
 def declared_configs(stored: Mapping[str, str]) -> dict[str, str]:
     """The configs of a topic that a user has set."""
+    requested = requested_configs(stored)
     return {
         key: value
-        for key, value in requested_configs(stored).items()
+        for key, value in requested.items()
         if key not in INTERNAL_KEYS
-        and not (key in _IMPLIED_MARKERS and _IMPLIED_MARKERS[key] in stored)
+        and not (key in _IMPLIED_MARKERS and _IMPLIED_MARKERS[key] in requested)
         and (not _may_be_added(key, stored) or _MARKERS[key] in stored)
     } | unused_configs(stored)
 
@@ -160,30 +188,41 @@ def _with_mode_deferred(
     configs: Mapping[str, str], before: Mapping[str, str] | None, given: Container[str]
 ) -> dict[str, str]:
     """Begins, continues or cancels a conversion. A request that replaces all configs deletes `CONVERSION`."""
-    stored = {key: value for key, value in configs.items() if key != CONVERSION}
+    stored = _without_conversion(configs)
     if before is None or is_coordinated(before):
         return stored
     current = conversion_of(before)
+    was_implied = current is not None and _IMPLIED_CONVERSION in before
+    is_bare = is_true(configs, DISKLESS_ENABLE) and DISKLESS_MODE not in configs
     is_untouched = DISKLESS_MODE not in given and CONVERSION not in given
-    if is_coordinated(configs) or (current and is_untouched):
+    if is_bare and (was_implied or not is_true(before, DISKLESS_ENABLE)):
+        stored |= {CONVERSION: str(current or Conversion()), _IMPLIED_CONVERSION: "true"}
+    elif is_coordinated(configs) or (current and is_untouched and not was_implied):
         stored.pop(DISKLESS_MODE, None)
         stored[CONVERSION] = str(current or Conversion())
     elif is_converting_compacted(before):
         # It was never diskless, and only a conversion may tier it.
         for key in (DISKLESS_ENABLE, REMOTE_STORAGE_ENABLE):
             stored.pop(key, None)
+    elif current and is_bare:
+        remedy = f"the topic is being converted; to cancel that, also unset {DISKLESS_ENABLE}, or set {DISKLESS_MODE}=leader"
+        raise refusal(DISKLESS_MODE, "", remedy)
     return stored
+
+
+def _without_conversion(configs: Mapping[str, str]) -> dict[str, str]:
+    return {key: configs[key] for key in configs if key not in (CONVERSION, _IMPLIED_CONVERSION)}
 
 
 def _set_unused_aside(
     configs: dict[str, str], before: Mapping[str, str], given: Container[str]
 ) -> None:
-    """Moves values that a diskless topic cannot have to keys of their own, if the cluster chose its mode. Kafka accepts them for a plain topic."""
+    """Moves values that a diskless topic cannot have to keys of their own, if the cluster made it diskless. Kafka accepts them for a plain topic."""
     for key, unused in _UNUSED.items():
         if key in given:
             configs.pop(unused, None)
         is_contrary = configs.get(key, "").strip().lower() == str(not DISKLESS_VALUES[key]).lower()
-        if is_contrary and (_IMPLIED_MARKERS[DISKLESS_MODE] in configs or unused in before):
+        if is_contrary and (_IMPLIED_MARKERS[DISKLESS_ENABLE] in configs or unused in before):
             configs[unused] = configs.pop(key)
 
 

@@ -138,13 +138,13 @@ _TABLE: Final = (
         DISKLESS_ENABLE,
         _B,
         False,
-        "Writes records straight to object storage and replicates only their coordinates. Enables tiering permanently.",
+        "Writes records straight to object storage. The topic becomes coordinated for good, unless `diskless.mode` is `leader`.",
     ),
     define(
         DISKLESS_MODE,
         _S,
-        "leader",
-        "What orders the batches of a diskless topic: the partition's `leader`, or the batch `coordinator`. Setting `coordinator` on an existing topic converts it permanently.",
+        None,
+        "What orders the batches of a diskless topic: the batch `coordinator`, which converts an existing topic permanently, or the partition's `leader`. Unset: a topic that becomes diskless gets `coordinator`, and a diskless one keeps its mode.",
         validator=one_of("leader", "coordinator"),
     ),
     define(
@@ -463,7 +463,7 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
     if is_coordinated(before or {}) and not is_coordinated(configs):
         remedy = "to use the other mode, copy the records to a new topic"
         if DISKLESS_MODE not in configs:
-            remedy = f"keep {DISKLESS_MODE}=coordinator among the topic's configs"
+            remedy = f"keep {DISKLESS_ENABLE}=true among the topic's configs"
         mode = configs.get(DISKLESS_MODE, "leader")
         raise refusal(
             DISKLESS_MODE, mode, f"a coordinated topic cannot be converted back; {remedy}"
@@ -471,7 +471,7 @@ def _check_mode(configs: Mapping[str, str], before: Mapping[str, str] | None) ->
     if (is_coordinated(configs) or conversion_of(configs)) and not is_true(
         configs, DISKLESS_ENABLE
     ):
-        remedy = f"a topic with {DISKLESS_MODE}=coordinator is always diskless; set {DISKLESS_ENABLE}=true"
+        remedy = f"a coordinated topic is always diskless; set {DISKLESS_ENABLE}=true"
         raise refusal(DISKLESS_ENABLE, "false", remedy)
 
 

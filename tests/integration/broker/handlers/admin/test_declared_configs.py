@@ -5,6 +5,9 @@ from dataclasses import replace
 
 import pytest
 from aquifer_broker.protocol.versions import ApiKey
+from aquifer_core.config.conversion import conversion_of
+from aquifer_core.config.declared import requested_configs
+from aquifer_core.config.topic import diskless_mode
 from fixtures.apache_kafka.differential import TIMEOUT, new_topic
 from fixtures.apache_kafka.mirror_maker import documented_exclusions, sync_changes
 from fixtures.broker.diskless_brokers import DisklessBrokers
@@ -13,7 +16,8 @@ from fixtures.polling import eventually
 from kio.schema.errors import ErrorCode
 
 TIERING, PAUSED = "remote.storage.enable", "aquifer.expiration.paused"
-TIERED, DISKLESS = {TIERING: "true"}, {"diskless.enable": "true"}
+TIERED, BARE = {TIERING: "true"}, {"diskless.enable": "true"}
+DISKLESS = BARE | {"diskless.mode": "leader"}
 DELETES = {"remote.log.delete.on.disable": "true"}
 OWN, DEFAULT = 1, 5
 
@@ -123,12 +127,40 @@ async def test_creation_and_description_agree_on_implied_tiering(tool):
 @either_api
 async def test_topics_of_earlier_releases_converge(tool, api):
     await tool.create("t", DISKLESS)
-    for stored in (DISKLESS | TIERED, {"aquifer.diskless.used": "true"} | TIERED):
+    for stored in (BARE | TIERED, {"aquifer.diskless.used": "true"} | TIERED):
         for declared in (DISKLESS, DISKLESS | TIERED, TIERED, {}):
             await tool.store("t", stored)
             assert not (await tool.reconcile("t", declared, api)).error_code
             assert await tool.own("t") == declared
             assert tool.stored("t")[TIERING] == "true"
+
+
+@either_api
+async def test_configs_that_are_sent_again_convert_no_topic_of_an_earlier_release(tool, api):
+    await tool.create("t", DISKLESS)
+    await tool.store("t", BARE | TIERED)
+    assert ("diskless.mode", "leader", DEFAULT) in await tool.entries("t")
+    shown = {name: value for name, value, _ in await tool.entries("t") if "diskless" in name}
+    for declared in (BARE, BARE | {"retention.ms": "1"}, shown, BARE):
+        sent = [{"name": key, "value": value} for key, value in declared.items()]
+        if api is ApiKey.INCREMENTAL_ALTER_CONFIGS:
+            sent = [each | {"config_operation": 0} for each in sent]
+        assert not (await tool.alter("t", sent, api)).error_code
+        assert diskless_mode(requested_configs(tool.stored("t"))) == "leader"
+
+
+@either_api
+async def test_a_topic_that_becomes_diskless_is_coordinated_and_shows_no_difference(tool, api):
+    await tool.create("new", BARE | {"cleanup.policy": "compact"})
+    await tool.create("old", {})
+    assert ("diskless.mode", None, DEFAULT) in await tool.entries("old")
+    for topic in ("new", "old", "old"):
+        declared = await tool.own(topic) | BARE
+        assert not (await tool.reconcile(topic, declared, api)).error_code
+        assert await tool.own(topic) == declared
+        assert ("diskless.mode", "coordinator", DEFAULT) in await tool.entries(topic)
+    assert diskless_mode(tool.stored("new")) == "coordinator"
+    assert conversion_of(tool.stored("old")) is not None
 
 
 @either_api
@@ -185,7 +217,7 @@ async def test_syncs_that_keep_the_storage_configs_are_applied(tool):
         await tool.create(topic, configs)
     source = await tool.entries("source")
     # Apache Kafka has no `diskless.enable`, so its topics need no exclusion.
-    of_kafka = [each for each in source if each[0] != "diskless.enable"]
+    of_kafka = [each for each in source if each[0] not in DISKLESS]
     for topic, kept, changes in (
         ("a", tiered, sync_changes(source, documented_exclusions())),
         ("b", DISKLESS, sync_changes(source, documented_exclusions())),

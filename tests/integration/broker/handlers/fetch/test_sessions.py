@@ -110,7 +110,9 @@ async def test_a_consumer_that_keeps_up_costs_one_read_for_each_change(tmp_path,
     async with DisklessBrokers(tmp_path) as cluster:
         await cluster.open(1)
         probe = Probe(cluster.nodes[1].port("PLAINTEXT"), "t")
-        await probe.topic(partitions=4, configs={"diskless.enable": "true"})
+        await probe.topic(
+            partitions=4, configs={"diskless.enable": "true", "diskless.mode": "leader"}
+        )
         async with KafkaWire(probe.port) as wire:
             consumer = SessionConsumer(wire)
             assert await consumer.fetch(START) == EMPTY

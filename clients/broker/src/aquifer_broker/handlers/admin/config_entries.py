@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from aquifer_core.bounds.stored import CONFIG_VALUE, size_of
 from aquifer_core.cluster_metadata.metadata_topic import STATE_CONFIG
-from aquifer_core.config.declared import declared_configs
+from aquifer_core.config.declared import declared_configs, described_configs
 from aquifer_core.config.definitions import ConfigType, Definition
 from aquifer_core.config.topic import TOPIC_DEFINITIONS
 from aquifer_core.errors import InvalidConfigurationError
@@ -78,12 +78,13 @@ def topic_entries(
     """
     names = set(wanted) if wanted is not None else None
     declared, shown = declared_configs(configs), kind_of(configs).shown_defaults()
+    in_force = described_configs(configs)
     entries = []
     for name, definition in TOPIC_DEFINITIONS.items():
         if names is None or name in names:
             layers = _topic_layers(config, dynamic, declared, definition)
-            if name in configs and name not in declared:
-                layers = [(_Source.DEFAULT, name, configs[name])]
+            if name in in_force and name not in declared:
+                layers = [(_Source.DEFAULT, name, in_force[name])]
             if name in shown:
                 own = [layer for layer in layers if layer[0] is _Source.TOPIC]
                 layers = [*own, (_Source.DEFAULT, name, shown[name])]

@@ -61,7 +61,7 @@ def finding(now: ConversionStatus) -> Finding | None:
     if not is_converting_compacted(now.topic.configs) or all(
         map(now.has_whole_log, now.topic.partitions)
     ):
-        remedy += f", or cancel it with `aquifer topics alter {shell_arguments(name, options='--unset diskless.mode')}`"
+        remedy += f", or cancel it with `aquifer topics alter {shell_arguments(name, options='--unset diskless.enable --unset diskless.mode')}`"
     return FindingCode.CONVERSION_STUCK.found(
         name,
         f"the conversion of {name} is stuck{where}: {stuck[0].text}",

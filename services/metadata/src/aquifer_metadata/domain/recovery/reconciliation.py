@@ -10,6 +10,7 @@ from aquifer_core.cluster_metadata.recovery import EPOCH_GAP, EXPIRATION_PAUSED,
 from aquifer_core.cluster_metadata.topology import NO_LEADER, PartitionInfo, TopicInfo
 from aquifer_core.config._linked import LINKED
 from aquifer_core.config.conversion import CONVERSION, Conversion, conversion_of
+from aquifer_core.config.declared import requested_configs
 from aquifer_core.config.topic import (
     DISKLESS_ENABLE,
     DISKLESS_MODE,
@@ -330,7 +331,7 @@ def recovered_configs(topic: TopicEvidence) -> dict[str, str]:
     if topic.journal:
         configs.pop(LINKED, None)  # Only a promotion gives a linked topic its logs.
     if topic.is_coordinated:
-        configs.pop(CONVERSION, None)
+        configs = requested_configs(configs)
         configs |= {DISKLESS_ENABLE: "true", DISKLESS_MODE: "coordinator", _TIERED: "true"}
     elif any(log.diskless for log in topic.logs):
         configs[_TIERED] = "true"
