@@ -29,7 +29,7 @@ def performance_page(figures: Figures) -> str:
 The clients, brokers, services, PostgreSQL and the S3 server share those cores, and many loads saturate them. A virtual machine's speed also varies, so small differences mean little.
 Apache Kafka can use more cores than this, while a broker node serves its requests on one.
 
-The S3 server is SeaweedFS on loopback, unless MinIO is named. For a *distant store*, a relay adds 40 ms to each request. That models a cloud's store, and does not measure one.
+The S3 server is SeaweedFS on loopback, without flushes, unless MinIO is named. For a *distant store*, a relay adds 40 ms to each request. That models a cloud's store, and does not measure one.
 The plots show medians, and their lines show the spread.
 
 ## Writing

@@ -95,6 +95,7 @@ async def _cluster(otlp_endpoint=None, **meters):
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
         settings = StackSettings(
             data_dir=Path(folder),
+            store_fsync=False,
             broker={"log.retention.check.interval.ms": "300000"},
         )
         async with Cluster(settings, **meters) as stack:

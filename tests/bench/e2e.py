@@ -41,6 +41,7 @@ async def _suite() -> AsyncIterator[tuple[Stack, TraceCollector]]:
         async with TraceCollector() as collector:
             settings = StackSettings(
                 data_dir=folder,
+                store_fsync=False,
                 brokers=1,
                 storage={
                     "AQUIFER_STORAGE_TELEMETRY__OTLP_ENDPOINT": collector.endpoint,

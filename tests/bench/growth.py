@@ -25,7 +25,7 @@ _MEMBERS = (100, 1000)
 
 async def measure():
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
-        settings = StackSettings(data_dir=Path(folder), brokers=1, fsync=False)
+        settings = StackSettings(data_dir=Path(folder), store_fsync=False, brokers=1, fsync=False)
         async with Stack(settings) as stack, wire(stack.bootstrap) as client:
             broker = psutil.Process(stack.supervisor.child("broker-1").pid)
 

@@ -44,7 +44,11 @@ async def _cluster(kind, brokers, store):
         # Kafka's default; the standalone stack shortens it.
         broker = STATELESS | {"log.retention.check.interval.ms": "300000"}
         settings = StackSettings(
-            data_dir=folder, brokers=brokers, broker=broker, backends=Backends(store=store)
+            data_dir=folder,
+            store_fsync=False,
+            brokers=brokers,
+            broker=broker,
+            backends=Backends(store=store),
         )
         async with kind(settings) as stack:
             await asyncio.to_thread(create_topic, stack.bootstrap, _TOPIC, 1, _COORDINATED)

@@ -63,7 +63,9 @@ async def _broker_nodes(folder):
     metadata = {"AQUIFER_METADATA_CLUSTER__BROKER_LEASE_MS": str(_SESSION_MS)}
     # Kafka's default; the standalone stack shortens it.
     broker = {**_SHARED, "log.retention.check.interval.ms": "300000"}
-    async with Stack(StackSettings(data_dir=folder, metadata=metadata, broker=broker)) as stack:
+    async with Stack(
+        StackSettings(data_dir=folder, store_fsync=False, metadata=metadata, broker=broker)
+    ) as stack:
         yield stack.bootstrap, {each: stack.supervisor.child(f"broker-{each}") for each in _BROKERS}
 
 

@@ -34,7 +34,9 @@ _SHARED = {
 
 async def measure():
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
-        async with Stack(StackSettings(data_dir=Path(folder), brokers=1, broker=_SHARED)) as stack:
+        async with Stack(
+            StackSettings(data_dir=Path(folder), store_fsync=False, brokers=1, broker=_SHARED)
+        ) as stack:
             ours = await _median_rate(stack.bootstrap)
     try:
         settings = KafkaSettings(installation=await install(), properties=_SHARED)

@@ -294,7 +294,9 @@ def _text_records(source: random.Random, count: int) -> Iterator[bytes]:
 async def _running(folder: Path, **further: str) -> AsyncIterator[tuple[_Service, S3Target]]:
     """An S3 server and the service as processes of their own."""
     data_dir = Path(tempfile.mkdtemp(dir=folder))
-    s3 = EmbeddedS3(data_dir, access_key="aquifer", secret_key="aquifer-bench", bucket=_BUCKET)
+    s3 = EmbeddedS3(
+        data_dir, access_key="aquifer", secret_key="aquifer-bench", bucket=_BUCKET, fsync=False
+    )
     (port,) = hold_ports(1)
     address = f"{LOOPBACK}:{port.number}"
     async with TraceCollector() as collector:

@@ -159,7 +159,9 @@ async def _stack(store, **settings):
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
         backends = Backends(store=store)
         stack = Stack(
-            StackSettings(data_dir=Path(folder), brokers=1, backends=backends, **settings)
+            StackSettings(
+                data_dir=Path(folder), store_fsync=False, brokers=1, backends=backends, **settings
+            )
         )
         relay, storage = Relay(), stack.supervisor.child("storage")
         variable = f"AQUIFER_STORAGE_{_SETTINGS[store]}__ENDPOINT"

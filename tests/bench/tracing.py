@@ -68,6 +68,7 @@ async def _cold_reader(endpoint):
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
         settings = StackSettings(
             data_dir=Path(folder),
+            store_fsync=False,
             brokers=1,
             otlp_endpoint=endpoint,
             storage={"AQUIFER_STORAGE_READING__CHUNK_CACHE_BYTES": str(128 * MIB)},

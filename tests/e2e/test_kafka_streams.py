@@ -15,6 +15,7 @@ async def test_counts_are_exact_across_a_broker_kill(streams_command, tmp_path):
     """DL-48: the changelog is a classic topic, so every transaction spans both kinds."""
     stack_settings = StackSettings(
         data_dir=tmp_path / "cluster",
+        store_fsync=False,
         brokers=3,
         coordinators=0,
         fsync=False,

@@ -142,6 +142,7 @@ async def running_cluster(data_dir, *, default_leases=False):
     """
     settings = StackSettings(
         data_dir=data_dir,
+        store_fsync=False,
         brokers=1,
         stopped_brokers=(1,),
         coordinators=2,

@@ -181,6 +181,7 @@ async def test_moving_to_broker_nodes_and_back(
     }
     settings = StackSettings(
         data_dir=tmp_path / "stack",
+        store_fsync=False,
         brokers=3,
         fsync=False,
         broker=shared,

@@ -22,7 +22,9 @@ _DEADLINE_S = 120
 async def measure() -> dict[str, float]:
     """Medians. Each partition has a record that is not tiered, and the previous broker has stopped."""
     with tempfile.TemporaryDirectory() as folder:
-        settings = StackSettings(data_dir=Path(folder), brokers=1, broker=STATELESS)
+        settings = StackSettings(
+            data_dir=Path(folder), store_fsync=False, brokers=1, broker=STATELESS
+        )
         async with Stack(settings) as stack:
             await asyncio.to_thread(_fill, stack.bootstrap)
             rounds = [await _replace(stack) for _ in range(_ROUNDS)]

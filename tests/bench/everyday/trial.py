@@ -153,7 +153,11 @@ async def _cluster(installation, side, load):
             backends = Backends(store=Store.MINIO if side == "minio" else Store.EMBEDDED)
             await asyncio.to_thread(folder.chmod, 0o755)
             settings = StackSettings(
-                data_dir=folder, brokers=_BROKERS, broker=broker, backends=backends
+                data_dir=folder,
+                store_fsync=False,
+                brokers=_BROKERS,
+                broker=broker,
+                backends=backends,
             )
             running = cluster = (ZonedStack if side in _DISKLESS else Stack)(settings)
             supervisor = cluster.supervisor

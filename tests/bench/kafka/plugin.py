@@ -84,6 +84,7 @@ async def running_sides(relay=None, peer_properties=None, *, names=None, propert
         suite = Stack(
             StackSettings(
                 data_dir=folder / "suite",
+                store_fsync=False,
                 brokers=int("broker" in names),
                 kafka=kafka if "kafka" in names else None,
                 manager={"AQUIFER_MANAGER_TASK_INTERVAL_MS": _INTERVAL_MS},

@@ -43,7 +43,7 @@ _DEADLINE_S: Final = 600.0
 async def measure() -> AsyncIterator[Mapping[str, float]]:
     many = int(os.environ.get("AQUIFER_BENCH_REPLICAS", "100000"))
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
-        settings = StackSettings(data_dir=Path(folder) / "suite", brokers=0)
+        settings = StackSettings(data_dir=Path(folder) / "suite", store_fsync=False, brokers=0)
         async with Stack(settings) as stack, _simulated(stack, Path(folder)) as brokers:
             await brokers.grow_to(_FEW)
             few = await _idle(stack)

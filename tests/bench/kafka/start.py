@@ -79,7 +79,9 @@ async def _side(
     # A step that is prime to the size of a topic spreads the sample over partition numbers too.
     sample = list(dict.fromkeys(partitions[number * 499 % count] for number in range(_SAMPLE)))
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
-        settings = StackSettings(data_dir=Path(folder), brokers=0, kafka=kafka, fsync=False)
+        settings = StackSettings(
+            data_dir=Path(folder), store_fsync=False, brokers=0, kafka=kafka, fsync=False
+        )
         async with Stack(settings) as stack:
             await _tier(stack, partitions)
             rounds = []

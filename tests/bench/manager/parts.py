@@ -123,7 +123,9 @@ async def _suite(**manager: str) -> AsyncIterator[Stack]:
 async def _running(kind: type[AnyStack], manager: Mapping[str, str]) -> AsyncIterator[AnyStack]:
     folder = Path(tempfile.mkdtemp(prefix="aquifer-bench-"))
     try:
-        async with kind(StackSettings(data_dir=folder, brokers=1, manager=manager)) as suite:
+        async with kind(
+            StackSettings(data_dir=folder, store_fsync=False, brokers=1, manager=manager)
+        ) as suite:
             yield suite
     finally:
         shutil.rmtree(folder, ignore_errors=True)

@@ -35,7 +35,7 @@ async def measure(sizes=(10_000, 100_000), rounds=3):
     figures, loaded = {}, 0
     with tempfile.TemporaryDirectory() as folder:
         async with Stack(
-            StackSettings(data_dir=Path(folder), brokers=1, metadata_topic=True)
+            StackSettings(data_dir=Path(folder), store_fsync=False, brokers=1, metadata_topic=True)
         ) as stack:
             properties = {
                 "endpoints": stack.address("metadata"),

@@ -38,7 +38,9 @@ SELECT topic_id, partition, leader_epochs[1], segment_id, start_offset, end_offs
 
 async def measure():
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
-        async with Stack(StackSettings(data_dir=Path(folder), brokers=1, fsync=False)) as stack:
+        async with Stack(
+            StackSettings(data_dir=Path(folder), store_fsync=False, brokers=1, fsync=False)
+        ) as stack:
             await asyncio.to_thread(fill, stack.bootstrap)
             await eventually(lambda: _status(stack), timeout_s=600, interval_s=5)
             async with await psycopg.AsyncConnection.connect(

@@ -28,7 +28,9 @@ _WAIT_S = 600
 
 async def measure():
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
-        async with Stack(StackSettings(data_dir=Path(folder), brokers=1, fsync=False)) as stack:
+        async with Stack(
+            StackSettings(data_dir=Path(folder), store_fsync=False, brokers=1, fsync=False)
+        ) as stack:
             await asyncio.to_thread(fill, stack.bootstrap)
             async with _console(stack) as visitor:
                 await visitor.until("/", "Everything is up")

@@ -29,7 +29,9 @@ async def measure() -> dict[str, float]:
     """Untiered topics with three replicas, and records of 1 kB. A pause is the longest time between two acknowledgements of a partition."""
     figures = {}
     with tempfile.TemporaryDirectory() as folder:
-        async with Stack(StackSettings(data_dir=Path(folder), brokers=3)) as stack:
+        async with Stack(
+            StackSettings(data_dir=Path(folder), store_fsync=False, brokers=3)
+        ) as stack:
             for kind in ("idempotent", "transactional"):
                 rounds = [await _convert(stack, kind, f"{kind}{each}") for each in range(_ROUNDS)]
                 pauses, durations = zip(*rounds, strict=True)

@@ -94,7 +94,11 @@ async def measure():
         jvm=(*_JVM, *jvm, f"-Djava.rmi.server.hostname={LOOPBACK}"),
     )
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as name:
-        stack = Stack(StackSettings(data_dir=Path(name), brokers=1, kafka=kafka, broker=STATELESS))
+        stack = Stack(
+            StackSettings(
+                data_dir=Path(name), store_fsync=False, brokers=1, kafka=kafka, broker=STATELESS
+            )
+        )
         storage = stack.supervisor.child("storage")
         storage.spec = replace(
             storage.spec, env={**storage.spec.env, "AQUIFER_STORAGE_S3__ENDPOINT": relay.address}

@@ -37,7 +37,9 @@ async def measure():
 
 async def _rebuild(partitions):
     with tempfile.TemporaryDirectory(prefix="aquifer-bench-") as folder:
-        stack = Stack(StackSettings(data_dir=Path(folder), brokers=0, fsync=False))
+        stack = Stack(
+            StackSettings(data_dir=Path(folder), store_fsync=False, brokers=0, fsync=False)
+        )
         relay, storage = Relay(), stack.supervisor.child("storage")
         variables = storage.spec.env
         endpoint = variables["AQUIFER_STORAGE_S3__ENDPOINT"]

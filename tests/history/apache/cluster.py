@@ -227,7 +227,9 @@ async def running_cluster(data_dir, release):
         properties=_PROPERTIES,
         jvm=_JVM,
     )
-    cluster = ApacheCluster(StackSettings(data_dir=data_dir, brokers=0, fsync=False, kafka=kafka))
+    cluster = ApacheCluster(
+        StackSettings(data_dir=data_dir, store_fsync=False, brokers=0, fsync=False, kafka=kafka)
+    )
     async with AsyncExitStack() as running:
         try:
             await running.enter_async_context(cluster)

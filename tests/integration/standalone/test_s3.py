@@ -1,17 +1,21 @@
 """The S3 server as a supervised process: it is ready when it takes writes, and keeps them through crashes."""
 
+import http.client
 import io
 import signal
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 
+import grpc
 import psutil
 import pytest
 from aquifer_standalone.ports import LoopbackPort, hold_ports
 from aquifer_standalone.process import ChildProcess, ProcessState
 from aquifer_standalone.readiness import S3Target, s3_writable, tcp_open
-from aquifer_standalone.servers.s3 import PORT_COUNT, EmbeddedS3
+from aquifer_standalone.servers.s3 import _LISTENERS, PORT_COUNT, EmbeddedS3
 from fixtures.polling import eventually
 from minio import Minio
 from minio.error import S3Error
@@ -52,7 +56,8 @@ async def test_a_ready_server_has_its_bucket_and_listens_on_the_loopback_only(
         assert list(client.list_objects("segments", recursive=True)) == []
         listening = [
             connection.laddr
-            for connection in psutil.Process(child.pid).net_connections("tcp")
+            for process in (psutil.Process(child.pid), *psutil.Process(child.pid).children())
+            for connection in process.net_connections("tcp")
             if connection.status == psutil.CONN_LISTEN
         ]
         assert {address.ip for address in listening} == {"127.0.0.1"}
@@ -71,6 +76,32 @@ async def test_wrong_credentials_and_unknown_buckets_are_refused(tmp_path: Path)
         with pytest.raises(S3Error, match="NoSuchBucket"):
             _client(server.target).put_object("nowhere", "key", io.BytesIO(b"x"), 1)
         assert not await s3_writable(intruder, "segments")
+
+
+async def test_no_port_serves_or_deletes_an_object_without_a_secret(tmp_path: Path) -> None:
+    ports = hold_ports(PORT_COUNT)
+    server = _server(tmp_path, ports)
+    paths = ("/segments/key", "/buckets/segments/key", "/col/delete?collection=segments")
+    async with ChildProcess(server.spec(), log_dir=tmp_path / "logs"):
+        client = _client(server.target)
+        client.put_object("segments", "key", io.BytesIO(b"water"), 5)
+        for name, port in zip(_LISTENERS, ports, strict=True):
+            await eventually(partial(tcp_open, "127.0.0.1", port.number))
+            if name.endswith(".grpc"):
+                with (
+                    grpc.insecure_channel(f"127.0.0.1:{port.number}") as channel,
+                    pytest.raises(grpc.RpcError) as refused,
+                ):
+                    channel.unary_unary("/any.Service/Call")(b"", timeout=10)
+                assert refused.value.code() is grpc.StatusCode.UNAVAILABLE, name
+                continue
+            for method in ("GET", "DELETE"):
+                for path in paths:
+                    connection = http.client.HTTPConnection("127.0.0.1", port.number, timeout=10)
+                    with closing(connection):
+                        connection.request(method, path)
+                        assert connection.getresponse().status >= 400, (name, method, path)
+        assert _read(client, "key") == b"water"
 
 
 async def test_objects_survive_a_crash_of_the_server(tmp_path: Path) -> None:

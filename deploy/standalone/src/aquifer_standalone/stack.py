@@ -92,7 +92,7 @@ class StackSettings:
         console: also runs `aquifer console`.
         otlp_endpoint: where traces and metrics go, as http://host:port; None: nowhere.
         console_shows_traces: that endpoint is a `TraceCollector`, which the console can query.
-        fsync: False trades safety against power loss for speed.
+        fsync, store_fsync: False trades safety against power loss for speed, in PostgreSQL and in SeaweedFS.
         storage, metadata, manager, coordinator: further environment variables of a service.
         broker: further properties of every broker, such as `STATELESS`.
         broker_overrides: further properties of single brokers, by number.
@@ -112,6 +112,7 @@ class StackSettings:
     otlp_endpoint: str | None = None
     console_shows_traces: bool = False
     fsync: bool = True
+    store_fsync: bool = True
     storage: Mapping[str, str] = field(default_factory=dict)
     metadata: Mapping[str, str] = field(default_factory=dict)
     manager: Mapping[str, str] = field(default_factory=dict)
@@ -383,22 +384,21 @@ class Stack:
                 self._root, access_key=_ACCESS_KEY, secret_key=secret, bucket=BUCKET, port=ports[0]
             )
         return EmbeddedS3(
-            self._root, access_key=_ACCESS_KEY, secret_key=secret, bucket=BUCKET, ports=ports
+            self._root,
+            access_key=_ACCESS_KEY,
+            secret_key=secret,
+            bucket=BUCKET,
+            ports=ports,
+            fsync=self.settings.store_fsync,
         )
 
     def _emulator_server(self) -> Emulator | None:
         kind = _EMULATORS.get(self.settings.backends.store)
         return kind(self._root, bucket=BUCKET, port=self._ports["emulator"][0]) if kind else None
 
-    def _backend_spec(self, server: EmbeddedPostgres | EmbeddedS3 | MinioServer) -> ProcessSpec:
-        spec = server.spec()
-        if self.credentials and isinstance(server, EmbeddedS3):
-            return replace(spec, env={**spec.env, **self.credentials.seaweedfs_environment()})
-        return spec
-
     def _specs(self) -> list[ProcessSpec]:
         specs = [
-            *(self._backend_spec(server) for server in (self._postgres, self._s3) if server),
+            *(server.spec() for server in (self._postgres, self._s3) if server),
             self.service_spec("metadata", ("postgres",), self._metadata_environment()),
             *([self._emulator.spec()] if self._emulator else []),
             self.service_spec(
