@@ -13,7 +13,7 @@ class DatabaseSettings(Group):
     """PostgreSQL connection options."""
 
     dsn: SecretStr = SecretStr("postgresql://aquifer@127.0.0.1:5432/aquifer")
-    """A libpq connection string, as a postgresql:// URL or as key=value pairs."""
+    """A libpq connection string, as a postgresql:// URL or as key=value pairs. Beyond loopback, `sslmode` defaults to `require`."""
     pooling: Literal["auto", "session", "transaction"] = "auto"
     """Use `transaction` behind a transaction pooler, otherwise `session`. `auto` detects a pooler."""
     pool_size: PositiveInt = 16

@@ -1,12 +1,15 @@
 """Parses a DSN into libpq connection parameters."""
 
+import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import zip_longest
 from typing import Any, Final
 
 import psycopg
 from aquifer_core.errors import InvalidConfigurationError
+from aquifer_rpc.auth.exposure import is_loopback
 from aquifer_rpc.process.silent_peers import PROBE_INTERVAL_S, PROBES, SILENCE_MS
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from sqlalchemy import URL, make_url
@@ -24,6 +27,8 @@ _KEEPALIVE: Final = {
 def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
     """Returns the DSN's parameters, plus defaults for those that neither it nor a `PG*` variable sets.
 
+    A server beyond loopback must use TLS unless an `sslmode` is named. libpq's own default, `prefer`, silently does without.
+
     Raises:
         InvalidConfigurationError: the DSN is malformed. The message never quotes it.
     """
@@ -37,6 +42,9 @@ def connection_parameters(dsn: str, connect_timeout_s: int) -> dict[str, Any]:
     for option in psycopg.pq.Conninfo.get_defaults():
         if option.val and option.keyword.decode() in defaults:
             defaults[option.keyword.decode()] = option.val.decode()
+    if _needs_tls(given):
+        # `verify-full` needs a CA that no default can know: most managed services and operators sign with their own.
+        defaults["sslmode"] = "require"
     # psycopg writes JSON as UTF-8 whatever the encoding, and returns bytes for SQL_ASCII.
     return defaults | given | {"client_encoding": "UTF8"}
 
@@ -50,6 +58,35 @@ def engine_url(parameters: Mapping[str, Any]) -> URL:
         port=int(port) if port else None,
         database=parameters.get("dbname"),
     )
+
+
+def _needs_tls(given: Mapping[str, Any]) -> bool:
+    if "sslmode" in given or os.environ.get("PGSSLMODE"):
+        return False
+    options = _effective_options(given)
+    if options.get("sslmode", "prefer") != "prefer":
+        return False
+    hosts, addresses = (options.get(key, "").split(",") for key in ("host", "hostaddr"))
+    servers = (address or host for host, address in zip_longest(hosts, addresses, fillvalue=""))
+    # No host means the default Unix socket.
+    return not all(server[:1] in ("", "/", "@") or is_loopback(server) for server in servers)
+
+
+def _effective_options(given: Mapping[str, Any]) -> dict[str, str]:
+    """Returns the options after libpq has added those of the service file and the environment.
+
+    Only a connection has them. The invalid option ends this one before libpq resolves or contacts a host.
+    """
+    conninfo = make_conninfo(**{**given, "channel_binding": "invalid"})
+    connection = psycopg.pq.PGconn.connect_start(conninfo.encode())
+    try:
+        return {
+            option.keyword.decode(): os.fsdecode(option.val)
+            for option in connection.info
+            if option.val
+        }
+    finally:
+        connection.finish()
 
 
 def _parse(dsn: str) -> dict[str, Any]:

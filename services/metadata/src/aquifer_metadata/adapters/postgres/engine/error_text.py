@@ -12,6 +12,7 @@ _BY_STATE: Final = {
 }
 # libpq reports no SQLSTATE for a failed login.
 _BY_LOGIN_TEXT: Final = {
+    "server does not support SSL": "turn on TLS in PostgreSQL, or add sslmode=disable to the DSN if you trust the network",
     "authentication failed": "check the user and password in the DSN",
     "no password supplied": "put the password in the DSN, PGPASSWORD or PGPASSFILE",
     "certificate": "check sslmode, sslrootcert, sslcert and sslkey in the DSN",
