@@ -4,9 +4,14 @@
 # The aquifer/* images are not published. `pull_policy: never` makes Compose build them instead of asking Docker Hub.
 name: aquifer
 
+# The containers' network is private while every port is published on loopback. With another address, the statement is yours to make.
+x-private: &private >-
+  ${AQUIFER_PRIVATE_NETWORK:-${AQUIFER_BIND:+AQUIFER_BIND publishes ports without a login. If you trust every host that can reach them, set AQUIFER_PRIVATE_NETWORK=}${AQUIFER_SERVICES_BIND:+AQUIFER_SERVICES_BIND publishes ports without a login. If you trust every host that can reach them, set AQUIFER_PRIVATE_NETWORK=}true}
+
 x-process: &process
   restart: unless-stopped
-  init: true
+  # Compose refuses any text but true or false here, and prints it, before it changes a container.
+  init: *private
   # Longer than draining and sending the last telemetry takes.
   stop_grace_period: 45s
   logging:
@@ -29,6 +34,8 @@ x-broker: &broker
   image: aquifer/broker:${AQUIFER_VERSION:-dev}
   # Only broker-1 builds the image: concurrent exports of one tag can fail.
   pull_policy: never
+  environment:
+    AQUIFER_PRIVATE_NETWORK: *private
   healthcheck:
     <<: *health
     test: [CMD, aquifer-ready]
@@ -80,6 +87,7 @@ services:
       target: storage
     environment:
       AQUIFER_STORAGE_GRPC__LISTEN: 0.0.0.0:7100
+      AQUIFER_PRIVATE_NETWORK: *private
       AQUIFER_STORAGE_METADATA__ENDPOINTS: metadata:7200
       AQUIFER_STORAGE_S3__ENDPOINT: http://minio:9000
       AQUIFER_STORAGE_S3__BUCKET: ${AQUIFER_S3_BUCKET:-aquifer}
@@ -108,7 +116,8 @@ services:
       target: metadata
     environment:
       AQUIFER_METADATA_GRPC__LISTEN: 0.0.0.0:7200
-      AQUIFER_METADATA_DATABASE__DSN: postgresql://aquifer@postgres:5432/aquifer
+      AQUIFER_PRIVATE_NETWORK: *private
+      AQUIFER_METADATA_DATABASE__DSN: postgresql://aquifer@postgres:5432/aquifer?sslmode=disable
       # Not in the address, where `@` or `/` in a password would mean something else.
       PGPASSWORD: ${AQUIFER_POSTGRES_PASSWORD:-aquifer-local}
       AQUIFER_METADATA_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
@@ -131,6 +140,7 @@ services:
       target: manager
     environment:
       AQUIFER_MANAGER_GRPC__LISTEN: 0.0.0.0:7300
+      AQUIFER_PRIVATE_NETWORK: *private
       AQUIFER_MANAGER_STORAGE__ENDPOINTS: storage:7100
       AQUIFER_MANAGER_METADATA__ENDPOINTS: metadata:7200
       AQUIFER_MANAGER_DATA_DIR: /var/lib/aquifer/data
@@ -162,6 +172,7 @@ services:
       replicas: ${AQUIFER_COORDINATORS:-1}
     environment:
       AQUIFER_COORDINATOR_GRPC__LISTEN: 0.0.0.0:7800
+      AQUIFER_PRIVATE_NETWORK: *private
       AQUIFER_COORDINATOR_STORAGE__ENDPOINTS: storage:7100
       AQUIFER_COORDINATOR_METADATA__ENDPOINTS: metadata:7200
       AQUIFER_COORDINATOR_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
@@ -302,7 +313,8 @@ services:
     profiles: [replica]
     environment:
       AQUIFER_METADATA_GRPC__LISTEN: 0.0.0.0:7200
-      AQUIFER_METADATA_DATABASE__DSN: postgresql://aquifer@replica-postgres:5432/aquifer
+      AQUIFER_PRIVATE_NETWORK: *private
+      AQUIFER_METADATA_DATABASE__DSN: postgresql://aquifer@replica-postgres:5432/aquifer?sslmode=disable
       OTEL_SERVICE_NAME: aquifer-replica-metadata
       PGPASSWORD: ${AQUIFER_POSTGRES_PASSWORD:-aquifer-local}
       AQUIFER_METADATA_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
@@ -339,6 +351,7 @@ services:
       AQUIFER_ADMIN_MANAGER: manager:7300
       AQUIFER_ADMIN_STORAGE: storage:7100
       AQUIFER_ADMIN_LISTEN: 0.0.0.0:7900
+      AQUIFER_PRIVATE_NETWORK: *private
       AQUIFER_ADMIN_ALLOW_HOST: console,${AQUIFER_HOST:-localhost}
       AQUIFER_ADMIN_TRACE_VIEWER: http://${AQUIFER_HOST:-localhost}:16686/trace/{trace_id}
       AQUIFER_ADMIN_TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317

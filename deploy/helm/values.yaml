@@ -9,7 +9,7 @@ image:
   pullSecrets: []
 
 database:
-  # Set one of these: a Secret with the connection string under `secretKey`, or the connection string.
+  # Set one of these: a Secret with the connection string under `secretKey`, or the connection string. TLS is required unless it names an sslmode.
   existingSecret: ""
   secretKey: dsn
   dsn: ""
@@ -59,8 +59,12 @@ zones:
   # Where a broker reads that label: `node` (adds a ClusterRole), `pod`, or `auto`, which is `pod` since Kubernetes 1.35.
   source: auto
 
+# Your statement that you trust every pod and host that can reach this release. Ports without TLS or logins need it,
+# and the console's Service then answers plain HTTP.
+privateNetwork: false
+
 security:
-  # TLS, authentication and authorization on every port.
+  # TLS, authentication and authorization on every port. Turning it off needs privateNetwork.
   enabled: true
   # A Secret with tokens and passwords (keys: docs/install/kubernetes.md); generated if empty.
   # Set this and tls.existingSecret if you deploy the output of `helm template`, as Argo CD does.
@@ -222,6 +226,9 @@ broker:
 console:
   # auto: unless security.existingSecret is set. For true, that Secret needs viewer.token.
   enabled: auto
+  # A Secret with tls.crt and tls.key, with which the console serves HTTPS to other pods, such as those of your Ingress.
+  # Without it or privateNetwork, only `kubectl port-forward` reaches the console.
+  tlsSecret: ""
   # Host names besides those of its Service and localhost, such as that of your Ingress.
   allowedHosts: []
   # A link to your trace viewer, such as https://jaeger.example.com/trace/{trace_id}.

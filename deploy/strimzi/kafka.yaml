@@ -8,7 +8,7 @@ spec:
     # Built from the Dockerfile in this folder.
     image: example.com/aquifer/strimzi-kafka:0.7.0
     listeners:
-      - {name: plain, port: 9092, type: internal, tls: false}
+      - {name: tls, port: 9093, type: internal, tls: true, authentication: {type: scram-sha-512}}
     # Not `tieredStorage`: that field always selects Kafka's topic-based metadata manager.
     config:
       default.replication.factor: 3
@@ -35,6 +35,7 @@ spec:
         volumeMounts: [{name: aquifer, mountPath: /mnt/aquifer}]
   entityOperator:
     topicOperator: {}
+    userOperator: {}
 ---
 apiVersion: kafka.strimzi.io/v1
 kind: KafkaNodePool
@@ -58,3 +59,12 @@ spec:
     remote.storage.enable: "true"
     local.retention.ms: 86400000
     retention.ms: -1
+---
+# Strimzi puts its password in the Secret `application`.
+apiVersion: kafka.strimzi.io/v1
+kind: KafkaUser
+metadata:
+  name: application
+  labels: {strimzi.io/cluster: tiered}
+spec:
+  authentication: {type: scram-sha-512}

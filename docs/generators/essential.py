@@ -11,9 +11,12 @@ class Essential(NamedTuple):
     purpose: str
 
 
+_RULE = "[security or a private network](../install/deployment.md#ports-beyond-loopback)"
+_ADDRESS = f"Its address, which needs {_RULE}."
+
 ESSENTIAL = {
     "storage": (
-        Essential("AQUIFER_STORAGE_GRPC__LISTEN", "0.0.0.0:7100", "Its address."),
+        Essential("AQUIFER_STORAGE_GRPC__LISTEN", "0.0.0.0:7100", _ADDRESS),
         Essential("AQUIFER_STORAGE_S3__ENDPOINT", "https://s3.example.com", "The object store."),
         Essential("AQUIFER_STORAGE_S3__BUCKET", "kafka", "The bucket."),
         Essential(
@@ -28,7 +31,7 @@ ESSENTIAL = {
         ),
     ),
     "metadata": (
-        Essential("AQUIFER_METADATA_GRPC__LISTEN", "0.0.0.0:7200", "Its address."),
+        Essential("AQUIFER_METADATA_GRPC__LISTEN", "0.0.0.0:7200", _ADDRESS),
         Essential(
             "AQUIFER_METADATA_DATABASE__DSN",
             "postgresql://aquifer@db/aquifer",
@@ -36,7 +39,7 @@ ESSENTIAL = {
         ),
     ),
     "manager": (
-        Essential("AQUIFER_MANAGER_GRPC__LISTEN", "0.0.0.0:7300", "Its address."),
+        Essential("AQUIFER_MANAGER_GRPC__LISTEN", "0.0.0.0:7300", _ADDRESS),
         Essential("AQUIFER_MANAGER_STORAGE__ENDPOINTS", "storage:7100", "The storage replicas."),
         Essential("AQUIFER_MANAGER_METADATA__ENDPOINTS", "metadata:7200", "The metadata replicas."),
         Essential(
@@ -46,7 +49,7 @@ ESSENTIAL = {
         ),
     ),
     "coordinator": (
-        Essential("AQUIFER_COORDINATOR_GRPC__LISTEN", "0.0.0.0:7800", "Its address."),
+        Essential("AQUIFER_COORDINATOR_GRPC__LISTEN", "0.0.0.0:7800", _ADDRESS),
         Essential(
             "AQUIFER_COORDINATOR_ADVERTISED",
             "coordinator-1:7800",
@@ -62,6 +65,7 @@ ESSENTIAL = {
     "broker": (
         Essential("node.id", "1", "Unique in the cluster."),
         Essential("log.dirs", "/var/lib/aquifer/logs", "The default is below `/tmp`."),
+        Essential("listeners", "PLAINTEXT://:9092", f"Beyond loopback, it needs {_RULE}."),
         Essential(
             "advertised.listeners", "PLAINTEXT://broker-1:9092", "Where Kafka clients reach it."
         ),

@@ -42,8 +42,8 @@ def test_a_program_that_is_stopped_at_once_ends(built, target, report_figure):
     image = f"{REPOSITORY}/{target}:{__version__}"
     report_figure(f"{image}: {output_of('docker', 'images', '--format={{.Size}}', image).strip()}")
     words = ["console"] * (target == "admin")
-    run = ("docker", "run", "--detach", "--network=none", *_OPTIONS[target], image, *words)
-    container = output_of(*run).strip()
+    run = ("docker", "run", "--detach", "--network=none", "--env=AQUIFER_PRIVATE_NETWORK=true")
+    container = output_of(*run, *_OPTIONS[target], image, *words).strip()
     try:
         output_of("docker", "kill", "--signal=TERM", container)
         code = subprocess.check_output(["docker", "wait", container], text=True, timeout=60)

@@ -33,7 +33,7 @@ def test_an_upgrade_from_the_last_release_keeps_clients_writing(
         for pod in release.pods():
             [container], [state] = pod["spec"]["containers"], pod["status"]["containerStatuses"]
             assert container["image"].endswith(__version__)
-            assert "exec" not in container["readinessProbe"]
+            assert ("exec" in container["readinessProbe"]) == (container["name"] == "console")
             assert state["restartCount"] == 0
         assert "read back" in release.run("helm test aquifer -n aquifer --logs")
 

@@ -72,6 +72,7 @@ async def test_main_job(tmp_path, s3_server, bucket, database_dsn, *, brokers, s
             "secretKey": s3_server.secret_key,
         },
         security={} if secure else {"enabled": False},
+        privateNetwork=not secure,
         storage={"replicas": 1},
         metadata={"replicas": 1},
         manager={"replicas": min(2, brokers), "env": {"AQUIFER_MANAGER_TASK_INTERVAL_MS": 1000}},

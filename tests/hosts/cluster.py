@@ -247,9 +247,9 @@ class Cluster:
         metadata = {"METADATA__ENDPOINTS": _name("metadata")}
         both = metadata | {"STORAGE__ENDPOINTS": _name("storage")}
         database = (
-            "db.test,standby.test/postgres?target_session_attrs=read-write"
+            "db.test,standby.test/postgres?target_session_attrs=read-write&sslmode=disable"
             if self._has_standby
-            else "db.test/postgres"
+            else "db.test/postgres?sslmode=disable"
         )
         bucket = {
             "S3__ENDPOINT": "http://store.test:9000",
@@ -303,7 +303,8 @@ def _name(kind):
 
 
 def _environment(variables):
-    return {"PATH": os.environ["PATH"], "HOME": str(Path.home()), **variables}
+    own = {"PATH": os.environ["PATH"], "HOME": str(Path.home())}
+    return own | {"AQUIFER_PRIVATE_NETWORK": "true"} | variables
 
 
 def _tls_settings(kind, tls):

@@ -14,7 +14,9 @@ from aquifer_broker.unit.addresses import worker_configs
 from aquifer_coordinator.settings import CoordinatorSettings
 from aquifer_manager.settings import ManagerSettings
 from aquifer_metadata.settings import MetadataSettings
+from aquifer_rpc.auth.private_network import PRIVATE_NETWORK
 from aquifer_rpc.process.environment import load_settings
+from aquifer_rpc.server.protection import check_protection
 from aquifer_storage.settings import StorageSettings
 from fixtures.deployment.compose import (
     COMPOSE,
@@ -109,12 +111,12 @@ def test_brokers_wait_for_metadata_and_never_for_the_cold_path() -> None:
 def test_the_service_accepts_its_variables(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     settings_type, prefix = _SETTINGS[name]
     variables = resolved(SERVICES[name]["environment"])
-    assert all(
-        key.startswith(prefix) for key in variables.keys() - {"PGPASSWORD", "OTEL_SERVICE_NAME"}
-    )
+    shared = {"PGPASSWORD", "OTEL_SERVICE_NAME", PRIVATE_NETWORK}
+    assert all(key.startswith(prefix) for key in variables.keys() - shared)
     for key, value in variables.items():
         monkeypatch.setenv(key, value)
     settings = load_settings(settings_type, prefix)
+    check_protection(settings.grpc, prefix)
     assert settings.telemetry.otlp_endpoint == "http://otel-collector:4317"
 
 
@@ -122,7 +124,7 @@ def test_the_service_accepts_its_variables(name: str, monkeypatch: pytest.Monkey
 def test_the_admin_command_understands_its_variables(service: str, name: str) -> None:
     command: Any = typer.main.get_command(app).commands[name]  # type: ignore[attr-defined]
     known = {variable for each in command.params for variable in _variables_of(each)}
-    assert known >= set(SERVICES[service]["environment"])
+    assert known >= set(SERVICES[service]["environment"]) - {PRIVATE_NETWORK}
 
 
 def test_the_console_exports_its_findings() -> None:
@@ -148,9 +150,8 @@ def test_credentials_and_addresses_of_both_ends_agree(monkeypatch: pytest.Monkey
     assert storage["AQUIFER_STORAGE_S3__SECRET_KEY"] == minio["MINIO_ROOT_PASSWORD"]
     postgres = resolved(SERVICES["postgres"]["environment"])
     dsn = resolved(SERVICES["metadata"]["environment"])["AQUIFER_METADATA_DATABASE__DSN"]
-    assert (
-        dsn == f"postgresql://{postgres['POSTGRES_USER']}@postgres:5432/{postgres['POSTGRES_DB']}"
-    )
+    user, database = postgres["POSTGRES_USER"], postgres["POSTGRES_DB"]
+    assert dsn == f"postgresql://{user}@postgres:5432/{database}?sslmode=disable"
     given = resolved(SERVICES["metadata"]["environment"])["PGPASSWORD"]
     assert given == postgres["POSTGRES_PASSWORD"]
 
@@ -326,6 +327,26 @@ def test_other_hosts_reach_only_the_ports_that_were_asked_for(
 ) -> None:
     published = [port.split(":") for s in services_only(**shell).values() for port in s["ports"]]
     assert {int(port) for address, port, _ in published if address != "127.0.0.1"} == ports
+
+
+@pytest.mark.parametrize("name", [*_NODES, *_SETTINGS, "console", "postgres", "minio"])
+@pytest.mark.parametrize("bind", ["AQUIFER_BIND", "AQUIFER_SERVICES_BIND"])
+def test_compose_makes_the_statement_only_while_it_publishes_on_loopback(name, bind):
+    """Compose refuses a file in which `init` is not a boolean, and prints that value."""
+
+    def statement(**shell):
+        service = resolved(SERVICES[name], **shell)
+        if name not in ("postgres", "minio"):
+            assert service["environment"][PRIVATE_NETWORK] == service["init"]
+        return service["init"]
+
+    assert statement() == "true"
+    assert re.fullmatch(f"{bind} .*, set {PRIVATE_NETWORK}=true", statement(**{bind: "192.0.2.1"}))
+    assert statement(**{bind: "192.0.2.1", PRIVATE_NETWORK: "true"}) == "true"
+
+
+def test_no_image_makes_the_statement() -> None:
+    assert PRIVATE_NETWORK not in (ROOT / "Dockerfile").read_text()
 
 
 def test_the_console_gets_kafkas_address_and_client_file_on_request() -> None:

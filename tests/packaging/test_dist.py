@@ -28,6 +28,7 @@ def test_it_holds_the_versioned_files_with_their_checksums_and_nothing_older(rel
 def test_the_packaged_chart_renders_like_its_source(release):
     values = {
         "security": {"enabled": False},
+        "privateNetwork": True,
         "links": {"existingSecret": "logins"},
         "broker": {"enabled": True},
         "zones": {"names": ["a"]},

@@ -18,6 +18,7 @@ if "AQUIFER_SIMULATION" not in os.environ:
         os.environ | {"PYTHONHASHSEED": "0", "AQUIFER_SIMULATION": ""},
     )
 
+os.environ["AQUIFER_PRIVATE_NETWORK"] = "true"  # The simulated hosts open no real port.
 install_clocks()
 
 from simulation.runner import main  # noqa: E402

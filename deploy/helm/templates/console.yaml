@@ -2,6 +2,8 @@
 {{- $console := list . "console" }}
 {{- $own := include "aquifer.values" $console | fromJson }}
 {{- $security := .Values.security }}
+{{- $port := include "aquifer.port" $console }}
+{{- $scheme := empty $own.tlsSecret | ternary "http" "https" }}
 {{- with $security.existingSecret }}
 {{- with (lookup "v1" "Secret" $.Release.Namespace .).data }}
 {{- if not (hasKey . "viewer.token") }}
@@ -16,7 +18,7 @@ metadata: {{- include "aquifer.metadata" $console | nindent 2 }}
 spec:
   selector: {{- include "aquifer.selector" $console | nindent 4 }}
   ports:
-    - {name: http, port: {{ include "aquifer.port" $console }}}
+    - {name: {{ $scheme }}, port: {{ $port }}, appProtocol: {{ $scheme }}}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -36,19 +38,34 @@ spec:
       containers:
         - name: console
           {{- include "aquifer.container" $console | nindent 10 }}
-          args: [console]
+          args:
+            - console
+            {{- if $own.tlsSecret }}
+            # As options, because an image of 0.7.0 or earlier would ignore their variables and serve plain HTTP.
+            - --https-certificate=/etc/aquifer/https/tls.crt
+            - --https-key=/etc/aquifer/https/tls.key
+            {{- end }}
           ports:
-            - {name: http, containerPort: {{ include "aquifer.port" $console }}}
+            - {name: {{ $scheme }}, containerPort: {{ $port }}}
           # /healthz does not depend on the services: the console must stay up to report their outage.
           {{- range $probe, $failures := dict "startupProbe" 30 "livenessProbe" 6 "readinessProbe" 3 }}
           {{ $probe }}:
-            httpGet: {path: /healthz, port: http}
+            {{- if eq (include "aquifer.consoleHost" $) "0.0.0.0" }}
+            httpGet: {path: /healthz, port: {{ $scheme }}, scheme: {{ upper $scheme }}}
+            {{- else if include "aquifer.hasOldImage" $console }}
+            exec: {command: [python, -c, "import urllib.request as web; web.urlopen('http://127.0.0.1:{{ $port }}/healthz')"]}
+            {{- else }}
+            exec: {command: [aquifer-ready, "127.0.0.1:{{ $port }}"]}
+            {{- end }}
             timeoutSeconds: 5
             failureThreshold: {{ $failures }}
           {{- end }}
           env: {{- include "aquifer.env" (list . (include "aquifer.settings.console" .) "console") | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            {{- if $own.tlsSecret }}
+            - {name: https, mountPath: /etc/aquifer/https, readOnly: true}
+            {{- end }}
             {{- if $security.enabled }}
             - {name: credentials, mountPath: /etc/aquifer/credentials, readOnly: true}
             - {name: tls, mountPath: /etc/aquifer/tls, readOnly: true}
@@ -56,6 +73,9 @@ spec:
             {{- with $own.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- with $own.tlsSecret }}
+        - {name: https, secret: {secretName: {{ quote . }}}}
+        {{- end }}
         {{- if $security.enabled }}
         - name: tls
           secret:

@@ -10,7 +10,7 @@
 {{- end }}
 {{- end }}
 {{- if and (or .Values.security.enabled $replica.clientAuth) (not $replica.existingSecret) }}
-{{- fail "set readReplica.existingSecret to a Secret with the source's ca.crt and a token; for a source without TLS, set security.enabled=false" }}
+{{- fail "set readReplica.existingSecret to a Secret with the source's ca.crt and a token; for a source without TLS, set security.enabled=false and privateNetwork=true" }}
 {{- end }}
 {{- $unused := dict "s3.endpoint" .Values.s3.endpoint "gcs.bucket" (.Values.gcs).bucket "azure.account" (.Values.azure).account "zones.names" (.Values.zones).names "external.type" (.Values.external).type "manager.forReplicas" .Values.manager.forReplicas }}
 {{- range $key, $value := $unused }}

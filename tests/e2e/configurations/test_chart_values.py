@@ -89,6 +89,7 @@ RELEASES = {
         },
         "console": _RESOURCES
         | {
+            "tlsSecret": "console",
             "allowedHosts": ["console.example.com"],
             "traceViewer": "http://jaeger.test:16686/trace/{trace_id}",
         },
@@ -142,6 +143,7 @@ RELEASES = {
         f"S3 with {provider} credentials": {
             "s3": {"endpoint": _S3, "credentialsProvider": provider},
             "security": {"enabled": False},
+            "privateNetwork": True,
             **_NO_CONSOLE,
         }
         for provider in ("environment", "web_identity", "container", "instance")

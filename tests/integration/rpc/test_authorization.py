@@ -255,13 +255,24 @@ def test_a_token_is_not_sent_in_plaintext(site):
         check_credentials(GrpcClientSettings(token_file=site.client(BROKER).token_file))
 
 
-@pytest.mark.parametrize(("enforce", "warnings"), [(True, 0), (False, 1)])
-def test_an_exposed_server_warns_unless_it_enforces(site, monkeypatch, enforce, warnings):
-    logger = structlog.testing.CapturingLogger()
-    monkeypatch.setattr("aquifer_rpc.server.lifecycle.logger", logger)
-    # Not started: tests listen on loopback only.
-    GrpcServer(site.server(listen="0.0.0.0:0", enforce=enforce), name="test")._warn_if_exposed()
-    assert [call.args for call in logger.calls] == [("listening_without_authorization",)] * warnings
+@pytest.mark.parametrize(
+    ("settings", "remedy"),
+    [
+        ({"listen": "0.0.0.0:0", "tls": None, "auth": None}, "set GRPC__AUTH__IDENTITIES_FILE"),
+        ({"listen": "[::]:0", "auth": None}, "set GRPC__AUTH__IDENTITIES_FILE"),
+        ({"listen": "192.0.2.1:0", "enforce": False}, "remove GRPC__AUTH__ENFORCE=false"),
+        ({"plaintext_listen": "0.0.0.0:0", "enforce": False}, "GRPC__PLAINTEXT_LISTEN=0.0.0.0:0"),
+    ],
+)
+def test_a_port_beyond_loopback_needs_identities_or_the_statement(
+    site, monkeypatch, settings, remedy
+):
+    # None is started: tests listen on loopback only.
+    GrpcServer(site.server(listen="0.0.0.0:0"), name="test")
+    with pytest.raises(InvalidConfigurationError, match=f"{remedy}.*AQUIFER_PRIVATE_NETWORK=true"):
+        GrpcServer(site.server(**settings), name="test")
+    monkeypatch.setenv("AQUIFER_PRIVATE_NETWORK", "true")
+    GrpcServer(site.server(**settings), name="test")
 
 
 def test_an_audit_target_has_config_keys_but_no_values():

@@ -117,3 +117,22 @@ def test_version_and_help_are_printed(tmp_path: Path) -> None:
     assert run(tmp_path, "--version").stdout.startswith("aquifer-rpc 0.")
     assert "AQUIFER_UNIT_" in run(tmp_path, "--help").stdout
     assert run(tmp_path, "--nonsense").returncode == 2
+
+
+@pytest.mark.parametrize(
+    ("statement", "error"),
+    [
+        ("", "set AQUIFER_UNIT_GRPC__AUTH__IDENTITIES_FILE with TLS"),
+        ("false", "AQUIFER_PRIVATE_NETWORK=true"),
+        ("10.0.0.0/8", "must be true or false"),
+        ("True", None),
+    ],
+)
+def test_an_exposed_service_ends_before_it_does_anything(tmp_path, statement, error):
+    variables = {"AQUIFER_UNIT_GRPC__LISTEN": "0.0.0.0:1", "AQUIFER_PRIVATE_NETWORK": statement}
+    done = run(tmp_path, "address", **variables)
+
+    assert (done.returncode, done.stdout) == ((2, "") if error else (0, "0.0.0.0:1\n"))
+    if error:
+        [line] = done.stderr.splitlines()
+        assert error in line

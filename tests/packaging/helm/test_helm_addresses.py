@@ -48,7 +48,7 @@ def stateless():
 )
 def test_two_addresses_outlive_all_pods(tmp_path, values, is_secure):
     """With two, a client that reads metadata during a rollout still learns one."""
-    manifests = render(security={"enabled": is_secure}, **values)
+    manifests = render(security={"enabled": is_secure}, privateNetwork=not is_secure, **values)
     before = {advertised(manifests, pod, tmp_path, "CLIENT") for pod in brokers(manifests)}
     surviving = set()
     for pod in brokers(manifests):

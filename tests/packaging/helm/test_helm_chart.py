@@ -123,9 +123,9 @@ def test_existing_secrets_replace_the_generated_ones():
     assert "AQUIFER_STORAGE_GRPC__TLS__CLIENT_CA_FILE" in variables(pod)
 
 
-def test_the_console_gets_the_viewers_token_and_no_private_key():
+def test_the_console_gets_the_viewers_token_and_not_the_services_private_key():
     console = {"allowedHosts": ["aquifer.example.com"], "traceViewer": "https://t/{trace_id}"}
-    pod = first_pod(render(broker=BROKERS, console=console), "console")
+    pod = first_pod(render(broker=BROKERS, console=console | {"tlsSecret": "own"}), "console")
     assert pod.credentials == {"token": "viewer.token"}
     [tls] = (each["secret"] for each in pod.spec["volumes"] if each["name"] == "tls")
     assert [item["key"] for item in tls["items"]] == ["ca.crt"]

@@ -102,6 +102,7 @@ def test_stateless_brokers_replace_those_with_volumes(tmp_path):
         broker=STATELESS | {"replicas": 5},
         statelessBroker={"scratch": {"medium": "Memory"}},
         security={"enabled": False},
+        privateNetwork=True,
     )
     assert set(of_kind(manifests, "StatefulSet")) == {"aquifer-manager", "aquifer-named"}
     assert "volumeClaimTemplates" not in manifests["StatefulSet", "aquifer-named"]["spec"]

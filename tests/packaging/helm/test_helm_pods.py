@@ -18,9 +18,12 @@ def containers(manifests):
     ]
 
 
-def test_no_probe_starts_a_process_and_no_command_is_process_one():
+def test_no_probe_starts_python_and_no_command_is_process_one():
+    """The kubelet cannot reach the console on its pod's loopback."""
     manifests = render(**EVERYTHING)
-    assert all("httpGet" in pod.container["readinessProbe"] for pod in pods(manifests))
+    probes = {pod.container["name"]: pod.container["readinessProbe"] for pod in pods(manifests)}
+    assert probes.pop("console")["exec"]["command"] == ["aquifer-ready", "127.0.0.1:7900"]
+    assert all("httpGet" in probe for probe in probes.values())
     commands = [each["command"] for each in containers(manifests) if "command" in each]
     assert {without_init(command)[0] for command in commands} == {"bash", "python", "sleep"}
 
@@ -28,7 +31,7 @@ def test_no_probe_starts_a_process_and_no_command_is_process_one():
 @pytest.mark.parametrize("tag", ["0.2.0", "v0.5.0", "0.5.0-patched"])
 def test_an_older_image_gets_nothing_that_it_lacks(tag):
     manifests = render(image={"repository": "example.com/aquifer", "tag": tag}, **EVERYTHING)
-    for word in ("dumb-init", "readiness'", "LOGIN_KEY_FILE"):
+    for word in ("dumb-init", "aquifer-ready", "readiness'", "LOGIN_KEY_FILE"):
         assert word in str(containers(render(**EVERYTHING)))
         assert word not in str(containers(manifests))
 

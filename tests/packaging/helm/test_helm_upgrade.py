@@ -21,6 +21,7 @@ def reused(tmp_path_factory):
     chart = shutil.copytree(CHART, tmp_path_factory.mktemp("reused") / "chart")
     values = yaml.safe_load((chart / "values.yaml").read_text())
     del (
+        values["privateNetwork"],
         values["console"],
         values["coordinator"],
         values["statelessBroker"],

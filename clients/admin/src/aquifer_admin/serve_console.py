@@ -43,6 +43,18 @@ async def console(
             help="Further host names under which browsers reach the console; repeatable.",
         ),
     ] = None,
+    https_certificate: Annotated[
+        Path | None,
+        typer.Option(
+            envvar="AQUIFER_ADMIN_HTTPS_CERTIFICATE",
+            metavar="FILE",
+            help="Serve HTTPS with this PEM certificate chain.",
+        ),
+    ] = None,
+    https_key: Annotated[
+        Path | None,
+        typer.Option(envvar="AQUIFER_ADMIN_HTTPS_KEY", metavar="FILE", help="Its PEM private key."),
+    ] = None,
     prices: Annotated[
         Path | None,
         typer.Option(
@@ -75,9 +87,12 @@ async def console(
     ] = None,
 ) -> Report:
     """Serve a read-only web console until interrupted. With TLS it needs a viewer's --token-file."""
+    if (https_certificate is None) != (https_key is None):
+        raise typer.BadParameter("give --https-certificate and --https-key together")
     settings = ConsoleSettings(
         listen=parse_listen(listen),
         allowed_hosts=parse_hosts(allow_host or []),
+        https=(https_certificate, https_key) if https_certificate and https_key else None,
         prices=load_prices(prices),
         collector=str(parse_address("--collector", collector)) if collector else None,
         trace_viewer=parse_viewer(trace_viewer) if trace_viewer else None,

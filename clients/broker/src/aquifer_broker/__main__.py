@@ -28,6 +28,7 @@ with loading():
 
     from aquifer_broker.app import BrokerNode
     from aquifer_broker.config.broker_config import BrokerConfig
+    from aquifer_broker.config.exposure import check_exposure
     from aquifer_broker.config.plugins import check_plugins
     from aquifer_broker.config.properties import load_broker_config
     from aquifer_broker.config.read_replica import ONLY_CLUSTER, REPLICA_TOPICS
@@ -58,6 +59,7 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
         flags = (f"{key}={value}" for key, value in given.items() if value is not None)
         config = load_broker_config(arguments.properties, [*arguments.override, *flags])
         check_plugins(config)
+        check_exposure(config)
         log = LogSettings(format=LogFormat(config.log_format), level=LogLevel(config.log_level))
         configure_logging(log, _NAME)
         instance_id, heartbeat = None if config.is_stateless else f"broker-{config.node_id}", None

@@ -41,6 +41,9 @@ securityContext:
 {{- range $key, $value := index . 1 | fromYaml -}}
 {{- $_ := set $variables (printf "AQUIFER_%s_%s" (include "aquifer.program" $ | replace "console" "admin" | upper) $key) $value -}}
 {{- end -}}
+{{- if (first .).Values.privateNetwork -}}
+{{- $_ := set $variables "AQUIFER_PRIVATE_NETWORK" "true" -}}
+{{- end -}}
 {{- /* Under the names of the source's processes, no alert would notice that a read replica's have stopped. */ -}}
 {{- if and (first .).Values.otlpEndpoint ((first .).Values.readReplica).of (has (last .) (list "metadata" "console")) -}}
 {{- $_ := set $variables "OTEL_SERVICE_NAME" (print "aquifer-replica-" (last .)) -}}

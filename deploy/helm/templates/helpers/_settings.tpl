@@ -151,12 +151,17 @@ METADATA__ENDPOINTS: {{ include "aquifer.address" (list . "metadata") }}
 {{- include "aquifer.clientSecurityVariables" (list . "METADATA__CLIENT") }}
 {{- end }}
 
+{{/* Where the console listens. `kubectl port-forward` reaches a pod's loopback, through the TLS of the API server. Takes $. */}}
+{{- define "aquifer.consoleHost" -}}
+{{ if or .Values.privateNetwork (.Values.console).tlsSecret }}0.0.0.0{{ else }}127.0.0.1{{ end }}
+{{- end }}
+
 {{- define "aquifer.settings.console" -}}
 {{- $console := list . "console" -}}
 {{- $name := include "aquifer.name" $console -}}
 {{- $qualified := printf "%s.%s" $name .Release.Namespace -}}
 {{- $hosts := list $name $qualified (print $qualified ".svc") (include "aquifer.host" $console) -}}
-LISTEN: 0.0.0.0:{{ include "aquifer.port" $console }}
+LISTEN: {{ include "aquifer.consoleHost" . }}:{{ include "aquifer.port" $console }}
 ALLOW_HOST: {{ concat $hosts ((.Values.console).allowedHosts | default list) | join "," | quote }}
 {{- if include "aquifer.deployed" (list . "storage") }}
 STORAGE: {{ include "aquifer.storageAddresses" . }}

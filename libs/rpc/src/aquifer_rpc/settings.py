@@ -73,7 +73,7 @@ class AuthSettings(Group):
     identities_file: Path
     """Lines of `NAME ROLE CREDENTIAL`. Enables authorization and the audit log; requires TLS."""
     enforce: bool = True
-    """False audits calls that would be refused, but serves them."""
+    """False audits calls that would be refused, but serves them. Beyond loopback, that needs `AQUIFER_PRIVATE_NETWORK=true`."""
     reload_interval_s: PositiveFloat = 5.0
     """Interval between reads of the identities file."""
 
@@ -86,7 +86,7 @@ class GrpcServerSettings(Group):
     tls: TlsServerSettings | None = None
     """Unset: plaintext."""
     auth: AuthSettings | None = None
-    """Unset: every caller may call every RPC."""
+    """Unset: every caller may call every RPC, so an address beyond loopback needs `AQUIFER_PRIVATE_NETWORK=true`."""
     plaintext_listen: str | None = None
     """A second address, without TLS, for use while clients move to TLS. Not allowed once authorization is enforced."""
     max_message_bytes: PositiveInt = 4 * MEBIBYTE

@@ -20,7 +20,7 @@ def main() -> NoReturn:
     arguments = sys.argv[1:]
     if arguments[:1] == ["migrate"] and len(arguments) <= _MAX_ARGUMENTS:
         migration = partial(migrate_only, revision=arguments[-1] if arguments[1:] else "head")
-        run_service("aquifer-metadata", MetadataSettings, PREFIX, migration, [])
+        run_service("aquifer-metadata", MetadataSettings, PREFIX, migration, [], listens=False)
     run_service("aquifer-metadata", MetadataSettings, PREFIX, serve, arguments)
 
 

@@ -250,7 +250,8 @@ async def test_the_command_prints_its_url_refuses_a_taken_port_and_stops_cleanly
 
 @needs_ipv6
 @pytest.mark.parametrize("listen", ["0.0.0.0:0", "[::]:0", ":0"])
-async def test_every_interface_means_both_families(closed, listen):
+async def test_every_interface_means_both_families(closed, listen, monkeypatch):
+    monkeypatch.setenv("AQUIFER_PRIVATE_NETWORK", "true")
     endpoints = dict.fromkeys(ROLES, closed)
     async with running_console(endpoints, listen=parse_listen(listen)) as visitor:
         for host in ("127.0.0.1", "[::1]"):

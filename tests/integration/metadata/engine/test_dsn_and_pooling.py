@@ -16,7 +16,7 @@ from aquifer_core.errors import (
 from aquifer_metadata.adapters.postgres.engine.database import Database, DatabaseOptions
 from aquifer_metadata.adapters.postgres.engine.dsn import connection_parameters
 from aquifer_metadata.adapters.postgres.schema import check_schema, migrate
-from psycopg.conninfo import make_conninfo
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from sqlalchemy import text
 
 SCHEMAS = "SELECT schemaname FROM pg_tables WHERE tablename = 'remote_log_segment' ORDER BY 1"
@@ -62,6 +62,61 @@ def test_an_invalid_dsn_is_rejected_without_its_password(dsn):
     with pytest.raises(InvalidConfigurationError) as raised:
         connection_parameters(dsn, 3)
     assert "secret" not in raised.value.message
+
+
+@pytest.mark.parametrize(
+    ("dsn", "variables", "mode"),
+    [
+        ("postgresql://db/d", {}, "require"),
+        ("postgresql://localhost,192.0.2.1/d", {}, "require"),
+        ("host=localhost hostaddr=192.0.2.1", {}, "require"),
+        ("host=db sslrootcert=/ca.pem", {}, "require"),
+        ("dbname=d", {"PGHOST": "db"}, "require"),
+        ("service=remote", {}, "require"),
+        ("dbname=d", {"PGSERVICE": "remote"}, "require"),
+        ("postgresql://db/d?sslmode=disable", {}, "disable"),
+        ("postgresql://db/d?sslmode=prefer", {}, "prefer"),
+        ("host=db", {"PGSSLMODE": "prefer"}, None),
+        ("host=db sslrootcert=system", {}, None),
+        ("service=verified", {}, None),
+        ("postgresql://localhost,127.0.0.2,[::1]/d", {}, None),
+        ("host=db hostaddr=127.0.0.1", {}, None),
+        ("host=/run/postgresql,@abstract", {}, None),
+        ("dbname=d", {}, None),
+    ],
+)
+def test_tls_is_required_beyond_loopback_unless_a_mode_is_named(
+    tmp_path, monkeypatch, dsn, variables, mode
+):
+    """None leaves the mode to libpq."""
+    services = tmp_path / "services"
+    services.write_text("[remote]\nhost=db\n[verified]\nhost=db\nsslmode=verify-full\n")
+    for name, value in (variables | {"PGSERVICEFILE": str(services)}).items():
+        monkeypatch.setenv(name, value)
+    assert connection_parameters(dsn, 3).get("sslmode") == mode
+
+
+def test_a_server_without_tls_is_refused_until_the_dsn_accepts_that(database_dsn):
+    """`127.1` leads to loopback, but is not known as one of its names. The listen address is that of the image."""
+    server = conninfo_to_dict(database_dsn)
+    if server["host"] != "127.0.0.1" or run(database_dsn, "SHOW ssl") == ["on"]:
+        pytest.skip("needs a local server without TLS")
+
+    def migration(**options):
+        variables = {
+            "AQUIFER_METADATA_DATABASE__DSN": make_conninfo(database_dsn, host="127.1", **options),
+            "AQUIFER_METADATA_GRPC__LISTEN": "0.0.0.0:7200",
+        }
+        command = [sys.executable, "-m", "aquifer_metadata", "migrate"]
+        return subprocess.run(
+            command, env=os.environ | variables, capture_output=True, text=True, check=False
+        )
+
+    refused = migration()
+    assert (refused.returncode, run(database_dsn, SCHEMAS)) == (1, [])
+    assert "add sslmode=disable to the DSN" in refused.stderr.splitlines()[-1]
+    assert migration(sslmode="disable").returncode == 0
+    assert run(database_dsn, SCHEMAS) == ["public"]
 
 
 async def test_the_dsn_overrides_our_defaults(postgres_dsn):

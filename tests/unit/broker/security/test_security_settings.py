@@ -63,21 +63,16 @@ def test_an_unsupported_setting_is_named_without_its_secret(tmp_path, key, value
     assert "s3cret" not in f"{raised.value} {raised.value.metadata}"
 
 
-@pytest.mark.parametrize(("host", "warns"), [("127.0.0.1", False), ("[::1]", False), ("", True)])
-async def test_an_unsecured_configuration_works_with_a_warning_beyond_loopback(
-    tmp_path, cluster_metadata, host, warns
-):
+async def test_keys_of_an_unused_layer_only_cause_a_warning(tmp_path, cluster_metadata):
     unused = {
         "ssl.keystore.type": "JKS",
         "sasl.kerberos.service.name": "kafka",
         "authorizer.class.name": "",
     }
-    config = BrokerConfig.parse(
-        broker_properties(tmp_path, listeners=f"PLAINTEXT://{host}:0") | unused
-    )
+    config = BrokerConfig.parse(broker_properties(tmp_path) | unused)
     with capture_logs() as logs:
         await Security(config).start(AsyncExitStack(), cluster_metadata.access, ClusterView())
-    assert any(each["event"] == "listener_not_secured" for each in logs) == warns
+    assert {each["event"] for each in logs} == {"key_without_effect"}
 
 
 def test_jaas_quotes_escapes_and_comments():

@@ -112,7 +112,7 @@ def test_a_unit_is_named_after_its_address_or_by_the_operator(monkeypatch):
         return unit_name(BrokerConfig.parse(UNIT | changes))
 
     monkeypatch.delenv("OTEL_RESOURCE_ATTRIBUTES", raising=False)
-    assert name({}) == f"{socket.gethostname()}:9092"
+    assert name({"listeners": "A://:9092"}) == f"{socket.gethostname()}:9092"
     assert name({ADVERTISED: "PLAINTEXT://a:443"}) == "a:443"
     assert not name({"listeners": "A://:0"}).endswith(":0")
     monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "service.instance.id=rack-7")

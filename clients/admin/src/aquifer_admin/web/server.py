@@ -5,18 +5,19 @@ import logging
 import os
 import signal
 import socket
+import ssl
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-import structlog
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 from aquifer_core.bounds.console import CONSOLE_REQUEST
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.auth.exposure import is_loopback
+from aquifer_rpc.auth.private_network import require_private_network
 from aquifer_rpc.process.sockets import listening_sockets
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.telemetry.findings import FindingsGauge
@@ -26,14 +27,13 @@ from opentelemetry.sdk.metrics import MeterProvider
 from aquifer_admin.services.connection import Session
 from aquifer_admin.traces.client import TraceQueries
 from aquifer_admin.web import guards, sign_in
+from aquifer_admin.web.https import https_context
 from aquifer_admin.web.pages import groups, links, overview, topic, traces, trash
 from aquifer_admin.web.queries import Queries
 from aquifer_admin.web.settings import Address, ConsoleSettings
 from aquifer_admin.web.site import SITE, Site
 from aquifer_admin.web.templating import load_templates
 from aquifer_admin.web.visitors import Visitors
-
-logger = structlog.get_logger(__name__)
 
 _STOP_S: Final = 1.0
 _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -44,8 +44,10 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
     """Serves the console in the block, and yields its URL. No service has to be up.
 
     Raises:
-        InvalidConfigurationError: the address cannot be listened on, or a credential cannot be read.
+        InvalidConfigurationError: the address cannot be listened on or would be exposed, or a credential cannot be read.
     """
+    _check_exposure(settings, has_sign_in=session.options.token_file is not None)
+    tls = https_context(*settings.https) if settings.https else None
     # Opened now, so that a bad TLS file fails the start and not each page.
     metadata, token_file = session.metadata, session.options.token_file
     async with AsyncExitStack() as stack:
@@ -64,9 +66,7 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
         )
         await runner.setup()
         stack.push_async_callback(runner.cleanup)
-        listening = await _listen(runner, settings.listen)
-        if site.visitors is None and not is_loopback(listening.host):
-            logger.warning("listening_without_authorization", address=str(listening))
+        listening = await _listen(runner, settings.listen, tls)
         # On a large cluster the first visitor would otherwise wait for every query.
         warming = asyncio.create_task(overview.read(site.queries))
         stack.callback(warming.cancel)
@@ -79,7 +79,7 @@ async def serving(session: Session, settings: ConsoleSettings) -> AsyncIterator[
             await stack.enter_async_context(
                 SupervisedLoop("console findings", record, interval_s=60)
             )
-        yield _url(listening)
+        yield _url("https" if tls else "http", listening)
 
 
 @contextmanager
@@ -93,6 +93,19 @@ def stop_signal() -> Iterator[asyncio.Event]:
     finally:
         for number in _STOP_SIGNALS:
             loop.remove_signal_handler(number)
+
+
+def _check_exposure(settings: ConsoleSettings, *, has_sign_in: bool) -> None:
+    if is_loopback(settings.listen.host) or (has_sign_in and settings.https):
+        return
+    options = [] if has_sign_in else ["--tls-ca", "--token-file"]
+    options += [] if settings.https else ["--https-certificate", "--https-key"]
+    risk = "take tokens over plain HTTP" if has_sign_in else "show every page without a sign-in"
+    require_private_network(
+        "--listen",
+        f"at {settings.listen}, other hosts reach the console, which would {risk}",
+        f"add {', '.join(options)} (docs/operate/console.md), listen on 127.0.0.1",
+    )
 
 
 def _application(site: Site) -> web.Application:
@@ -115,7 +128,7 @@ async def _health(_: web.Request) -> web.Response:
     return web.Response(text="ok\n")
 
 
-async def _listen(runner: web.AppRunner, address: Address) -> Address:
+async def _listen(runner: web.AppRunner, address: Address, tls: ssl.SSLContext | None) -> Address:
     # As for the gRPC services, either wildcard means both address families.
     is_wildcard = address.ip is not None and address.ip.is_unspecified
     try:
@@ -127,14 +140,14 @@ async def _listen(runner: web.AppRunner, address: Address) -> Address:
             f"cannot listen on {address}: {cause or error}; choose another address with --listen"
         ) from error
     for listening in sockets:
-        await web.SockSite(runner, listening).start()
+        await web.SockSite(runner, listening, ssl_context=tls).start()
     return replace(address, port=runner.addresses[0][1])
 
 
-def _url(address: Address) -> str:
+def _url(scheme: str, address: Address) -> str:
     if address.ip is not None and address.ip.is_unspecified:
         address = replace(address, host="127.0.0.1" if address.ip.version == 4 else "::1")
-    return f"http://{address}"
+    return f"{scheme}://{address}"
 
 
 def _server_log() -> logging.Logger:

@@ -3,6 +3,7 @@
 import ipaddress
 import re
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -65,11 +66,13 @@ class ConsoleSettings:
 
     Attributes:
         allowed_hosts: further names that browsers may use for it.
+        https: the PEM files of its certificate and key; None for plain HTTP.
         collector: `host:port` of the collector that `aquifer-standalone` embeds.
     """
 
     listen: Address
     allowed_hosts: frozenset[str] = frozenset()
+    https: tuple[Path, Path] | None = None
     prices: Prices = DEFAULT_PRICES
     collector: str | None = None
     trace_viewer: TraceViewer | None = None

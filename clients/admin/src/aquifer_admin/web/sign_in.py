@@ -54,7 +54,7 @@ async def _sign_in(request: web.Request) -> web.Response:
         visitors.sign_in(token),
         httponly=True,
         samesite="Lax",
-        secure=request.headers.get("Origin", "").startswith("https:"),
+        secure=request.secure or request.headers.get("Origin", "").startswith("https:"),
     )
     return response
 

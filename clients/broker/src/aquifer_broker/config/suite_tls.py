@@ -8,6 +8,7 @@ from typing import Any, Final
 from aquifer_core.config.definitions import refusal
 from aquifer_core.errors import InvalidConfigurationError
 from aquifer_rpc.process.open_files import open_files_limit
+from aquifer_rpc.server.protection import check_port
 from aquifer_rpc.settings import (
     AuthSettings,
     GrpcClientSettings,
@@ -89,6 +90,13 @@ def server_settings(values: Mapping[str, Any], listen: str) -> GrpcServerSetting
     # Only managers connect, and the descriptors are needed for logs and Kafka clients.
     connections = min(_MAX_CONNECTIONS, open_files_limit() // 16)
     return GrpcServerSettings(listen=listen, tls=tls, auth=auth, max_connections=connections)
+
+
+def check_log_service(values: Mapping[str, Any]) -> None:
+    """Raises `InvalidConfigurationError` if BrokerLogService would serve unknown callers beyond loopback."""
+    key = "aquifer.broker.log.service.listener"
+    settings = server_settings(values, values[key])
+    check_port(settings, key, identities_key=_IDENTITIES, enforce_key=_ENFORCE)
 
 
 def role_tls(values: Mapping[str, Any]) -> dict[str, str]:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 import structlog
 from aquifer_core.cluster_metadata.access import CLUSTER_NAME, AccessStore, Operation, ResourceType
 from aquifer_core.health.findings import Finding
-from aquifer_rpc.auth.exposure import is_loopback
 from aquifer_rpc.process.supervised import SupervisedLoop
 
 from aquifer_broker.cluster.view import ClusterView
@@ -151,18 +150,6 @@ class Security:
         config = self.config
         for address in self._broker.listeners:
             listener = config.listeners[address.name]
-            layers = {
-                "TLS": listener.has_tls,
-                "authentication": listener.authenticates,
-                "authorization": config.authorizes,
-            }
-            if not all(layers.values()) and not is_loopback(address.host or "0.0.0.0"):
-                logger.warning(
-                    "listener_not_secured",
-                    listener=address.name,
-                    missing=[name for name, present in layers.items() if not present],
-                    remedy="see docs/secure/kafka-security.md, or listen on loopback",
-                )
             key = f"listener.name.{address.name.lower()}.ssl.client.auth"
             if listener.client_auth != config.client_auth and key not in self._broker.properties:
                 logger.warning(

@@ -23,6 +23,7 @@ from aquifer_rpc.process.gc_tuning import spare_what_was_loaded
 from aquifer_rpc.process.open_files import raise_open_files_limit
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.process.workers import Heartbeat, WorkerProcesses, shared_address
+from aquifer_rpc.server.protection import check_protection
 from aquifer_rpc.settings import ServiceSettings
 from aquifer_rpc.telemetry.log_setup import configure_logging, log_failure, log_unhandled
 from aquifer_rpc.telemetry.setup import telemetry
@@ -43,6 +44,7 @@ def run_service(
     argv: list[str] | None = None,
     *,
     workers: Callable[[S], int] | None = None,
+    listens: bool = True,
 ) -> NoReturn:
     """Runs a service until it ends, and exits the process.
 
@@ -56,12 +58,16 @@ def run_service(
         serve: the composition root.
         argv: arguments; None takes the process's.
         workers: reads the worker count from the settings; None for a single-process service.
+        listens: false for a task that takes the service's settings, but opens no port.
     """
     arguments = sys.argv[1:] if argv is None else argv
     if arguments:
         sys.exit(_answer(name, prefix, arguments))
     try:
         settings = _program_settings(settings_type, prefix)
+        if listens:
+            # The server checks this too, but only after the service has migrated or registered.
+            check_protection(settings.grpc, prefix)
         keep_freed_memory()
         configure_logging(settings.log, name)
         raise_open_files_limit()

@@ -17,7 +17,6 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
 from aquifer_rpc.auth.audit import reporting_suppressed
 from aquifer_rpc.auth.authorizer import Authorizer
-from aquifer_rpc.auth.exposure import is_exposed
 from aquifer_rpc.flow_control import window_options
 from aquifer_rpc.process.supervised import SupervisedLoop
 from aquifer_rpc.server.connection_limits import connection_options
@@ -25,6 +24,7 @@ from aquifer_rpc.server.guard import CallGuard
 from aquifer_rpc.server.health import Readiness
 from aquifer_rpc.server.methods import Decoder, ServedMethods
 from aquifer_rpc.server.probing import Probe, Stall
+from aquifer_rpc.server.protection import check_protection
 from aquifer_rpc.server.readiness_port import reporting_readiness
 from aquifer_rpc.settings import GrpcServerSettings
 from aquifer_rpc.tls.credentials import server_credentials
@@ -86,7 +86,11 @@ class GrpcServer:
                 health status, not that of the services. Every health check calls it.
             max_waiting_calls: a burst of so many calls waits to be accepted. By default gRPC cancels calls
                 of any method once a thousand wait.
+
+        Raises:
+            InvalidConfigurationError: a security setting cannot take effect, or a port would be exposed.
         """
+        check_protection(settings)
         self.port = 0
         self._settings = settings
         self._name = name
@@ -159,7 +163,6 @@ class GrpcServer:
         )
         await self._watch_tls_files()
         await self._watch_identities()
-        self._warn_if_exposed()
         logger.info("server_started", server=self._name, port=self.port)
         return self
 
@@ -214,22 +217,8 @@ class GrpcServer:
             self._tls_files = server_files(settings.tls)
             credentials = server_credentials(self._tls_files)
         if settings.plaintext_listen:
-            _check_plaintext_listener(settings)
             _add_port(server, settings.plaintext_listen, None, "grpc.plaintext_listen")
         return _add_port(server, settings.listen, credentials, "grpc.listen")
-
-    def _warn_if_exposed(self) -> None:
-        settings = self._settings
-        if settings.auth is not None and settings.auth.enforce:
-            return
-        for listen in (settings.listen, settings.plaintext_listen):
-            if listen and is_exposed(listen):
-                logger.warning(
-                    "listening_without_authorization",
-                    server=self._name,
-                    listen=listen,
-                    risk="any caller that can connect may read and delete data; see docs/secure/security.md",
-                )
 
     async def _watch_identities(self) -> None:
         if self._authorizer is not None:
@@ -258,28 +247,9 @@ class GrpcServer:
 
 
 def _authorizer(settings: GrpcServerSettings) -> Authorizer | None:
-    if settings.auth is None:
+    if settings.auth is None or settings.tls is None:
         return None
-    if settings.tls is None:
-        raise InvalidConfigurationError(
-            "GRPC__AUTH__IDENTITIES_FILE requires TLS; set GRPC__TLS__CERTIFICATE_FILE and GRPC__TLS__KEY_FILE",
-            metadata={"key": "grpc.auth"},
-        )
     return Authorizer(settings.auth, verifies_certificates=settings.tls.client_ca_file is not None)
-
-
-def _check_plaintext_listener(settings: GrpcServerSettings) -> None:
-    if settings.tls is None:
-        problem = "requires TLS on GRPC__LISTEN; remove it or set GRPC__TLS__CERTIFICATE_FILE"
-    elif settings.auth is not None and settings.auth.enforce:
-        problem = "cannot authenticate callers; remove it or set GRPC__AUTH__ENFORCE=false"
-    elif settings.plaintext_listen == settings.listen:
-        problem = "equals GRPC__LISTEN; choose another port"
-    else:
-        return
-    raise InvalidConfigurationError(
-        f"GRPC__PLAINTEXT_LISTEN {problem}", metadata={"key": "grpc.plaintext_listen"}
-    )
 
 
 def _add_port(

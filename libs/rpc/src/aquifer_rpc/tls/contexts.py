@@ -1,7 +1,9 @@
 """Creates every `ssl.SSLContext` of the suite, so that the same certificates pass on every version of Python."""
 
 import ssl
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 
 def new_context(
@@ -29,3 +31,23 @@ def new_context(
     )
     context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
+
+
+class ReloadingContext(ssl.SSLContext):
+    """Delegates each new connection to the latest context, because a server's context cannot be replaced.
+
+    This is the only method that asyncio and uvloop call on a server's context.
+    """
+
+    def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> "ReloadingContext":
+        context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
+        context._newest_context = newest
+        return context
+
+    def __init__(self, newest: Callable[[], ssl.SSLContext]) -> None:
+        del newest
+
+    _newest_context: Callable[[], ssl.SSLContext]
+
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        return self._newest_context().wrap_bio(*args, **kwargs)

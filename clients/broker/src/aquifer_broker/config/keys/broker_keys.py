@@ -59,8 +59,9 @@ _NODE: Final = (
     ),
     string_list(
         "listeners",
-        ("PLAINTEXT://:9092",),
-        "Listeners as NAME://host:port. An empty host binds all interfaces, over IPv4 and IPv6; port 0 picks a free port.",
+        ("PLAINTEXT://127.0.0.1:9092",),
+        "Listeners as NAME://host:port. An empty host binds all interfaces, over IPv4 and IPv6; port 0 picks a free port."
+        " Beyond loopback, a listener needs TLS and a login, or `AQUIFER_PRIVATE_NETWORK=true` in the environment.",
         validator=not_empty,
     ),
     string_list(

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import structlog
 from aquifer_core.errors import InvalidConfigurationError
-from aquifer_rpc.tls.contexts import new_context
+from aquifer_rpc.tls.contexts import ReloadingContext, new_context
 from aquifer_rpc.tls.files import TlsFiles
 
 from aquifer_broker.protocol.listener.key_stores import KEY_LOCATION, KeyStores, read_key_stores
@@ -71,7 +71,7 @@ class ListenerTls:
                 metadata={"key": _KEYSTORE, "value": str(keystore)},
             ) from error
         self._refused = False
-        self.context: ssl.SSLContext = _ReloadingContext(lambda: self._server_context)
+        self.context: ssl.SSLContext = ReloadingContext(lambda: self._server_context)
 
     @property
     def certificate(self) -> bytes:
@@ -110,26 +110,6 @@ class ListenerTls:
             stores.identity.load_into(context)
             context.minimum_version, context.maximum_version = self._versions[0], self._versions[-1]
         self._stores, self._server_context, self._client_context = stores, server, client
-
-
-class _ReloadingContext(ssl.SSLContext):
-    """Delegates each new connection to the latest context, because a server's context cannot be replaced.
-
-    This is the only method that asyncio and uvloop call on a server's context.
-    """
-
-    def __new__(cls, newest: Callable[[], ssl.SSLContext]) -> "_ReloadingContext":
-        context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
-        context._newest_context = newest
-        return context
-
-    def __init__(self, newest: Callable[[], ssl.SSLContext]) -> None:
-        del newest
-
-    _newest_context: Callable[[], ssl.SSLContext]
-
-    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        return self._newest_context().wrap_bio(*args, **kwargs)
 
 
 def _missing(key: str, user: str, content: str) -> InvalidConfigurationError:

@@ -3,19 +3,13 @@
 import asyncio
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from urllib.parse import urlsplit
 
-import structlog
 from aquifer_core.health.findings import Finding
-from aquifer_rpc.auth.exposure import is_loopback
 
-from aquifer_broker.config.keys.oauth_keys import JWKS_URL
 from aquifer_broker.config.oauth import OAuthSettings
 from aquifer_broker.security.oauth.exchange import BearerExchange
 from aquifer_broker.security.oauth.provider import ProviderKeys
 from aquifer_broker.security.oauth.tokens import TokenValidator
-
-logger = structlog.get_logger(__name__)
 
 
 class OAuth:
@@ -32,15 +26,8 @@ class OAuth:
 
     async def start(self, starting: AsyncExitStack) -> None:
         """Keeps the keys current until `starting` closes. It does not wait for a provider."""
-        for source, provider in self.providers.items():
+        for provider in self.providers.values():
             await starting.enter_async_context(provider.loop)
-            url = urlsplit(source.url)
-            if url.scheme == "http" and not is_loopback(url.hostname or ""):
-                logger.warning(
-                    "signing_keys_not_secured",
-                    host=url.hostname,
-                    remedy=f"whoever can alter this traffic can sign in as anyone; use https in {JWKS_URL}",
-                )
 
     def exchange(self, listener: str, *, is_raw: bool) -> BearerExchange:
         """Starts the authentication of a connection on a listener."""
