@@ -99,3 +99,18 @@ def test_a_bad_line_is_named(data, layout, message):
     for piece in (16, 1000):
         with pytest.raises(ValueError, match=message):
             parse(data, piece=piece, **layout)
+
+
+@pytest.mark.parametrize("piece", [1, 2, 1000])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_joined_windows_files_put_no_byte_order_mark_into_a_key(encoding, piece):
+    files = ["ines:gold\r\n", "", "ines:\r\n", ""]
+    data = b"".join(text.encode(encoding) for text in files)
+    records = parse(data, piece=piece, max_bytes=8, key_separator=b":", tombstones=True)
+    assert records == [(1, b"ines", b"gold"), (2, b"ines", None)]
+    assert values(data, piece=piece) == [b"ines:gold", b"ines:"]
+
+
+def test_raw_lines_keep_their_byte_order_marks():
+    line = codecs.BOM_UTF8 + b"a"
+    assert values(line + b"\n" + line, encoding=RAW) == [line, line]

@@ -1,5 +1,7 @@
 """Turns the bytes of a file or pipe into one record per line."""
 
+import codecs
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, TypeAlias
@@ -7,6 +9,8 @@ from typing import Final, TypeAlias
 from aquifer_core.text.encoding import Utf8Stream
 
 RAW: Final = "raw"
+
+_MARKS: Final = re.compile(b"^(?:%s)+" % codecs.BOM_UTF8)
 
 Line: TypeAlias = tuple[int, bytes | None, bytes | None]
 """The line's number, the key and the value."""
@@ -65,7 +69,11 @@ class LineParser:
             # CR ends lines only where no LF does, as in Excel's "CSV (Macintosh)".
             if self._text and self._number == 0:
                 self._line_end = b"\r"
-        *lines, rest = bytes(self._pending).split(self._line_end)
+        pieces = bytes(self._pending).split(self._line_end)
+        if self._text and codecs.BOM_UTF8 in self._pending:
+            # Each of several joined files can start with a byte order mark, even an empty one.
+            pieces = [_MARKS.sub(b"", piece) for piece in pieces]
+        *lines, rest = pieces
         self._pending = bytearray(rest)
         if rest and (final or len(rest) > max_length):
             lines.append(rest)
